@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use signal_hook::iterator::{Handle, Signals};
-use taskrunner::election::{Elector, Error, ErrorKind, Event, RedisStore};
+use taskrunner::election::{Elector, Error, Event, RedisStore};
 
 use crate::args::CampaignOptions;
 use crate::http::BoundAddress;
@@ -128,10 +128,7 @@ fn start(options: &CampaignOptions, store: RedisStore) -> Result<Elector, CliErr
             Ok(())
         });
     }
-    builder.start().map_err(|error| match error.kind() {
-        ErrorKind::Permanent => CliError::Usage(error.to_string()),
-        _ => CliError::Runtime(error.to_string()),
-    })
+    Ok(builder.start()?)
 }
 
 /// The thread that reads whether this instance leads, if `--sample` asks for it.

@@ -7,7 +7,7 @@ use taskrunner::election::Finding;
 use crate::args::CheckOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line};
-use crate::output::{CliError, election_error, print};
+use crate::output::{CliError, print};
 use crate::text::counted;
 
 /// The exit status if there is a problem.
@@ -15,7 +15,7 @@ const PROBLEM: u8 = 3;
 
 pub(crate) fn run(options: &CheckOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let found = options.target.store()?.check(group).map_err(|error| election_error(&error))?;
+    let found = options.target.store()?.check(group)?;
     let (problems, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| it.advice.is_some());
     let lines = match options.format {
         Format::Json => problems.iter().chain(&others).map(|finding| json(group, finding)).collect(),

@@ -6,12 +6,12 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, groups};
 
 use crate::args::GroupsOptions;
 use crate::lines::Format;
-use crate::output::{CliError, election_error, print_all, report};
+use crate::output::{CliError, print_all, report};
 use crate::record::{status_json, table, until_due};
 use crate::text::{instance_name, span};
 
 pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), CliError> {
-    let found = groups(&options.server.store()?).map_err(|error| election_error(&error))?;
+    let found = groups(&options.server.store()?)?;
     if found.is_empty() {
         report("there are no groups on this server");
         return Ok(());

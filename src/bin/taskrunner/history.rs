@@ -9,7 +9,7 @@ use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 use crate::args::HistoryOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line, unix_us};
-use crate::output::{CliError, election_error, print_all, report};
+use crate::output::{CliError, print_all, report};
 use crate::record::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
 use crate::text::{instance_name, span};
 
@@ -19,8 +19,7 @@ enum HistoryEntry {
 }
 
 pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), CliError> {
-    let found =
-        history(&options.target.store()?, &options.target.group).map_err(|error| election_error(&error))?;
+    let found = history(&options.target.store()?, &options.target.group)?;
     let runs = found.runs.into_iter().map(HistoryEntry::Run);
     let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();
     if entries.is_empty() {

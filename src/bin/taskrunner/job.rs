@@ -5,7 +5,7 @@ use std::io::Write;
 use taskrunner::election::{JobControl, control_job, group_status};
 
 use crate::args::JobCommand;
-use crate::output::{CliError, election_error, print, report};
+use crate::output::{CliError, print, report};
 
 pub(crate) fn run(command: &JobCommand, out: &mut impl Write) -> Result<(), CliError> {
     let (target, control) = match command {
@@ -15,7 +15,7 @@ pub(crate) fn run(command: &JobCommand, out: &mut impl Write) -> Result<(), CliE
         JobCommand::Abort(target) => (target, JobControl::Abort),
     };
     let store = target.store()?;
-    let has_changed = control_job(&store, &target.group, control).map_err(|error| election_error(&error))?;
+    let has_changed = control_job(&store, &target.group, control)?;
     if control == JobControl::RunNow
         && group_status(&store, &target.group).is_ok_and(|it| it.lease.leader.is_none())
     {

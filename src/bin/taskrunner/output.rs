@@ -24,6 +24,16 @@ pub(crate) enum CliError {
     Status(u8),
 }
 
+/// An error of a setting is about no operation, and is the user's mistake. Errors of an operation come from Redis.
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        match (error.kind(), error.operation()) {
+            (ErrorKind::Permanent, None) => Self::Usage(error.to_string()),
+            _ => Self::Runtime(error.to_string()),
+        }
+    }
+}
+
 /// Prints one line, and flushes it so that a reader gets it at once.
 pub(crate) fn print(out: &mut impl Write, mut line: String) -> Result<(), CliError> {
     line.push('\n');
@@ -34,14 +44,6 @@ pub(crate) fn print(out: &mut impl Write, mut line: String) -> Result<(), CliErr
 /// Prints lines in one write, so that `head` cannot close the pipe between them.
 pub(crate) fn print_all(out: &mut impl Write, lines: &[String]) -> Result<(), CliError> {
     print(out, lines.join("\n"))
-}
-
-/// An error of a setting is about no operation, and is the user's mistake. Errors of an operation come from Redis.
-pub(crate) fn election_error(error: &Error) -> CliError {
-    match (error.kind(), error.operation()) {
-        (ErrorKind::Permanent, None) => CliError::Usage(error.to_string()),
-        _ => CliError::Runtime(error.to_string()),
-    }
 }
 
 pub(crate) fn usage(message: impl ToString) -> CliError {

@@ -11,7 +11,7 @@ use taskrunner::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity,
 use crate::args::ProblemsOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line, unix_us};
-use crate::output::{CliError, election_error, print_all, report};
+use crate::output::{CliError, print_all, report};
 use crate::text::{counted, span};
 
 /// The exit status if there is a problem.
@@ -21,8 +21,7 @@ const SHARD_WAIT: Duration = Duration::from_secs(12);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(options: &ProblemsOptions, out: &mut impl Write) -> Result<(), CliError> {
-    let snapshot =
-        read(&Monitor::new(options.server.store()?), options).map_err(|error| election_error(&error))?;
+    let snapshot = read(&Monitor::new(options.server.store()?), options)?;
     let mut problems = snapshot.problems();
     problems.retain(|problem| !options.critical || problem.severity == Severity::Critical);
     if let Some(reason) = why_unchecked(&snapshot) {

@@ -10,7 +10,7 @@ use taskrunner::election::{
 
 use crate::args::ResignOptions;
 use crate::lines::one_line;
-use crate::output::{CliError, election_error, print, usage};
+use crate::output::{CliError, print, usage};
 use crate::text::span;
 
 /// How long the leader's work may take to stop, by default.
@@ -24,24 +24,22 @@ pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), C
     let mut say = |text: &str| print(out, one_line(text));
     let mut successor = None;
     if let Some(name) = &options.to {
-        let status = group_status(&store, group).map_err(|error| election_error(&error))?;
+        let status = group_status(&store, group)?;
         let id = find_instance(&status, name)?;
         if status.lease.leader.is_some_and(|leader| leader.id == id) {
             return say(&format!("{id} leads already"));
         }
         successor = Some(id);
     }
-    let asked = successor.as_ref().map_or_else(|| resign(&store, group), |id| resign_to(&store, group, id));
-    let mut asked = asked.map_err(|error| election_error(&error))?;
+    let mut asked =
+        successor.as_ref().map_or_else(|| resign(&store, group), |id| resign_to(&store, group, id))?;
     // Without an election of that name, it may be a sharded group or a job of a crontab.
     let status = asked.is_none().then(|| group_status(&store, group).ok()).flatten();
     let job = status.as_ref().map(|status| &status.lease).filter(|lease| lease.key.contains(":shard:"));
     if let Some(Inspection { key, leader: Some(leader), .. }) = job
         && let Some(token) = leader.token
     {
-        RunLog::open(&store, group)
-            .and_then(|log| log.resign(key, token))
-            .map_err(|error| election_error(&error))?;
+        RunLog::open(&store, group).and_then(|log| log.resign(key, token))?;
         asked = Some(leader.clone());
     }
     let Some(asked) = asked else {
@@ -111,7 +109,7 @@ fn wait_until(
     loop {
         let found = look();
         if found.as_ref().is_ok_and(&is_done) || start.elapsed() >= limit {
-            return found.map_err(|error| election_error(&error));
+            return Ok(found?);
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -8,7 +8,7 @@ use taskrunner::election::{ShardsInspection, inspect_shards};
 use crate::args::ShardsOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line};
-use crate::output::{CliError, election_error, print};
+use crate::output::{CliError, print};
 use crate::status::whole_ms;
 
 /// The exit status of `--check`.
@@ -16,7 +16,7 @@ const UNHEALTHY: u8 = 3;
 
 pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let found = inspect_shards(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+    let found = inspect_shards(&options.target.store()?, group)?;
     match options.format {
         Format::Json => print(out, as_json(group, &found))?,
         Format::Text => as_text(group, &found).into_iter().try_for_each(|line| print(out, line))?,

@@ -7,7 +7,7 @@ use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_st
 
 use crate::args::StatusOptions;
 use crate::lines::{Format, one_line};
-use crate::output::{CliError, election_error, print_all, report};
+use crate::output::{CliError, print_all, report};
 use crate::record::{NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due};
 use crate::text::{instance_name, span};
 
@@ -16,7 +16,7 @@ const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let status = group_status(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+    let status = group_status(&options.target.store()?, group)?;
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
         Format::Text => text(group, &status),
@@ -42,8 +42,7 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> Result<bool, C
         }
         Some(_) => true,
         None if status.kind == Some(GroupKind::Shards) => {
-            let found =
-                inspect_shards(&options.target.store()?, group).map_err(|error| election_error(&error))?;
+            let found = inspect_shards(&options.target.store()?, group)?;
             let is_held = !found.members.is_empty() && found.shards.iter().all(|it| it.leader.is_some());
             if !is_held {
                 report(&format!("not every shard of group {group:?} has a holder"));

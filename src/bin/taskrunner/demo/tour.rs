@@ -8,7 +8,7 @@ use taskrunner::election::RedisStore;
 
 use super::server::PrivateServer;
 use super::{charts, jobs, shop};
-use crate::output::{CliError, election_error, print};
+use crate::output::{CliError, print};
 
 const INTRODUCTION: &str = "\
 A sample shop is running on a private Redis server, and a few things are wrong
@@ -21,7 +21,7 @@ The command line works too:";
 pub(super) fn run(listen: &str, out: &mut impl Write) -> Result<(), CliError> {
     let server = PrivateServer::start()?;
     let url = server.url();
-    let store = RedisStore::open(&url).map_err(|error| election_error(&error))?;
+    let store = RedisStore::open(&url)?;
     let dashboard = crate::dashboard::start(store.clone(), listen)?;
     let failed =
         |error: Box<dyn Error>| CliError::Runtime(format!("cannot start the sample system: {error}"));

@@ -35,9 +35,9 @@ pub(super) fn migrate(options: &MigrateOptions, console: &mut Console<'_>) -> Re
 /// `queue failed`. Its prefix used to default to `default`, so without `--prefix` it also lists the letters there.
 pub(super) fn failed(list: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
     let options = &list.target;
-    let read = |client: &Client| {
+    let read = |client: &Client| -> Result<Vec<_>, CliError> {
         let letters = client.dead_letters(&DeadLetterFilter::all(), list.limit).map_err(read_error)?;
-        Ok(letters.into_iter().map(|letter| (letter, client.queue_name().to_owned())).collect::<Vec<_>>())
+        Ok(letters.into_iter().map(|letter| (letter, client.queue_name().to_owned())).collect())
     };
     let read_old = || {
         read(

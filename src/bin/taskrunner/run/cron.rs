@@ -33,7 +33,7 @@ use super::planner::Load;
 use super::protocol::now;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::args::CronOptions;
-use crate::output::{CliError, election_error, io_error, report, usage};
+use crate::output::{CliError, io_error, report, usage};
 use crate::text::counted;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.
@@ -60,22 +60,22 @@ fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i3
     if options.lease.http.is_some() {
         return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
     }
-    let (store, failed) = (options.server.store()?, |error| election_error(&error));
+    let store = options.server.store()?;
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let (sender, events) = unbounded();
-    let (log, promotions) = (RunLog::open(&store, group).map_err(failed)?, sender.clone());
+    let (log, promotions) = (RunLog::open(&store, group)?, sender.clone());
     // The callback only notifies: a run holds its lease with a guard.
     let builder = options.shards(store, group).wait_for_callbacks(false);
     let builder = builder.on_promote(move |name, leadership| {
         _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership));
     });
-    let shards = Arc::new(builder.start().map_err(failed)?);
+    let shards = Arc::new(builder.start()?);
     let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());
     jobs.load(crontab, Load::Start);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
         && error.kind() == ErrorKind::Permanent
     {
-        return Err(failed(error));
+        return Err(error.into());
     }
     report(&format!("scheduling {} in group {group:?}", counted(count, "job")));
 

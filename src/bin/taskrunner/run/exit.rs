@@ -11,7 +11,7 @@ use signal_hook::low_level::emulate_default_handler;
 use taskrunner::election::{Error, PastRun, Reason, RunOutcome, RunRecord};
 
 use crate::lines::{TimeOfDay, unix_us};
-use crate::output::{CliError, election_error, exit_with, flush_messages};
+use crate::output::{CliError, exit_with, flush_messages};
 
 // The first four are from sysexits.h, and the last is that of timeout(1).
 pub(crate) const USAGE: u8 = 64;
@@ -131,7 +131,7 @@ impl From<CliError> for EarlyExit {
 
 impl From<Error> for EarlyExit {
     fn from(error: Error) -> Self {
-        Self::Error(election_error(&error))
+        Self::Error(error.into())
     }
 }
 
