@@ -251,30 +251,30 @@ impl Parser<'_> {
             parts.filter(|(name, _)| !name.is_empty() && !name.contains(char::is_whitespace)).ok_or(
                 "this is neither a job nor a variable; write five time fields and a command, or NAME=VALUE",
             )?;
+        let mut warn = |text: &str| self.crontab.warnings.push((number, text.to_owned()));
         match name {
             _ if value.is_empty() => {}
             "HOME" if !Path::new(value).is_dir() => {
-                self.crontab.warnings.push((number, "HOME is not a directory on this machine, so the jobs below will fail".to_owned()));
+                warn("HOME is not a directory on this machine, so the jobs below will fail");
             }
             "PATH" if value.contains('$') => {
-                self.crontab.warnings.push((number, "as in cron, variables in PATH are not expanded; write out every directory".to_owned()));
+                warn("as in cron, variables in PATH are not expanded; write out every directory");
             }
-            "RANDOM_DELAY" => {
-                self.crontab.warnings.push((number, "RANDOM_DELAY delays no job here; give the jobs different minutes".to_owned()));
-            }
+            "RANDOM_DELAY" => warn("RANDOM_DELAY delays no job here; give the jobs different minutes"),
             "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
-            "MAILTO" if !self.setting.notifies => self.crontab.warnings.push((
-                number,
-                r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#.to_owned(),
-            )),
+            "MAILTO" if !self.setting.notifies => {
+                warn(
+                    r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#,
+                );
+            }
             "TZ" if !self.env.contains_key("CRON_TZ") => {
-                self.crontab.warnings.push((number, "TZ does not change when jobs run; set CRON_TZ for that".to_owned()));
+                warn("TZ does not change when jobs run; set CRON_TZ for that");
             }
             "SHELL" if !is_program(value.as_ref(), None) => {
-                self.crontab.warnings.push((number, "SHELL is not an executable file on this machine".to_owned()));
+                warn("SHELL is not an executable file on this machine");
             }
             _ if mask_quoted(line).contains(" # ") => {
-                self.crontab.warnings.push((number, "as in cron, this comment is part of the value; put it on its own line".to_owned()));
+                warn("as in cron, this comment is part of the value; put it on its own line");
             }
             _ => {}
         }
