@@ -26,7 +26,7 @@ pub(crate) fn run(options: &CampaignOptions, out: &mut impl Write) -> Result<(),
     let (signals, guard) = watch_signals().map_err(|error| io_error("cannot listen for signals", &error))?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let elector = Arc::new(start(options, store)?);
-    let _http = address.map(|address| address.serve(Arc::clone(&elector))).transpose()?;
+    let _http = address.map(|address| address.serve(Arc::clone(&elector), None)).transpose()?;
     let mut printer = Printer { out, format: options.format, id: elector.id().to_owned() };
     thread::scope(|scope| {
         // Moved in here, so that it is dropped before the scope waits for its threads, also after a panic.

@@ -78,7 +78,7 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;
     let candidate = Candidate::start(builder, options, &signals)?;
-    let _http = address.map(|it| it.with_runs(log_for_metrics).serve(candidate.elector())).transpose()?;
+    let _http = address.map(|it| it.serve(candidate.elector(), Some(log_for_metrics))).transpose()?;
     let result = match schedule {
         Some(timetable) => {
             // The first run can be a day away.

@@ -16,7 +16,6 @@ use crate::output::{CliError, io_error};
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.
 pub(crate) struct BoundAddress {
     listener: TcpListener,
-    runs: Option<RunLog>,
 }
 
 impl BoundAddress {
@@ -26,21 +25,17 @@ impl BoundAddress {
             if address.ends_with(":0") {
                 log::warn!("--http: port 0 picks any free port; listening on {}", listener.local_addr()?);
             }
-            Ok(Self { listener, runs: None })
+            Ok(Self { listener })
         };
         bind().map_err(|error: io::Error| {
             CliError::Usage(format!("--http: cannot listen on {address:?}: {error}"))
         })
     }
 
-    /// Adds the job's last success, next due time and standbys to `/metrics`.
-    pub(crate) fn with_runs(self, runs: RunLog) -> Self {
-        Self { runs: Some(runs), ..self }
-    }
-
-    pub(crate) fn serve(self, elector: Arc<Elector>) -> Result<HttpServer, CliError> {
+    /// With `runs`, `/metrics` also has the job's last success, next due time and standbys.
+    pub(crate) fn serve(self, elector: Arc<Elector>, runs: Option<RunLog>) -> Result<HttpServer, CliError> {
         let start = || {
-            let job = self.runs.map(JobMetrics::watch).transpose()?.unwrap_or_default();
+            let job = runs.map(JobMetrics::watch).transpose()?.unwrap_or_default();
             HttpServer::start(self.listener, 0, move |request| Reply::Now(respond(&request, &elector, &job)))
         };
         start().map_err(|error| io_error("cannot start the HTTP server", &error))
