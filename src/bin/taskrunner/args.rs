@@ -5,7 +5,6 @@
 use clap::{Parser, Subcommand};
 
 pub(crate) use self::campaign::CampaignOptions;
-pub(crate) use self::check::CheckOptions;
 pub(crate) use self::completions::CompletionsOptions;
 pub(crate) use self::cron::{CronOptions, JobCommand};
 pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
@@ -17,7 +16,7 @@ use self::queue::QueueCommand;
 pub(crate) use self::resign::ResignOptions;
 pub(crate) use self::run::{ExecOptions, KeeperOptions, OnFailure, RunOptions};
 pub(crate) use self::shards::ShardsOptions;
-pub(crate) use self::status::{GroupsOptions, HistoryOptions, StatusOptions};
+pub(crate) use self::status::{GroupsOptions, ReportOptions, StatusOptions};
 use self::values::duration;
 use crate::output::usage;
 
@@ -98,7 +97,7 @@ pub(crate) enum CliCommand {
     Status(StatusOptions),
 
     /// List a group's last 50 terms and last 50 runs, newest first
-    History(HistoryOptions),
+    History(ReportOptions),
 
     /// List the groups on a server
     ///
@@ -118,7 +117,7 @@ pub(crate) enum CliCommand {
 
     /// Check that a Redis server is safe for leader election
     #[command(after_long_help = check::NOTES)]
-    Check(CheckOptions),
+    Check(ReportOptions),
 
     /// Inspect and manage a group's task queue
     #[command(arg_required_else_help = true, disable_help_subcommand = true)]

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use taskrunner::election::Finding;
 
-use crate::args::CheckOptions;
+use crate::args::ReportOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line};
 use crate::output::{CliError, print};
@@ -13,7 +13,7 @@ use crate::text::counted;
 /// The exit status if there is a problem.
 const PROBLEM: u8 = 3;
 
-pub(crate) fn run(options: &CheckOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let found = options.target.store()?.check(group)?;
     let (problems, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| it.advice.is_some());

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
-use crate::args::HistoryOptions;
+use crate::args::ReportOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line, unix_us};
 use crate::output::{CliError, print_all, report};
@@ -18,7 +18,7 @@ enum HistoryEntry {
     Run(RunRecord),
 }
 
-pub(crate) fn run(options: &HistoryOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), CliError> {
     let found = history(&options.target.store()?, &options.target.group)?;
     let runs = found.runs.into_iter().map(HistoryEntry::Run);
     let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();

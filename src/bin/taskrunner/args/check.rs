@@ -1,17 +1,4 @@
-//! The options of `taskrunner check`.
-
-use super::GroupOptions;
-use crate::lines::Format;
-
-#[derive(clap::Args)]
-pub(crate) struct CheckOptions {
-    #[command(flatten)]
-    pub(crate) target: GroupOptions,
-
-    /// Output format
-    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
-    pub(crate) format: Format,
-}
+//! The help of `taskrunner check`.
 
 pub(super) const NOTES: &str = "\
 If Redis loses the lease, two instances can lead for up to one ttl. This command

@@ -1,4 +1,4 @@
-//! The options of `taskrunner status`, `history` and `groups`.
+//! The options of `taskrunner status`, `history`, `check` and `groups`.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(crate) struct StatusOptions {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct HistoryOptions {
+pub(crate) struct ReportOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,
 
