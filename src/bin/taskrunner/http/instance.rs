@@ -12,6 +12,7 @@ use super::server::{HttpServer, Reply};
 use crate::json::JsonObject;
 use crate::lines::unix_us;
 use crate::output::{CliError, io_error};
+use crate::status::whole_ms;
 
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.
 pub(crate) struct BoundAddress {
@@ -71,7 +72,6 @@ fn state(elector: &Elector) -> String {
         Role::Stopped => "stopped",
         _ => "follower",
     };
-    let leads_for_ms = u64::try_from(status.remaining.as_millis()).unwrap_or(u64::MAX);
     let is_new = |(_, at): &(_, _)| status.failing_since.is_some_and(|since| *at >= since);
     let error = status.last_error.filter(is_new).map(|(error, _)| error.to_string());
     // A follower that asks in vain does not know who leads now.
@@ -82,7 +82,7 @@ fn state(elector: &Elector) -> String {
         .field("leader", leader.as_ref().map(|leader| leader.id.as_str()))
         .field("leader_name", leader.as_ref().and_then(|leader| leader.name()))
         .field("token", leader.as_ref().and_then(|leader| leader.token))
-        .field("leads_for_ms", status.token.map(|_| leads_for_ms))
+        .field("leads_for_ms", status.token.map(|_| whole_ms(status.remaining)))
         .field("failing_since_us", status.failing_since.map(|since| unix_us(since.to_system_time())))
         .field("error", error)
         .end()

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::iter;
 
-use serde_json::{Map, Value};
 use taskrunner::runner::DeadLetterFilter;
 
 use super::console::Console;
@@ -92,7 +91,6 @@ fn dry_run(
     let tasks = target.client.count_dead_letters(&options.filter()?).map_err(read_error)?;
     let count = tasks.values().sum::<u64>();
     if options.target.format == Format::Json {
-        let tasks: Map<_, _> = tasks.into_iter().map(|(task, count)| (task, Value::from(count))).collect();
         let object = JsonObject::new("dry_run", action).field("count", count).field("tasks", tasks);
         console.print([object.field("queue", target.queue()).end()])?;
     } else {
