@@ -12,6 +12,7 @@ use crate::args::ProblemsOptions;
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line, unix_us};
 use crate::output::{CliError, print_all, report};
+use crate::shards::is_covered;
 use crate::text::{counted, span};
 
 /// The exit status if there is a problem.
@@ -67,9 +68,7 @@ fn read(monitor: &Monitor, options: &ProblemsOptions) -> Result<Snapshot, Error>
 }
 
 fn has_unheld_shard(group: &GroupSnapshot) -> bool {
-    group.shards.as_ref().is_some_and(|found| {
-        found.shards.iter().any(|it| it.leader.is_none()) || found.members.iter().all(|it| !it.is_candidate)
-    })
+    group.shards.as_ref().is_some_and(|found| !is_covered(found))
 }
 
 /// Returns a test for whether a job's problem only repeats that its crontab has no machines. People need to read that once.

@@ -21,11 +21,13 @@ pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), C
         Format::Json => print(out, as_json(group, &found))?,
         Format::Text => as_text(group, &found).into_iter().try_for_each(|line| print(out, line))?,
     }
-    // A gateway knows no shards, so with only gateways left no shard is listed as free.
-    let is_covered = found.members.iter().any(|member| member.is_candidate)
-        && found.shards.iter().all(|shard| shard.leader.is_some());
-    let is_healthy = is_covered && !found.members.iter().any(|member| member.is_failing);
+    let is_healthy = is_covered(&found) && !found.members.iter().any(|member| member.is_failing);
     if options.check && !is_healthy { Err(CliError::Status(UNHEALTHY)) } else { Ok(()) }
+}
+
+/// A gateway knows no shards, so with only gateways left no shard is listed as free.
+pub(crate) fn is_covered(found: &ShardsInspection) -> bool {
+    found.members.iter().any(|it| it.is_candidate) && found.shards.iter().all(|it| it.leader.is_some())
 }
 
 fn as_json(group: &str, found: &ShardsInspection) -> String {
