@@ -1,6 +1,6 @@
 //! `taskrunner campaign`: one candidate, and a line for each event.
 
-use std::io::{self, Write};
+use std::io;
 use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +20,14 @@ use crate::output::{CliError, exit_with, io_error, print};
 use crate::{sample, writer};
 
 /// Contends until a signal comes.
-pub(crate) fn run(options: &CampaignOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &CampaignOptions) -> Result<(), CliError> {
     let store = options.target.store()?;
     // Before the elector starts, so that no signal can end the process without a release.
     let (signals, guard) = watch_signals().map_err(|error| io_error("cannot listen for signals", &error))?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let elector = Arc::new(start(options, store)?);
     let _http = address.map(|address| address.serve(Arc::clone(&elector), None)).transpose()?;
-    let mut printer = Printer { out, format: options.format, id: elector.id().to_owned() };
+    let printer = Printer { format: options.format, id: elector.id().to_owned() };
     thread::scope(|scope| {
         // Moved in here, so that it is dropped before the scope waits for its threads, also after a panic.
         let guard = guard;
@@ -43,11 +43,11 @@ pub(crate) fn run(options: &CampaignOptions, out: &mut impl Write) -> Result<(),
             exit_if_output_is_blocked();
             outcome
         })?;
-        let printed = print_events(scope, elector, options.sample, &stopped, &mut printer);
+        let printed = print_events(scope, elector, options.sample, &stopped, &printer);
         drop(guard);
         let outcome = stopper.join().expect("stop() does not panic");
         let (end, sampler) = printed?;
-        finish(end, outcome, sampler, &mut printer)
+        finish(end, outcome, sampler, &printer)
     })
 }
 
@@ -57,7 +57,7 @@ fn print_events<'scope>(
     elector: &'scope Elector,
     period: Option<Duration>,
     stopped: &Receiver<()>,
-    printer: &mut Printer<'_, impl Write>,
+    printer: &Printer,
 ) -> Result<(LastEvent, Sampler), CliError> {
     let events = elector.events();
     let (id, key) = (elector.id().to_owned(), elector.key().to_owned());
@@ -105,7 +105,7 @@ fn finish(
     end: LastEvent,
     outcome: Result<(), Error>,
     sampler: Sampler,
-    printer: &mut Printer<'_, impl Write>,
+    printer: &Printer,
 ) -> Result<(), CliError> {
     for line in sampler.finish() {
         printer.print(&line)?;
@@ -165,15 +165,14 @@ impl Sampler {
     }
 }
 
-struct Printer<'a, W> {
-    out: &'a mut W,
+struct Printer {
     format: Format,
     /// This instance's.
     id: String,
 }
 
-impl<W: Write> Printer<'_, W> {
-    fn print(&mut self, line: &CampaignLine) -> Result<(), CliError> {
+impl Printer {
+    fn print(&self, line: &CampaignLine) -> Result<(), CliError> {
         // People read these elsewhere: errors in the log, which does not repeat each of them, and that this instance leads in
         // the line for its promotion.
         let is_shown_already = match &line.content {
@@ -184,7 +183,7 @@ impl<W: Write> Printer<'_, W> {
         if self.format == Format::Text && is_shown_already {
             return Ok(());
         }
-        print(self.out, line.render(self.format))
+        print(line.render(self.format))
     }
 }
 

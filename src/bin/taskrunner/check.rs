@@ -1,7 +1,5 @@
 //! `taskrunner check`: what endangers a group's lease on its server.
 
-use std::io::Write;
-
 use taskrunner::election::Finding;
 
 use crate::args::ReportOptions;
@@ -13,7 +11,7 @@ use crate::text::counted;
 /// The exit status if there is a problem.
 const PROBLEM: u8 = 3;
 
-pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let found = options.target.store()?.check(group)?;
     let (problems, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| it.advice.is_some());
@@ -21,7 +19,7 @@ pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), C
         Format::Json => problems.iter().chain(&others).map(|finding| json(group, finding)).collect(),
         Format::Text => text(group, &problems, &others),
     };
-    lines.into_iter().try_for_each(|line| print(out, line))?;
+    lines.into_iter().try_for_each(print)?;
     if problems.is_empty() { Ok(()) } else { Err(CliError::Status(PROBLEM)) }
 }
 

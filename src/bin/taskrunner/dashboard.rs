@@ -18,7 +18,7 @@ mod source;
 mod survey;
 mod text;
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) struct Dashboard {
     _server: HttpServer,
 }
 
-pub(crate) fn run(options: &DashboardOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &DashboardOptions) -> Result<(), CliError> {
     let policy = Policy {
         password: options.password()?,
         hosts: options.allow_host.clone(),
@@ -54,7 +54,7 @@ pub(crate) fn run(options: &DashboardOptions, out: &mut impl Write) -> Result<()
     let dashboard =
         Dashboard::serve(options.server.store()?, &server, &options.listen, &options.path_prefix, policy)?;
     let mode = if options.allow_changes { "changes allowed" } else { "read-only" };
-    print(out, format!("serving the dashboard for {server} ({mode}) at {}", dashboard.url()))?;
+    print(format!("serving the dashboard for {server} ({mode}) at {}", dashboard.url()))?;
     signals.forever().next();
     Ok(())
 }

@@ -7,7 +7,6 @@ mod server;
 mod shop;
 mod tour;
 
-use std::io::Write;
 use std::time::{Duration, Instant as Timer};
 use std::{env, fmt};
 
@@ -35,12 +34,12 @@ const NEXT: &str = "
 Now with a Redis server: run this in two terminals, and end one of the two.
   ";
 
-pub(crate) fn run(options: &DemoOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &DemoOptions) -> Result<(), CliError> {
     if options.dashboard {
-        return tour::run(&options.listen, out);
+        return tour::run(&options.listen);
     }
-    print(out, HEADING.to_owned())?;
-    let mut demo = Demo::start(out).map_err(cli_error)?;
+    print(HEADING.to_owned())?;
+    let mut demo = Demo::start().map_err(cli_error)?;
     demo.wait_for_leader()?;
     demo.print_for(TERM)?;
 
@@ -56,12 +55,11 @@ pub(crate) fn run(options: &DemoOptions, out: &mut impl Write) -> Result<(), Cli
     demo.stop_all()?;
     // As it was called, because the program may not be in the PATH.
     let program = env::args().next().unwrap_or_else(|| "taskrunner".to_owned());
-    print(out, format!("{NEXT}{program} campaign --group demo"))
+    print(format!("{NEXT}{program} campaign --group demo"))
 }
 
 /// The candidates, and what was printed about them.
-struct Demo<'a, W> {
-    out: &'a mut W,
+struct Demo {
     start: Instant,
     store: MemoryStore,
     candidates: Vec<DemoCandidate>,
@@ -96,13 +94,13 @@ struct RoleChange {
     demoted: Option<Reason>,
 }
 
-impl<'a, W: Write> Demo<'a, W> {
-    fn start(out: &'a mut W) -> Result<Self, Error> {
+impl Demo {
+    fn start() -> Result<Self, Error> {
         let (sender, changes) = unbounded();
         let (start, store) = (Instant::now(), MemoryStore::new());
         let candidates = NAMES.iter().map(|name| DemoCandidate::start(name, &store, &sender));
         let candidates = candidates.collect::<Result<_, _>>()?;
-        Ok(Self { out, start, store, candidates, changes, vacancy: None })
+        Ok(Self { start, store, candidates, changes, vacancy: None })
     }
 
     /// The candidate that leads, by its index.
@@ -201,13 +199,13 @@ impl<'a, W: Write> Demo<'a, W> {
         Ok(())
     }
 
-    fn line(&mut self, at: Instant, text: &str) -> Result<(), CliError> {
+    fn line(&self, at: Instant, text: &str) -> Result<(), CliError> {
         let seconds = at.saturating_duration_since(self.start).as_secs_f64();
         let mut line = format!("{seconds:>4.1} s ");
         for candidate in &self.candidates {
             line += &format!(" {:<8}", candidate.state.as_str());
         }
-        print(self.out, format!("{line} {text}"))
+        print(format!("{line} {text}"))
     }
 }
 

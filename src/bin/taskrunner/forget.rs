@@ -1,14 +1,12 @@
 //! `taskrunner forget`.
 
-use std::io::Write;
-
 use taskrunner::runner::Monitor;
 
 use crate::args::GroupOptions;
 use crate::lines::one_line;
 use crate::output::{CliError, print, usage};
 
-pub(crate) fn run(target: &GroupOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(target: &GroupOptions) -> Result<(), CliError> {
     let group = &target.group;
     if group.is_empty() {
         return Err(usage("the group's name is empty"));
@@ -18,5 +16,5 @@ pub(crate) fn run(target: &GroupOptions, out: &mut impl Write) -> Result<(), Cli
     if found.is_empty() {
         return Err(CliError::Runtime(format!("there is no group {group:?}; taskrunner groups lists them")));
     }
-    print(out, format!("forgot group {group:?}: {}", found.join(", ")))
+    print(format!("forgot group {group:?}: {}", found.join(", ")))
 }

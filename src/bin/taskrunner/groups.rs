@@ -1,7 +1,5 @@
 //! `taskrunner groups`: the groups on a server.
 
-use std::io::Write;
-
 use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, groups};
 
 use crate::args::GroupsOptions;
@@ -10,7 +8,7 @@ use crate::output::{CliError, print_all, report};
 use crate::record::{status_json, table, until_due};
 use crate::text::{instance_name, span};
 
-pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;
     if found.is_empty() {
         report("there are no groups on this server");
@@ -20,7 +18,7 @@ pub(crate) fn run(options: &GroupsOptions, out: &mut impl Write) -> Result<(), C
         Format::Json => found.iter().map(status_json).collect(),
         Format::Text => table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
     };
-    print_all(out, &lines)
+    print_all(&lines)
 }
 
 fn row(status: &GroupStatus) -> [String; 5] {

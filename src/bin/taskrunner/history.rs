@@ -1,7 +1,6 @@
 //! `taskrunner history`: a group's recent terms and runs.
 
 use std::cmp::Reverse;
-use std::io::Write;
 use std::time::SystemTime;
 
 use taskrunner::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
@@ -18,7 +17,7 @@ enum HistoryEntry {
     Run(RunRecord),
 }
 
-pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
     let found = history(&options.target.store()?, &options.target.group)?;
     let runs = found.runs.into_iter().map(HistoryEntry::Run);
     let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();
@@ -43,7 +42,7 @@ pub(crate) fn run(options: &ReportOptions, out: &mut impl Write) -> Result<(), C
             lines
         }
     };
-    print_all(out, &lines)
+    print_all(&lines)
 }
 
 impl HistoryEntry {

@@ -1,13 +1,11 @@
 //! `taskrunner job`: an operator's requests to a scheduled command.
 
-use std::io::Write;
-
 use taskrunner::election::{JobControl, control_job, group_status};
 
 use crate::args::JobCommand;
 use crate::output::{CliError, print, report};
 
-pub(crate) fn run(command: &JobCommand, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
     let (target, control) = match command {
         JobCommand::Run(target) => (target, JobControl::RunNow),
         JobCommand::Pause(target) => (target, JobControl::Pause),
@@ -21,7 +19,7 @@ pub(crate) fn run(command: &JobCommand, out: &mut impl Write) -> Result<(), CliE
     {
         report("no machine has this job now, so it runs when one does");
     }
-    print(out, outcome(control, has_changed).to_owned())
+    print(outcome(control, has_changed).to_owned())
 }
 
 /// What became of a request.

@@ -31,9 +31,9 @@ mod text;
 mod timetable;
 mod writer;
 
+use std::env;
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::{env, io};
 
 use clap::{CommandFactory, FromArgMatches};
 
@@ -47,36 +47,35 @@ fn main() -> ExitCode {
         Ok(args) => args,
         Err(error) => return show_clap_error(error, &line),
     };
-    let mut out = io::stdout().lock();
     let result = match &args.command {
-        CliCommand::Demo(options) => demo::run(options, &mut out),
-        CliCommand::Campaign(options) => campaign::run(options, &mut out),
+        CliCommand::Demo(options) => demo::run(options),
+        CliCommand::Campaign(options) => campaign::run(options),
         CliCommand::Run(options) => {
             let status = run::run(options);
             flush_messages();
             return status;
         }
-        CliCommand::Cron(options) => match run::cron::run(options, &mut out) {
+        CliCommand::Cron(options) => match run::cron::run(options) {
             Ok(status) => {
                 flush_messages();
                 return status;
             }
             Err(error) => Err(error),
         },
-        CliCommand::Job { command } => job::run(command, &mut out),
+        CliCommand::Job { command } => job::run(command),
         CliCommand::Keeper(options) => return run::keep(options),
         CliCommand::Exec(options) => return run::exec(options),
-        CliCommand::Status(options) => status::run(options, &mut out),
-        CliCommand::History(options) => history::run(options, &mut out),
-        CliCommand::Groups(options) => groups::run(options, &mut out),
-        CliCommand::Shards(options) => shards::run(options, &mut out),
-        CliCommand::Resign(options) => resign::run(options, &mut out),
-        CliCommand::Forget(target) => forget::run(target, &mut out),
-        CliCommand::Check(options) => check::run(options, &mut out),
-        CliCommand::Problems(options) => problems::run(options, &mut out),
-        CliCommand::Dashboard(options) => dashboard::run(options, &mut out),
-        CliCommand::Completions(options) => completions::run(options, &mut out),
-        CliCommand::Queue { command } => queue::run(command, &mut out),
+        CliCommand::Status(options) => status::run(options),
+        CliCommand::History(options) => history::run(options),
+        CliCommand::Groups(options) => groups::run(options),
+        CliCommand::Shards(options) => shards::run(options),
+        CliCommand::Resign(options) => resign::run(options),
+        CliCommand::Forget(target) => forget::run(target),
+        CliCommand::Check(options) => check::run(options),
+        CliCommand::Problems(options) => problems::run(options),
+        CliCommand::Dashboard(options) => dashboard::run(options),
+        CliCommand::Completions(options) => completions::run(options),
+        CliCommand::Queue { command } => queue::run(command),
     };
     flush_messages();
     match result {

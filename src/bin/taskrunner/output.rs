@@ -35,15 +35,21 @@ impl From<Error> for CliError {
 }
 
 /// Prints one line, and flushes it so that a reader gets it at once.
-pub(crate) fn print(out: &mut impl Write, mut line: String) -> Result<(), CliError> {
+pub(crate) fn print(mut line: String) -> Result<(), CliError> {
     line.push('\n');
-    let written = out.write_all(redact(line).as_bytes()).and_then(|()| out.flush());
+    write_stdout(redact(line).as_bytes())
+}
+
+/// Writes and flushes bytes that cannot contain a secret.
+pub(crate) fn write_stdout(bytes: &[u8]) -> Result<(), CliError> {
+    let mut out = io::stdout().lock();
+    let written = out.write_all(bytes).and_then(|()| out.flush());
     written.map_err(|error| io_error("cannot write to standard output", &error))
 }
 
 /// Prints lines in one write, so that `head` cannot close the pipe between them.
-pub(crate) fn print_all(out: &mut impl Write, lines: &[String]) -> Result<(), CliError> {
-    print(out, lines.join("\n"))
+pub(crate) fn print_all(lines: &[String]) -> Result<(), CliError> {
+    print(lines.join("\n"))
 }
 
 pub(crate) fn usage(message: impl ToString) -> CliError {

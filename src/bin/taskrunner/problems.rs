@@ -1,7 +1,6 @@
 //! `taskrunner problems`, and problems as other commands print them.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,7 +20,7 @@ const FOUND: u8 = 3;
 const SHARD_WAIT: Duration = Duration::from_secs(12);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(options: &ProblemsOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     let snapshot = read(&Monitor::new(options.server.store()?), options)?;
     let mut problems = snapshot.problems();
     problems.retain(|problem| !options.critical || problem.severity == Severity::Critical);
@@ -41,7 +40,7 @@ pub(crate) fn run(options: &ProblemsOptions, out: &mut impl Write) -> Result<(),
         }
     };
     if !lines.is_empty() {
-        print_all(out, &lines)?;
+        print_all(&lines)?;
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::Status(FOUND)) }
 }

@@ -26,15 +26,13 @@ mod warnings;
 mod workers;
 mod workflow;
 
-use std::io::Write;
-
 use self::console::Console;
 use crate::args::queue::{DeadCommand, QueueCommand};
 use crate::output::CliError;
 
-pub(crate) fn run(command: &QueueCommand, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
     warnings::review(command);
-    Console::with(out, |console| match command {
+    Console::with(|console| match command {
         QueueCommand::Stats(options) => stats::run(options, console),
         QueueCommand::List(options) => list::run(options, console),
         QueueCommand::Show(options) => show::run(options, console),

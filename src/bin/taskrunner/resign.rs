@@ -1,6 +1,5 @@
 //! `taskrunner resign`: another instance leads.
 
-use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -19,9 +18,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(90);
 const TAKEOVER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) fn run(options: &ResignOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let (group, store) = (options.target.group.as_str(), options.target.store()?);
-    let mut say = |text: &str| print(out, one_line(text));
+    let say = |text: &str| print(one_line(text));
     let mut successor = None;
     if let Some(name) = &options.to {
         let status = group_status(&store, group)?;

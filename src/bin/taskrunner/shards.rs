@@ -1,7 +1,5 @@
 //! `taskrunner shards`: who holds each shard of a group.
 
-use std::io::Write;
-
 use serde_json::{Value, json};
 use taskrunner::election::{ShardsInspection, inspect_shards};
 
@@ -14,12 +12,12 @@ use crate::status::whole_ms;
 /// The exit status of `--check`.
 const UNHEALTHY: u8 = 3;
 
-pub(crate) fn run(options: &ShardsOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &ShardsOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let found = inspect_shards(&options.target.store()?, group)?;
     match options.format {
-        Format::Json => print(out, as_json(group, &found))?,
-        Format::Text => as_text(group, &found).into_iter().try_for_each(|line| print(out, line))?,
+        Format::Json => print(as_json(group, &found))?,
+        Format::Text => as_text(group, &found).into_iter().try_for_each(print)?,
     }
     let is_healthy = is_covered(&found) && !found.members.iter().any(|member| member.is_failing);
     if options.check && !is_healthy { Err(CliError::Status(UNHEALTHY)) } else { Ok(()) }

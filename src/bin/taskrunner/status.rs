@@ -1,6 +1,5 @@
 //! `taskrunner status`: a group's leader, standbys and last run.
 
-use std::io::Write;
 use std::time::{Duration, SystemTime};
 
 use taskrunner::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
@@ -14,14 +13,14 @@ use crate::text::{instance_name, span};
 const CHECK_FAILED: u8 = 3;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
-pub(crate) fn run(options: &StatusOptions, out: &mut impl Write) -> Result<(), CliError> {
+pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let status = group_status(&options.target.store()?, group)?;
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
         Format::Text => text(group, &status),
     };
-    print_all(out, &lines)?;
+    print_all(&lines)?;
     if options.check && !passes_check(options, &status)? {
         Err(CliError::Status(CHECK_FAILED))
     } else {

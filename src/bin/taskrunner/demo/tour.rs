@@ -1,7 +1,6 @@
 //! `taskrunner demo --dashboard`: the dashboard over a sample system on a private server.
 
 use std::error::Error;
-use std::io::Write;
 use std::thread;
 
 use taskrunner::election::RedisStore;
@@ -18,7 +17,7 @@ Ctrl-C stops the server and deletes everything.
 The command line works too:";
 
 /// Runs until a signal ends the process.
-pub(super) fn run(listen: &str, out: &mut impl Write) -> Result<(), CliError> {
+pub(super) fn run(listen: &str) -> Result<(), CliError> {
     let server = PrivateServer::start()?;
     let url = server.url();
     let store = RedisStore::open(&url)?;
@@ -28,7 +27,7 @@ pub(super) fn run(listen: &str, out: &mut impl Write) -> Result<(), CliError> {
     charts::fill(&url).map_err(failed)?;
     let shop = shop::Shop::open(&store).map_err(failed)?;
     let _jobs = jobs::start(&store).map_err(failed)?;
-    print(out, format!("Open {}\n\n{INTRODUCTION}\n  taskrunner groups --redis {url}", dashboard.url()))?;
+    print(format!("Open {}\n\n{INTRODUCTION}\n  taskrunner groups --redis {url}", dashboard.url()))?;
     loop {
         server.check()?;
         // The dashboard shows an outage, and the shop carries on after it.

@@ -17,7 +17,6 @@ const REDRAW_EVERY: Duration = Duration::from_millis(500);
 const LOG_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) struct Console<'a> {
-    out: &'a mut dyn Write,
     /// The terminal's columns. `None` if standard output is not a terminal.
     width: Option<usize>,
     /// Locked during every write, so that progress never lands in the middle of other output.
@@ -26,10 +25,7 @@ pub(super) struct Console<'a> {
 
 impl Console<'_> {
     /// Runs a command, while another thread shows its progress.
-    pub(super) fn with(
-        out: &mut impl Write,
-        command: impl FnOnce(&mut Console<'_>) -> Result<(), CliError>,
-    ) -> Result<(), CliError> {
+    pub(super) fn with(command: impl FnOnce(&Console<'_>) -> Result<(), CliError>) -> Result<(), CliError> {
         let progress = &Mutex::default();
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
         let width = size.map(|size| if size.ws_col == 0 { 80 } else { size.ws_col.into() });
@@ -47,19 +43,19 @@ impl Console<'_> {
                 .name("tr-progress".to_owned())
                 .spawn_scoped(scope, show_progress)
                 .map_err(|error| io_error("cannot start a thread", &error))?;
-            command(&mut Console { out, width, progress })
+            command(&Console { width, progress })
         })
     }
 
     /// Prints lines whose control characters are already escaped.
-    pub(super) fn print(&mut self, lines: impl IntoIterator<Item = String>) -> Result<(), CliError> {
+    pub(super) fn print(&self, lines: impl IntoIterator<Item = String>) -> Result<(), CliError> {
         let lines: Vec<_> = lines.into_iter().collect();
         if lines.is_empty() {
             return Ok(());
         }
         let mut progress = lock(self.progress);
         progress.erase();
-        print(&mut self.out, lines.join("\n"))
+        print(lines.join("\n"))
     }
 
     /// Prints a message on standard error. Unlike the log, this waits for a slow reader and drops nothing.

@@ -10,7 +10,7 @@ use crate::json::JsonObject;
 use crate::lines::{Format, unix_us};
 use crate::output::CliError;
 
-pub(super) fn run(options: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
     let found = target.client.delayed(options.limit).map_err(read_error)?;

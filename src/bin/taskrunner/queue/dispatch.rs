@@ -14,7 +14,7 @@ use crate::lines::{Format, unix_us};
 use crate::output::{CliError, io_error, usage};
 use crate::text::counted;
 
-pub(super) fn run(options: &DispatchOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &DispatchOptions, console: &Console<'_>) -> Result<(), CliError> {
     let target =
         Target::with_builder(&options.target, builder(&options.target.target)?.task(options.task.as_str()))?;
     target.refuse_dead_letter_stream()?;
@@ -81,7 +81,7 @@ struct Tally {
 fn from_stdin(
     dispatch: &Dispatch<'_, AnyTask>,
     format: Format,
-    console: &mut Console<'_>,
+    console: &Console<'_>,
 ) -> Result<(), CliError> {
     if io::stdin().is_terminal() {
         console.note("type one JSON payload per line, and press Ctrl-D to finish");
@@ -114,7 +114,7 @@ fn send_lines(
     dispatch: &Dispatch<'_, AnyTask>,
     format: Format,
     tally: &mut Tally,
-    console: &mut Console<'_>,
+    console: &Console<'_>,
 ) -> Result<(), CliError> {
     let mut input = JsonLines::new(io::stdin().lock());
     loop {

@@ -13,7 +13,7 @@ use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
 use crate::text::counted;
 
-pub(super) fn list(options: &ListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn list(options: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
     let found = target.client.failing(options.limit).map_err(read_error)?;
@@ -27,7 +27,7 @@ pub(super) fn list(options: &ListOptions, console: &mut Console<'_>) -> Result<(
     Ok(())
 }
 
-pub(super) fn retry(options: &RetryOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn retry(options: &RetryOptions, console: &Console<'_>) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("retrying tasks");
     let mut missing = Vec::new();

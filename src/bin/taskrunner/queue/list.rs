@@ -18,7 +18,7 @@ use crate::search::SearchText;
 /// The most tasks that the library returns at once.
 pub(super) const PAGE: u32 = 1000;
 
-pub(super) fn run(options: &TaskListOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &TaskListOptions, console: &Console<'_>) -> Result<(), CliError> {
     let (target, format) = (Target::open(&options.list.target)?, options.list.target.format);
     let selection = target.select(console)?;
     let mut pages = Pages::new(&target, &selection.queues, options)?;

@@ -14,7 +14,7 @@ use crate::lines::{Format, one_line};
 use crate::output::CliError;
 use crate::text::{counted, span};
 
-pub(super) fn run(options: &QueueOptions, console: &mut Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &QueueOptions, console: &Console<'_>) -> Result<(), CliError> {
     let target = Target::open(options)?;
     let mut instances = target.inspector.instances().map_err(read_error)?;
     if options.names_queue() {

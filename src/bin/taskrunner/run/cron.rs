@@ -13,7 +13,6 @@ mod register;
 mod shell;
 mod syntax;
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
@@ -41,12 +40,12 @@ const LOGIN_WAIT: Duration = Duration::from_secs(2);
 /// How long the last leases may take to be released.
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
-pub(crate) fn run(options: &CronOptions, out: &mut impl Write) -> Result<ExitCode, CliError> {
+pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
     let keepers =
         Arc::new(Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?);
     match options.group.as_deref().filter(|_| !options.check) {
         Some(group) => serve(options, group, keepers).map(|signal| EarlyExit::Signal(signal).exit()),
-        None => listing::print(&CrontabFile::new(options, keepers).load()?, out).map(|()| ExitCode::SUCCESS),
+        None => listing::print(&CrontabFile::new(options, keepers).load()?).map(|()| ExitCode::SUCCESS),
     }
 }
 

@@ -1,6 +1,5 @@
 //! `taskrunner cron --check`.
 
-use std::io::Write;
 use std::time::SystemTime;
 
 use jiff::Timestamp;
@@ -10,7 +9,7 @@ use crate::output::{CliError, print_all};
 use crate::record::table;
 
 /// Commands are left out, since they can hold passwords.
-pub(super) fn print(crontab: &Crontab, out: &mut impl Write) -> Result<(), CliError> {
+pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
     let row = |job: &CronJob| {
         let schedule = &job.timetable.schedule;
         let times =
@@ -26,5 +25,5 @@ pub(super) fn print(crontab: &Crontab, out: &mut impl Write) -> Result<(), CliEr
             Vec::from_iter(local).join(", "),
         ]
     };
-    print_all(out, &table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)))
+    print_all(&table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)))
 }
