@@ -8,7 +8,7 @@ use crate::lines::Format;
 use crate::output::CliError;
 use crate::text::counted;
 
-pub(super) fn run(options: &AdmitOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     target.require()?;
     console.begin("admitting tasks");

@@ -7,7 +7,7 @@ use crate::args::queue::ListOptions;
 use crate::lines::Format;
 use crate::output::CliError;
 
-pub(super) fn run(options: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let (selection, mut found) = (target.select(console)?, Vec::new());
     console.begin("listing batches");

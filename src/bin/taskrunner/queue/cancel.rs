@@ -12,7 +12,7 @@ use crate::output::CliError;
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
     the final task then runs if the batch is sealed";
 
-pub(super) fn run(options: &CancelOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let (queue, mut missing) = (target.queue(), Vec::new());
     console.begin("cancelling tasks");

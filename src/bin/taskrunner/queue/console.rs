@@ -16,34 +16,34 @@ const REDRAW_EVERY: Duration = Duration::from_millis(500);
 /// How often progress is appended to a pipe or file.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) struct Console<'a> {
+pub(super) struct Console {
     /// The terminal's columns. `None` if standard output is not a terminal.
     width: Option<usize>,
     /// Locked during every write, so that progress never lands in the middle of other output.
-    progress: &'a Mutex<ProgressLine>,
+    progress: Mutex<ProgressLine>,
 }
 
-impl Console<'_> {
+impl Console {
     /// Runs a command, while another thread shows its progress.
-    pub(super) fn with(command: impl FnOnce(&Console<'_>) -> Result<(), CliError>) -> Result<(), CliError> {
-        let progress = &Mutex::default();
+    pub(super) fn with(command: impl FnOnce(&Console) -> Result<(), CliError>) -> Result<(), CliError> {
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
         let width = size.map(|size| if size.ws_col == 0 { 80 } else { size.ws_col.into() });
+        let console = &Self { width, progress: Mutex::default() };
         thread::scope(|scope| {
             let (_running, finished) = bounded::<()>(0);
             let show_progress = move || {
                 let is_terminal = io::stderr().is_terminal();
                 let period = if is_terminal { REDRAW_EVERY } else { LOG_EVERY };
                 while finished.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
-                    lock(progress).draw(is_terminal);
+                    console.progress().draw(is_terminal);
                 }
-                lock(progress).erase();
+                console.progress().erase();
             };
             thread::Builder::new()
                 .name("tr-progress".to_owned())
                 .spawn_scoped(scope, show_progress)
                 .map_err(|error| io_error("cannot start a thread", &error))?;
-            command(&Console { width, progress })
+            command(console)
         })
     }
 
@@ -53,21 +53,21 @@ impl Console<'_> {
         if lines.is_empty() {
             return Ok(());
         }
-        let mut progress = lock(self.progress);
+        let mut progress = self.progress();
         progress.erase();
         print(lines.join("\n"))
     }
 
     /// Prints a message on standard error. Unlike the log, this waits for a slow reader and drops nothing.
     pub(super) fn note(&self, message: &str) {
-        let mut progress = lock(self.progress);
+        let mut progress = self.progress();
         progress.erase();
         write_stderr(&format!("taskrunner: {}\n", one_line(&redact(message.to_owned()))));
     }
 
     /// Ends the progress display, and reads the user's answer to a question.
     pub(super) fn ask(&self, question: &str) -> Result<String, CliError> {
-        std::mem::take(&mut *lock(self.progress)).erase();
+        std::mem::take(&mut *self.progress()).erase();
         write_stderr(&one_line(&redact(question.to_owned())));
         let answer = io::stdin().lines().next().transpose();
         answer.map(Option::unwrap_or_default).map_err(|error| io_error("cannot read standard input", &error))
@@ -75,13 +75,13 @@ impl Console<'_> {
 
     /// Names the operation to show if the command takes long.
     pub(super) fn begin(&self, operation: &'static str) {
-        let mut progress = lock(self.progress);
+        let mut progress = self.progress();
         (progress.operation, progress.done) = (Some((operation, Instant::now())), None);
     }
 
     /// Sets how many tasks the operation has handled.
     pub(super) fn advance(&self, done: u64) {
-        lock(self.progress).done = Some(done);
+        self.progress().done = Some(done);
     }
 
     /// Joins and escapes both parts. On a terminal, the payload is truncated to fit the line; `columns` never is.
@@ -95,6 +95,10 @@ impl Console<'_> {
             }
             _ => columns + &payload,
         }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, ProgressLine> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -127,10 +131,6 @@ impl ProgressLine {
             self.drawn = 0;
         }
     }
-}
-
-fn lock(progress: &Mutex<ProgressLine>) -> MutexGuard<'_, ProgressLine> {
-    progress.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn write_stderr(text: &str) {

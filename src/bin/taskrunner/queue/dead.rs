@@ -16,7 +16,7 @@ use crate::lines::{Format, one_line};
 use crate::output::CliError;
 use crate::text::counted;
 
-pub(super) fn list(options: &DeadListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), CliError> {
     let DeadListOptions { which, list } = options;
     let (target, format) = (Target::open(&list.target)?, list.target.format);
     let filter = which.filter().unwrap_or_else(DeadLetterFilter::all);
@@ -38,7 +38,7 @@ pub(super) fn list(options: &DeadListOptions, console: &Console<'_>) -> Result<(
     Ok(())
 }
 
-pub(super) fn requeue(options: &DeadChangeOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
     if options.dry_run {
         return dry_run("requeue", &target, options, console);
@@ -68,7 +68,7 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &Console<'_>) -> Res
     }
 }
 
-pub(super) fn delete(options: &DeadChangeOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
     if options.dry_run {
         return dry_run("delete", &target, options, console);
@@ -85,7 +85,7 @@ fn dry_run(
     action: &str,
     target: &Target<'_>,
     options: &DeadChangeOptions,
-    console: &Console<'_>,
+    console: &Console,
 ) -> Result<(), CliError> {
     console.begin("counting dead letters");
     let tasks = target.client.count_dead_letters(&options.filter()?).map_err(read_error)?;
@@ -109,7 +109,7 @@ fn print_outcome(
     json: JsonObject,
     target: &Target<'_>,
     options: &DeadChangeOptions,
-    console: &Console<'_>,
+    console: &Console,
 ) -> Result<(), CliError> {
     if options.target.format == Format::Json {
         console.print([json.field("queue", target.queue()).end()])?;
@@ -121,7 +121,7 @@ fn print_outcome(
     Ok(())
 }
 
-fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console<'_>) {
+fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console) {
     if is_empty {
         target.note_if_missing(console);
     }

@@ -7,7 +7,7 @@ use super::text::{UNREADABLE, short, without_task};
 use crate::json::JsonObject;
 use crate::lines::{Format, one_line};
 
-pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &Console<'_>) -> Vec<String> {
+pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &Console) -> Vec<String> {
     let DeadLetter { id, task_id, task, attempts, error, payload, message, .. } = letter;
     if format == Format::Json {
         let object = JsonObject::new("id", id.as_str())

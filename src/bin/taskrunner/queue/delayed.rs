@@ -10,7 +10,7 @@ use crate::json::JsonObject;
 use crate::lines::{Format, unix_us};
 use crate::output::CliError;
 
-pub(super) fn run(options: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
     let found = target.client.delayed(options.limit).map_err(read_error)?;
@@ -25,7 +25,7 @@ pub(super) fn run(options: &ListOptions, console: &Console<'_>) -> Result<(), Cl
     Ok(())
 }
 
-fn line(entry: &DelayedTaskInfo, queue: &str, format: Format, console: &Console<'_>) -> String {
+fn line(entry: &DelayedTaskInfo, queue: &str, format: Format, console: &Console) -> String {
     let DelayedTaskInfo { task, id, due, payload, entry, .. } = entry;
     if format == Format::Json {
         return JsonObject::new("due_us", due.map(unix_us))

@@ -14,7 +14,7 @@ use crate::lines::{Format, unix_us};
 use crate::output::{CliError, io_error, usage};
 use crate::text::counted;
 
-pub(super) fn run(options: &DispatchOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), CliError> {
     let target =
         Target::with_builder(&options.target, builder(&options.target.target)?.task(options.task.as_str()))?;
     target.refuse_dead_letter_stream()?;
@@ -59,7 +59,7 @@ fn prepare<'a>(
 }
 
 /// Dispatching before the first instance starts is allowed, but a mistyped name looks the same.
-fn warn_if_unserved(target: &Target<'_>, console: &Console<'_>) {
+fn warn_if_unserved(target: &Target<'_>, console: &Console) {
     // A producer may lack permission to read this, and the dispatch reports an outage itself.
     let Ok(stats) = target.client.stats() else { return };
     if let Some(reason) = target.why_missing(&stats) {
@@ -78,11 +78,7 @@ struct Tally {
     last_line: u64,
 }
 
-fn from_stdin(
-    dispatch: &Dispatch<'_, AnyTask>,
-    format: Format,
-    console: &Console<'_>,
-) -> Result<(), CliError> {
+fn from_stdin(dispatch: &Dispatch<'_, AnyTask>, format: Format, console: &Console) -> Result<(), CliError> {
     if io::stdin().is_terminal() {
         console.note("type one JSON payload per line, and press Ctrl-D to finish");
     } else {
@@ -114,7 +110,7 @@ fn send_lines(
     dispatch: &Dispatch<'_, AnyTask>,
     format: Format,
     tally: &mut Tally,
-    console: &Console<'_>,
+    console: &Console,
 ) -> Result<(), CliError> {
     let mut input = JsonLines::new(io::stdin().lock());
     loop {
@@ -148,7 +144,7 @@ fn send_lines(
 }
 
 /// Reports consecutive lines with the same outcome as one range.
-fn note_failures(failures: &[(u64, Error)], console: &Console<'_>) {
+fn note_failures(failures: &[(u64, Error)], console: &Console) {
     let outcome = |error: &Error| match error.kind() {
         ErrorKind::Unknown => "may or may not have been dispatched",
         _ => "not dispatched",

@@ -13,7 +13,7 @@ use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
 use crate::text::counted;
 
-pub(super) fn list(options: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
     let found = target.client.failing(options.limit).map_err(read_error)?;
@@ -27,7 +27,7 @@ pub(super) fn list(options: &ListOptions, console: &Console<'_>) -> Result<(), C
     Ok(())
 }
 
-pub(super) fn retry(options: &RetryOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn retry(options: &RetryOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("retrying tasks");
     let mut missing = Vec::new();
@@ -54,7 +54,7 @@ pub(super) fn retry(options: &RetryOptions, console: &Console<'_>) -> Result<(),
     )))
 }
 
-fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console<'_>) {
+fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console) {
     if is_empty {
         target.note_if_missing(console);
     }
@@ -73,7 +73,7 @@ fn json(failing: &FailingTask, queue: &str) -> String {
         .end()
 }
 
-fn text(failing: &FailingTask, queue: &str, console: &Console<'_>) -> [String; 2] {
+fn text(failing: &FailingTask, queue: &str, console: &Console) -> [String; 2] {
     let FailingTask { id, task, error, due, payload, .. } = failing;
     let left = due.map(|due| due.duration_since(SystemTime::now()).unwrap_or_default());
     let due = left.map_or_else(|| "never".to_owned(), |left| format!("in {}", short(left)));

@@ -10,7 +10,7 @@ use crate::lines::Format;
 use crate::output::CliError;
 use crate::text::counted;
 
-pub(super) fn run(options: &QueueOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(options)?;
     let selection = target.select(console)?;
     console.begin("handing tasks over");

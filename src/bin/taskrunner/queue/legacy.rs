@@ -20,7 +20,7 @@ pub(super) type LegacyLookup = Result<Option<LegacyQueue>, Error>;
 /// Long enough for an entry that is too large for the leader's call limit.
 const MIGRATE_CALL_LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) fn migrate(options: &MigrateOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn migrate(options: &MigrateOptions, console: &Console) -> Result<(), CliError> {
     let queue = Queue::default().delete_on_ack(!options.keep_acknowledged);
     let client =
         builder(&options.target)?.queue(queue).call_limit(MIGRATE_CALL_LIMIT).connect().map_err(usage)?;
@@ -33,7 +33,7 @@ pub(super) fn migrate(options: &MigrateOptions, console: &Console<'_>) -> Result
 }
 
 /// `queue failed`. Its prefix used to default to `default`, so without `--prefix` it also lists the letters there.
-pub(super) fn failed(list: &ListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn failed(list: &ListOptions, console: &Console) -> Result<(), CliError> {
     let options = &list.target;
     let read = |client: &Client| -> Result<Vec<_>, CliError> {
         let letters = client.dead_letters(&DeadLetterFilter::all(), list.limit).map_err(read_error)?;

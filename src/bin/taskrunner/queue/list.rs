@@ -18,7 +18,7 @@ use crate::search::SearchText;
 /// The most tasks that the library returns at once.
 pub(super) const PAGE: u32 = 1000;
 
-pub(super) fn run(options: &TaskListOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &TaskListOptions, console: &Console) -> Result<(), CliError> {
     let (target, format) = (Target::open(&options.list.target)?, options.list.target.format);
     let selection = target.select(console)?;
     let mut pages = Pages::new(&target, &selection.queues, options)?;
@@ -145,7 +145,7 @@ impl<'a> Pages<'a> {
 }
 
 /// A row for each task, with its limit or error below it. `widths` carries the columns over from page to page.
-fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: &Console<'_>) -> Vec<String> {
+fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: &Console) -> Vec<String> {
     /// A longer cell shifts only its own row.
     const WIDEST: usize = 40;
     let header = ["ID", "QUEUE", "STATE", "WHEN"].map(str::to_owned);

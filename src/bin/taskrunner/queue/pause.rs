@@ -7,7 +7,7 @@ use crate::json::JsonObject;
 use crate::lines::Format;
 use crate::output::CliError;
 
-pub(super) fn pause(options: &PauseOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn pause(options: &PauseOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     // A mistyped name must not look like a successful pause.
     if !options.force {
@@ -19,7 +19,7 @@ pub(super) fn pause(options: &PauseOptions, console: &Console<'_>) -> Result<(),
     Ok(())
 }
 
-pub(super) fn resume(options: &QueueOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn resume(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(options)?;
     let changed = target.inspector.resume(target.queue()).map_err(write_error)?;
     if !changed {

@@ -14,7 +14,7 @@ use crate::lines::Format;
 use crate::output::{CliError, usage};
 use crate::text::counted;
 
-pub(super) fn run(options: &PurgeOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
     if !(options.yes || options.dry_run || can_ask) {

@@ -12,7 +12,7 @@ use crate::json::JsonObject;
 use crate::lines::{Format, one_line, unix_us};
 use crate::output::CliError;
 
-pub(super) fn run(options: &ScheduleOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &ScheduleOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     if let (Some(action), Some(name)) = (options.action, &options.name) {
         return console

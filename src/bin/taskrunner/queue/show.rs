@@ -16,7 +16,7 @@ use crate::output::CliError;
 use crate::record::timestamp;
 use crate::text::span;
 
-pub(super) fn run(options: &ShowOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &ShowOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let (selection, mut found) = (target.select(console)?, Vec::new());
     console.begin("searching");

@@ -16,7 +16,7 @@ use crate::output::CliError;
 use crate::status::whole_ms;
 use crate::text::counted;
 
-pub(super) fn run(options: &StatsOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let found = target.client.stats().map_err(read_error)?;
     let left = target.client.legacy_queue();

@@ -24,11 +24,7 @@ struct QueueSummary {
 }
 
 impl Summary {
-    pub(super) fn read(
-        target: &Target<'_>,
-        stuck_after: Duration,
-        console: &Console<'_>,
-    ) -> Result<Self, Error> {
+    pub(super) fn read(target: &Target<'_>, stuck_after: Duration, console: &Console) -> Result<Self, Error> {
         let (snapshot, is_listed) = (target.inspector.snapshot()?.stuck_after(stuck_after), target.lists()?);
         let (mut problems, now, mut queues) = (snapshot.problems(), problems::now(&snapshot), Vec::new());
         let is_known = snapshot.groups.iter().any(|group| group.status.exists);

@@ -99,7 +99,7 @@ impl<'a> Target<'a> {
     }
 
     /// The queue that the user named, or else all of them. Fails if that queue or the group does not exist.
-    pub(super) fn select(&self, console: &Console<'_>) -> Result<Selection, CliError> {
+    pub(super) fn select(&self, console: &Console) -> Result<Selection, CliError> {
         if self.options.names_queue() {
             return Ok(Selection { queues: vec![self.require()?.queue], outcome: Ok(()) });
         }
@@ -155,19 +155,14 @@ impl<'a> Target<'a> {
     }
 
     /// Follows an empty result with a note if the queue does not exist. The result stands if that cannot be checked.
-    pub(super) fn note_if_missing(&self, console: &Console<'_>) {
+    pub(super) fn note_if_missing(&self, console: &Console) {
         if let Some(reason) = self.client.stats().ok().and_then(|stats| self.why_missing(&stats)) {
             console.note(&reason);
         }
     }
 
     /// After a command that fell back on the default queue, points out the other queues that match.
-    pub(super) fn note_other_queues(
-        &self,
-        console: &Console<'_>,
-        that: &str,
-        matches: impl Fn(&Stats) -> bool,
-    ) {
+    pub(super) fn note_other_queues(&self, console: &Console, that: &str, matches: impl Fn(&Stats) -> bool) {
         if self.options.names_queue() {
             return;
         }

@@ -14,7 +14,7 @@ use crate::lines::{Format, one_line};
 use crate::output::CliError;
 use crate::text::{counted, span};
 
-pub(super) fn run(options: &QueueOptions, console: &Console<'_>) -> Result<(), CliError> {
+pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(options)?;
     let mut instances = target.inspector.instances().map_err(read_error)?;
     if options.names_queue() {
@@ -45,7 +45,7 @@ fn json(instance: &InstanceInfo) -> String {
         .end()
 }
 
-fn text(instance: &InstanceInfo, console: &Console<'_>) -> Vec<String> {
+fn text(instance: &InstanceInfo, console: &Console) -> Vec<String> {
     let InstanceInfo { id, host, queues, running, .. } = instance;
     let role = if instance.is_leader { "leader" } else { "follower" };
     let mut lines = vec![
