@@ -33,6 +33,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     })
 }
 
+/// Whether only white space separates two numbers, as in `1 30s`, which [`duration`] reads as `130s`.
+pub(super) fn joins_numbers(text: &str) -> bool {
+    let words = Vec::from_iter(text.split_whitespace());
+    words.windows(2).any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric))
+}
+
 pub(super) fn grace_period(text: &str) -> Result<Duration, String> {
     Ok(duration(text)?.min(LONGEST_GRACE))
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Command};
 
+use super::values::joins_numbers;
 use crate::secrets::{self, MASK};
 
 /// Checks every value of the chosen subcommand, and hides misplaced secrets from all later output.
@@ -42,12 +43,9 @@ fn review_duration(option: &str, text: &str, duration: Duration) {
             "{option} {text}: M means months; write {minutes} for minutes, or {months} if you mean months"
         );
     }
-    let words: Vec<_> = text.split_whitespace().collect();
-    if words
-        .windows(2)
-        .any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric))
-    {
-        log::warn!("{option} {text} is read as {}; give each number a unit", words.concat());
+    if joins_numbers(text) {
+        let joined = String::from_iter(text.split_whitespace());
+        log::warn!("{option} {text} is read as {joined}; give each number a unit");
     }
     if option == "--once-per" && duration.is_zero() {
         log::warn!("--once-per is zero, so every machine may run the command; set it to the job's interval");

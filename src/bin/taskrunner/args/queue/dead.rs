@@ -6,6 +6,7 @@ use clap::Subcommand;
 use taskrunner::runner::DeadLetterFilter;
 
 use super::{ListOptions, QUEUE_NOTES, QueueOptions};
+use crate::args::values::joins_numbers;
 use crate::args::{duration, usage};
 use crate::output::CliError;
 
@@ -125,17 +126,14 @@ impl DeadChangeOptions {
 }
 
 /// Refuses the spellings that parse as a much longer time than people mean, where that would delete more.
-fn unambiguous_age(text: &str) -> Result<Duration, String> {
-    let (age, words) = (duration(text)?, text.split_whitespace().collect::<Vec<_>>());
-    let text = words.concat();
+fn unambiguous_age(written: &str) -> Result<Duration, String> {
+    let age = duration(written)?;
+    let text = String::from_iter(written.split_whitespace());
     if text.contains('M') {
         let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
         return Err(format!("M is ambiguous; write {minutes} for minutes or {months} for months"));
     }
-    if words
-        .windows(2)
-        .any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric))
-    {
+    if joins_numbers(written) {
         return Err(format!("this would be read as {text}; give each number a unit"));
     }
     Ok(age)
