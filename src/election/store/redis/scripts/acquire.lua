@@ -1,6 +1,7 @@
 -- Tries to win the lease.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
+-- Returns 'won', the token and the time (µs); what includes/held.lua returns; or 'ghost' for an outdated attempt.
 --#include "includes/follow.lua"
 
 local lease, term_key = unpack(KEYS)

@@ -1,5 +1,6 @@
 -- Reads who holds the lease. Writes nothing, so it also works for a user without the right to write.
 -- KEYS: lease, term.
+-- Returns 'vacant', or what includes/held.lua returns.
 --#include "includes/held.lua"
 --#include "includes/unconfirmed.lua"
 

@@ -1,6 +1,7 @@
 -- Records why the latest term has failed, if it has this id and token. store/record.rs has the format.
 -- KEYS: lease, term.
 -- ARGV: id, token, reason, error.
+-- Returns 'recorded', or 'ghost' if a later term has begun.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/streak.lua"

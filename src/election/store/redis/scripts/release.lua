@@ -1,6 +1,8 @@
 -- Deletes the lease, if this id holds it with this token. Then wakes the successor, or else all followers.
 -- KEYS: lease, term.
 -- ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended.
+-- Returns 'handed' if it has woken a successor; 'released', and any error of PUBLISH; 'vacant'; or what
+-- includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"

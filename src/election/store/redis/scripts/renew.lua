@@ -1,6 +1,7 @@
 -- Sets the lease's expiry again, if this id holds the lease with this token. Never creates a lease.
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms).
+-- Returns 'renewed' or 'resign', and the time that was left (ms); 'vacant'; or what includes/held.lua returns.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 

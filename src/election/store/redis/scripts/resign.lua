@@ -1,6 +1,7 @@
 -- Asks the leader to step down. It reads the request with its next renewal. A Go instance has no token and reads none.
 -- KEYS: lease, term.
 -- ARGV: the successor's id, or nothing.
+-- Returns 'vacant', or what includes/held.lua returns.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 

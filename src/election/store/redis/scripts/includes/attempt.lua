@@ -66,6 +66,7 @@ local function acquire(lease, term_key, caller, holder, park)
     local is_known, gives_way = pcall(is_reserved, lease, term_key, caller, last_token, now_ms)
     if is_known and gives_way then
       pcall(record_standby, term_key, caller, 50)
+      -- It reads as a lease that nobody leads with for 50 ms, so that the caller soon tries again.
       return {'held', 'hold/', 50, ''}
     end
   end
@@ -82,7 +83,7 @@ local function acquire(lease, term_key, caller, holder, park)
     redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', caller.longest)
     if caller.replicas ~= '0' then redis.call('HSET', term_key, 'unconfirmed', token) end
   elseif term[4] or term[5] or term[6] or term[7] then
-    -- This instance is not strict, so the next one that is strict must park the lease first.
+    -- Only strict mode writes those four fields. This instance is not strict, so the next one that is must park the lease.
     redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
   end
   if caller.metadata ~= '' then redis.call('HSET', term_key, 'metadata', caller.metadata:sub(2), 'metadata_by', id) end

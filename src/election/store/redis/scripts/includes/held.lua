@@ -3,8 +3,10 @@ local function is_parked(holder)
   return string.sub(holder, 1, 5) == 'hold/'
 end
 
--- The reply that somebody holds the lease, or that it is parked. The term key belongs to an earlier holder if the
--- present one is a Go instance, and says nothing about a leader if the lease is parked.
+-- The reply that somebody holds the lease, or that it is parked: 'held', the lease's value, its PTTL, and the token or
+-- ''. A token is followed by the holder's replicas, longest ttl and ttl, and by any metadata in a list.
+-- The term key belongs to an earlier holder if the present one is a Go instance, and says nothing about a leader if the
+-- lease is parked.
 local function held(lease, term_key, holder)
   local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by')
   local left = redis.call('PTTL', lease)

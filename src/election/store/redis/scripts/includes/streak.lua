@@ -1,4 +1,4 @@
--- The terms that have failed in a row. record/streak.rs has the format and the rule. Times are in µs.
+-- The terms that have failed in a row. records/streak.rs has the format and the rule. Times are in µs.
 --#include "../../../../../lua/time.lua"
 
 local SHORT_TERM, LONG_TERM, LONG_PAUSE, KEPT_ERRORS = 60000000, 3600000000, 300000000, 10
