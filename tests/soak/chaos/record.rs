@@ -132,11 +132,12 @@ pub(super) enum Event {
     },
     /// The test has stopped waiting for the queues.
     Drained,
-    /// A critical problem that was still reported when the test stopped waiting.
+    /// A critical problem that was still reported when the test stopped waiting. It was read after `since`.
     Problem {
         kind: String,
         group: Option<String>,
         text: String,
+        since: u64,
     },
     /// A process has done something that no fault explains, or a wait after the faults has timed out.
     Trouble(String),

@@ -121,8 +121,9 @@ fn work_left(monitor: &Monitor, cancels: bool) -> Result<Vec<String>, Box<dyn Er
 }
 
 fn record_problems(setup: &Setup, monitor: &Monitor) {
-    let mut found = Ok(Vec::new());
+    let (mut found, mut since) = (Ok(Vec::new()), 0);
     wait(setup, || {
+        since = now_us();
         found = monitor.snapshot().map(|snapshot| snapshot.stuck_after(STUCK_AFTER).problems());
         let Ok(problems) = &mut found else { return false };
         problems.retain(|problem| problem.severity == Severity::Critical);
@@ -134,7 +135,8 @@ fn record_problems(setup: &Setup, monitor: &Monitor) {
     match found {
         Ok(problems) => problems.into_iter().for_each(|it| {
             let text = format!("{}. {}", it.summary, it.cause);
-            setup.recorder.add(Event::Problem { kind: format!("{:?}", it.kind), group: it.group, text });
+            let kind = format!("{:?}", it.kind);
+            setup.recorder.add(Event::Problem { kind, group: it.group, text, since });
         }),
         Err(error) => setup.recorder.add(Event::Trouble(format!("the problems cannot be read: {error}"))),
     }

@@ -17,7 +17,8 @@ pub(super) struct Terms(BTreeMap<String, Vec<Term>>);
 #[derive(Debug)]
 pub(super) struct Term {
     by: String,
-    token: u64,
+    /// It is also the time of its win.
+    pub(super) token: u64,
     /// When its job found it valid.
     pub(super) valid: Span,
     /// Its end according to `on_demote`.

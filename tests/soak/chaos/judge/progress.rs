@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::leaders::Terms;
+use super::leaders::{Term, Terms};
 use super::losses::Losses;
 use super::{Figures, Verdict, exceptions};
 use crate::chaos::instance::{HEARTBEAT, JOBS, Job};
@@ -65,11 +65,12 @@ pub(super) fn judge(
         }
     }
     for line in lines {
-        if let Event::Problem { kind, group, text } = &line.event {
+        if let Event::Problem { kind, group, text, since } = &line.event {
             let job =
                 JOBS.iter().find(|job| kind.starts_with("Failing") && group.as_deref() == Some(job.group));
             let names = job.into_iter().flat_map(Job::names).filter(|name| text.contains(name));
-            let holds = names.map(|name| is_unproven(terms, &name)).reduce(|a, b| a && b) == Some(true);
+            let holds =
+                names.map(|name| is_unproven(terms, &name, *since)).reduce(|a, b| a && b) == Some(true);
             verdict.broken(holds.then_some(exceptions::RECENT_FAILURES), format!("outdated problem: {text}"));
         }
     }
@@ -83,12 +84,38 @@ fn stalled(lines: &[Line], within: Span) -> u64 {
     stalls.map(Span::length).sum()
 }
 
-/// Whether the job's term is too young to end its streak of failures. Redis may have missed the last few of those.
-fn is_unproven(terms: &Terms, job: &str) -> bool {
+/// Whether the job's term was too young at this time to end its streak of failures. Redis may have missed the last few of those.
+fn is_unproven(terms: &Terms, job: &str, at: u64) -> bool {
     let terms = terms.of(job);
-    let longest_failed =
-        terms.iter().filter(|term| term.has_failed).rev().take(5).map(|term| term.span().length()).max();
-    longest_failed
-        .zip(terms.last())
-        .is_some_and(|(failed, term)| term.valid.length() < us(STUCK_AFTER).max(2 * failed) + us(2 * SECOND))
+    let failed = terms.iter().enumerate().filter(|(_, term)| term.has_failed);
+    let lengths = failed.rev().take(5).map(|(index, term)| recorded_length(term, terms.get(index + 1)));
+    lengths.max().zip(terms.last()).is_some_and(|(failed, term)| {
+        Span { to: at.min(term.valid.to), ..term.valid }.length() <= us(STUCK_AFTER).max(2 * failed)
+    })
+}
+
+/// The most that Redis can have recorded as the length of a failed term. It counts from the win until it hears of the
+/// failure, which a fault can delay until the next term begins.
+fn recorded_length(term: &Term, next: Option<&Term>) -> u64 {
+    Span { from: term.token, to: term.span().to.max(next.map_or(0, |next| next.valid.from)) }.length()
+}
+
+#[test]
+fn a_report_of_failures_holds_until_a_term_is_twice_as_long_as_redis_has_seen_the_failed_one() {
+    let (job, seconds) = ("work", |count: u32| us(count * SECOND));
+    let led = |won, from, to| {
+        let span = Span { from: seconds(from), to: seconds(to) };
+        Event::Led { job: job.into(), token: seconds(won), span, deadline: span.to, is_working: true }
+    };
+    let failure = Event::Demoted {
+        job: job.into(),
+        token: seconds(1),
+        ended: seconds(11),
+        reason: "WorkFailed".into(),
+    };
+    // The job has run for 9 s. Redis has counted up to 12 s, from the win at 1 s until the next term at 13 s.
+    let events = [led(1, 2, 11), failure, led(13, 13, 60)];
+    let mut terms = Terms::default();
+    terms.read(&events.map(|event| Line { at: 0, by: "m0-0".into(), event }));
+    assert_eq!([23, 24, 25].map(|age| is_unproven(&terms, job, seconds(13 + age))), [true, true, false]);
 }
