@@ -138,6 +138,16 @@ fn the_first_lines_of_a_script_name_its_keys_and_arguments() {
 }
 
 #[test]
+fn no_script_depends_on_the_number_of_keys_that_a_queue_has() {
+    let has_late_position = |line: &&str| {
+        (10..100).any(|at| line.contains(&format!("KEYS[{at}]")) || line.contains(&format!("KEYS, {at})")))
+    };
+    assert_no_lines(|source| {
+        source.code().filter(|_| source.text.contains("new_queue(")).filter(has_late_position).collect()
+    });
+}
+
+#[test]
 fn one_file_reads_the_clock_and_one_appends_tasks() {
     // The other two add dead letters, and test a permission.
     let appending = ["includes/append.lua", "dead/letters.lua", "includes/access.lua"];

@@ -8,7 +8,7 @@
 --#include "swap.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local sent_keys, sent_window, tasks = slice(KEYS, 20), ARGV[6], cmsgpack.unpack(ARGV[7])
+local sent_keys, sent_window, tasks = slice(KEYS, OWN), ARGV[6], cmsgpack.unpack(ARGV[7])
 
 local swapped = not sent_keys[1] and queue.retention == '' and swap_tasks(queue, tasks)
 if swapped then return swapped end

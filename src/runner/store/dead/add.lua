@@ -14,7 +14,8 @@
 --#include "letters.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local dead, dead_index, dead_keys, lock_keys = KEYS[20], KEYS[21], open_dead_keys(KEYS[22]), {KEYS[23]}
+local dead, dead_index = KEYS[OWN], KEYS[OWN + 1]
+local dead_keys, lock_keys = open_dead_keys(KEYS[OWN + 2]), {KEYS[OWN + 3]}
 local entry_id, deliveries, consumer, why, added_attempts, known_tag = unpack(ARGV, 6, 11)
 
 local endings = open_endings(queue, lock_keys, dead_keys)

@@ -1,4 +1,8 @@
--- The table `queue` of a script that ends tasks: the first 19 keys and five arguments, from `QueueStore::eval_ending`.
+-- The table `queue` of a script that ends tasks: its first keys and five arguments, from `QueueStore::eval_ending`.
+
+-- The position of the script's first own key.
+local OWN = 20
+
 local function new_queue(keys, arguments)
   return {
     stream = keys[1], limits = keys[2], lanes = keys[3], tasks = keys[4], held = keys[5], timers = keys[6], checks = keys[7],

@@ -19,7 +19,7 @@
 --#include "../workflow/tags.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local lock_keys, channel, values = slice(KEYS, 20), ARGV[6], slice(ARGV, 7)
+local lock_keys, channel, values = slice(KEYS, OWN), ARGV[6], slice(ARGV, 7)
 
 local endings, retries, retries_index = open_endings(queue, lock_keys), queue.retries, queue.retries_index
 local stream, group, deletes = queue.stream, queue.group, queue.deletes

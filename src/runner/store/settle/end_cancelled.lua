@@ -15,7 +15,7 @@
 --#include "places.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local set, set_index = KEYS[20], KEYS[21]
+local set, set_index = KEYS[OWN], KEYS[OWN + 1]
 local place, cursor = ARGV[6], ARGV[7]
 local swept_batches = slice(ARGV, 7)
 

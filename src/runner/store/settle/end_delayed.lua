@@ -8,7 +8,7 @@
 --#include "places.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local set = KEYS[20]
+local set = KEYS[OWN]
 local outcome, why = ARGV[6], ARGV[7]
 local members = slice(ARGV, 8)
 

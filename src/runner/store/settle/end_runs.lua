@@ -17,7 +17,7 @@
 --#include "end.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local dead_keys, lock_keys = open_dead_keys(KEYS[20]), slice(KEYS, 21)
+local dead_keys, lock_keys = open_dead_keys(KEYS[OWN]), slice(KEYS, OWN + 1)
 local values, needs_memory, letter, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', ARGV[8], slice(ARGV, 9)
 
 local STEP, SUCCESS = 8, {'succeeded'}

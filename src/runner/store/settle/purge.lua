@@ -11,7 +11,7 @@
 --#include "places.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local set, set_index = KEYS[20], KEYS[21]
+local set, set_index = KEYS[OWN], KEYS[OWN + 1]
 local state, cursor, keeps = ARGV[6], ARGV[7], ARGV[8] == '1'
 
 local endings = open_endings(queue)

@@ -10,7 +10,7 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local queue = new_queue(slice(KEYS, 3), slice(ARGV, 4, 8))
-local set, values = KEYS[22], slice(ARGV, 9)
+local set, values = KEYS[#fence.keys + OWN], slice(ARGV, 9)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
