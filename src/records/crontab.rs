@@ -1,6 +1,6 @@
 //! The entries of a crontab's record: its machines, and the catalog of its jobs' names.
 
-// Only `cli` exports and writes them. The others parse whole entries, and use some of their fields.
+// Without `cli`, entries are only parsed, and some of their fields are unused.
 #![cfg_attr(not(feature = "cli"), allow(unreachable_pub, dead_code))]
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,10 +1,13 @@
 //! What operators ask of a scheduled command, and what its instances tell each other. Anybody may write these fields.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::fields;
 use super::store::RawRecord;
 use crate::election::Leader;
+
+/// A standby repeats its disagreement three times as often.
+const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
 
 /// For the command line: the rest of a job's record.
 #[doc(hidden)]
@@ -40,6 +43,11 @@ impl RawRecord {
             is_hung: self.has(fields::HUNG, last_start),
             is_abort_requested: self.has(fields::ABORT, last_start),
         }
+    }
+
+    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
+        let (since, (seen, text)) = self.get(fields::DISAGREEMENT)?;
+        (self.now().duration_since(seen).ok()? < DISAGREEMENT_LASTS).then_some((since, text))
     }
 
     pub(crate) fn last_start(&self) -> Option<SystemTime> {

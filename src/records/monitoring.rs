@@ -12,15 +12,6 @@ use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
-/// A standby repeats its disagreement three times as often.
-const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
-
-impl RawRecord {
-    pub(super) fn disagreement(&self) -> Option<(SystemTime, String)> {
-        let (since, (seen, text)) = self.get(fields::DISAGREEMENT)?;
-        (self.now().duration_since(seen).ok()? < DISAGREEMENT_LASTS).then_some((since, text))
-    }
-}
 
 impl GroupStatus {
     /// For the command line: a [disagreement](Self::disagreement) that has outlasted a deploy's minute.

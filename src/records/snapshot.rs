@@ -50,7 +50,6 @@ pub struct GroupStatus {
     /// Since when the schedule has been [paused](crate::election::control_job).
     pub paused_since: Option<SystemTime>,
     /// For the command line: since when a standby has had another schedule or command than the leader, and what differs.
-    #[cfg(feature = "runner")]
     #[doc(hidden)]
     pub disagreement: Option<(SystemTime, String)>,
     #[doc(hidden)]
@@ -159,7 +158,6 @@ impl RawRecord {
                 .filter(|due| !(obeys_pause && paused_since.is_some()) && Some(*due) > job.resumed_at),
             schedule: self.schedule(),
             paused_since,
-            #[cfg(feature = "runner")]
             disagreement: self.disagreement(),
             job,
             error: None,
