@@ -1,7 +1,7 @@
 -- Records why the latest term has failed, if it has this id and token. store/record.rs has the format.
 -- KEYS: lease, term.
 -- ARGV: id, token, reason, error.
--- Returns 'recorded', or 'ghost' if a later term has begun.
+-- Returns 'recorded', or 'ghost' if this is not the latest term.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/streak.lua"

@@ -83,7 +83,8 @@ local function acquire(lease, term_key, caller, holder, park)
     redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', caller.longest)
     if caller.replicas ~= '0' then redis.call('HSET', term_key, 'unconfirmed', token) end
   elseif term[4] or term[5] or term[6] or term[7] then
-    -- Only strict mode writes those four fields. This instance is not strict, so the next one that is must park the lease.
+    -- Strict mode has left `lineage`, `until`, `replicas` or `longest`. This instance is not strict, so the next one that is
+    -- must park the lease first.
     redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
   end
   if caller.metadata ~= '' then redis.call('HSET', term_key, 'metadata', caller.metadata:sub(2), 'metadata_by', id) end
