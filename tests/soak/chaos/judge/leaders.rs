@@ -17,7 +17,7 @@ pub(super) struct Terms(BTreeMap<String, Vec<Term>>);
 #[derive(Debug)]
 pub(super) struct Term {
     by: String,
-    /// It is also the time of its win.
+    /// It is also the time of its win, since no clock is set back here.
     pub(super) token: u64,
     /// When its job found it valid.
     pub(super) valid: Span,

@@ -113,9 +113,18 @@ fn a_report_of_failures_holds_until_a_term_is_twice_as_long_as_redis_has_seen_th
         ended: seconds(11),
         reason: "WorkFailed".into(),
     };
-    // The job has run for 9 s. Redis has counted up to 12 s, from the win at 1 s until the next term at 13 s.
-    let events = [led(1, 2, 11), failure, led(13, 13, 60)];
-    let mut terms = Terms::default();
-    terms.read(&events.map(|event| Line { at: 0, by: "m0-0".into(), event }));
-    assert_eq!([23, 24, 25].map(|age| is_unproven(&terms, job, seconds(13 + age))), [true, true, false]);
+    let verdict_after = |age: u32| {
+        let (text, since) = (job.to_owned(), seconds(13 + age));
+        let problem = Event::Problem { kind: "Failing".into(), group: Some(job.into()), text, since };
+        // The job has run for 9 s. Redis has counted up to 12 s, from the win at 1 s until the next term at 13 s.
+        let events = [led(1, 2, 11), failure.clone(), led(13, 13, 60), Event::Calm, problem];
+        let lines = events.map(|event| Line { at: seconds(60), by: "m0-0".into(), event });
+        let (mut terms, mut verdict) = (Terms::default(), Verdict::default());
+        terms.read(&lines);
+        let losses = Losses::new(crate::chaos::Topology::Single);
+        judge(&lines, &terms, &losses, &mut Figures::default(), &mut verdict);
+        verdict.wrong
+    };
+    assert_eq!(verdict_after(24), [""; 0]);
+    assert_eq!(verdict_after(25), ["outdated problem: work"]);
 }
