@@ -63,7 +63,7 @@ pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use stats::predicted_wait;
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};
 pub(crate) use summary::{CauseKey, LetterTally};
-pub(crate) use suspicion::{CrashRecord, first_gap};
+pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{dispatched_at, due_time, from_unix_ms, millis, unix_ms};

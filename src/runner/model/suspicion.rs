@@ -16,7 +16,7 @@ const CONCLUSIVE: u32 = 4;
 /// The same from its last attempt on, where each further one doubles the waits.
 const CONCLUSIVE_AT_LAST: u32 = 3;
 /// The time in which the suspects of one crashed instance all start.
-const ROUND: Duration = Duration::from_secs(60);
+pub(crate) const SUSPECT_ROUND: Duration = Duration::from_secs(60);
 const SHORTEST_GAP: Duration = Duration::from_millis(100);
 const LONGEST_FIRST_GAP: Duration = Duration::from_secs(6);
 
@@ -73,7 +73,7 @@ impl CrashRecord {
 
 /// The gap of a new suspect.
 pub(crate) fn first_gap(workers: u32) -> Duration {
-    (ROUND / workers.max(1)).clamp(SHORTEST_GAP, LONGEST_FIRST_GAP)
+    (SUSPECT_ROUND / workers.max(1)).clamp(SHORTEST_GAP, LONGEST_FIRST_GAP)
 }
 
 #[cfg(test)]
@@ -82,7 +82,8 @@ mod tests {
 
     /// The gap in seconds of each run of a suspect in company, until it is given up. It crashes after this many seconds.
     fn gaps(retries: u32, crashes_after: u64) -> Vec<u64> {
-        let limits = RetryLimits { retries, callback_tries: 5, callback_pause: ROUND, is_spared: false };
+        let limits =
+            RetryLimits { retries, callback_tries: 5, callback_pause: SUSPECT_ROUND, is_spared: false };
         let (mut record, mut gaps) = (CrashRecord::default(), Vec::new());
         for crashes in 3..99 {
             let counts = Counts { attempts: crashes + 1, crashes, ..Counts::default() };

@@ -68,17 +68,28 @@ pub(super) fn take_turn(
     let extra_attempts = limits.extra_attempts(&counts);
     let will_run = fetched.cancelled_at().is_none() && (extra_attempts == 0 || limits.is_spared);
     // Under a Go leader, ordinary failures look like crashes.
-    if counts.crashes < MIN_CRASHES || !will_run || instance.go_leader().is_some() {
+    if counts.crashes < MIN_CRASHES || instance.go_leader().is_some() {
         return true;
     }
+    let may_go_on = !will_run || start_suspect(instance, queue, fetched, limits);
+    instance.suspects.note_met();
+    may_go_on
+}
+
+/// Returns false if it has handed the suspect back, to wait for its turn.
+fn start_suspect(
+    instance: &Instance,
+    queue: &QueueState,
+    fetched: &FetchedEntry,
+    limits: RetryLimits,
+) -> bool {
+    let counts = fetched.entry().counts();
     // Without its record it starts as a new suspect, which only delays its end.
     let record = queue.store.read_crashes(&mut instance.worker_connection(queue), fetched.entry().task_id());
     let record = record.map_err(|error| instance.report_unless(&instance.exiting, error)).unwrap_or_default();
     let (gap, record) = (record.gap(instance.pool.target(), &counts, limits), record.with_company(&counts));
     match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
-        SuspectStart::Alone
-            if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue, fetched) =>
-        {
+        SuspectStart::Alone if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue) => {
             save_crashes(instance, queue, fetched, CrashRecord { shared: counts.crashes, excused: 0 });
         }
         SuspectStart::Alone => {}
@@ -107,15 +118,11 @@ pub(super) fn take_turn(
     true
 }
 
-/// Whether its queue has another suspect, which may have caused the crashes so far. One in its batch may have just ended.
-fn has_other_suspect(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
-    let is_other =
-        |index: usize| index != fetched.index && fetched.batch.entry(index).counts().crashes >= MIN_CRASHES;
-    (0..fetched.batch.len()).any(is_other)
-        || !queue
-            .store
-            .pending_suspects(&mut instance.worker_connection(queue))
-            .is_ok_and(|all| all.len() <= 1)
+/// Whether another suspect may have caused the crashes so far.
+fn has_other_suspect(instance: &Instance, queue: &QueueState) -> bool {
+    let pending = queue.store.pending_suspects(&mut instance.worker_connection(queue));
+    // In this order: one that has ended here before the server was asked had been noted by then.
+    !pending.is_ok_and(|all| all.len() <= 1) || instance.suspects.has_met_one_lately()
 }
 
 /// Records to which of a queue's suspects a crash would no longer point. Returns the time until the next one is due.

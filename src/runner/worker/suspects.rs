@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::runner::model::CrashRecord;
+use crate::runner::model::{CrashRecord, SUSPECT_ROUND};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 
 #[derive(Debug, Default)]
@@ -37,6 +37,8 @@ struct SuspectList {
     /// In the order of their starts. Each stays until it is settled, since a crash would be charged to it.
     running: Vec<Suspect>,
     starts: u64,
+    /// When a worker last had a suspect, whether or not that started.
+    met_at: Option<Instant>,
 }
 
 impl Suspect {
@@ -73,6 +75,15 @@ impl RunningSuspects {
     pub(super) fn starts_if_open(&self, gap: Duration) -> Option<u64> {
         let list = self.list();
         list.running.last().is_none_or(|last| last.began.elapsed() >= gap).then_some(list.starts)
+    }
+
+    pub(super) fn note_met(&self) {
+        self.list().met_at = Some(Instant::now());
+    }
+
+    /// Whether a suspect has been here so recently that the next one may come from the same crash.
+    pub(super) fn has_met_one_lately(&self) -> bool {
+        self.list().met_at.is_some_and(|at| at.elapsed() < SUSPECT_ROUND)
     }
 
     pub(super) fn is_empty(&self) -> bool {

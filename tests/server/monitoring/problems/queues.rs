@@ -330,8 +330,15 @@ fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
     let shop = Shop::new();
     let ids = orphans(&shop, 2, "3");
     shop.client.cancel(&ids[0]).expect("a reply");
+    // It is reclaimed only after the cancelled task has ended.
+    let set_idle = |ms| {
+        let claim = format!("XCLAIM shop:queue shop shop_dead_1 0 {} IDLE {ms} JUSTID", ids[1]);
+        shop.server.command(&Vec::from_iter(claim.split(' ')))
+    };
+    set_idle(0);
     let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
     shop.wait_until(|stats| stats.length == 1);
+    set_idle(60_000);
     // Its start, which counts a delivery, comes after the record of the other suspect.
     let started = format!("{} (export, 4 deliveries)", ids[1]);
     assert!(shop.reports("crashing", &[&started])["command"].is_null());
