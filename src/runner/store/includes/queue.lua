@@ -1,6 +1,6 @@
 -- The table `queue` of a script that ends tasks: its first keys and five arguments, from `QueueStore::eval_ending`.
 
--- The position of the script's first own key.
+-- The position of the first key after the queue's. Raise it when you add one below.
 local OWN = 20
 
 local function new_queue(keys, arguments)

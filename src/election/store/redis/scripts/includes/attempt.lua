@@ -66,7 +66,7 @@ local function acquire(lease, term_key, caller, holder, park)
     local is_known, gives_way = pcall(is_reserved, lease, term_key, caller, last_token, now_ms)
     if is_known and gives_way then
       pcall(record_standby, term_key, caller, 50)
-      -- It reads as a lease that nobody leads with for 50 ms, so that the caller soon tries again.
+      -- The reply looks like a lease without a leader that ends in 50 ms, so the caller soon tries again.
       return {'held', 'hold/', 50, ''}
     end
   end
