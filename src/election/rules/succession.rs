@@ -13,6 +13,7 @@
 //! group is *unstable*, and chance decides: each of the last [`UNSTABLE_TERMS`] terms, within [`UNSTABLE_PERIOD`], has crashed,
 //! failed or ended within [`SHORT_TERM`]. Short terms that have not failed can be harmless, so they do not count if:
 //!
+//! - The leader has stepped down, or was asked to resign.
 //! - The group records runs, which say whether they have succeeded.
 //! - A rolling deploy explains them: they are no more than the group's instances, or the last leader outranks those before it.
 

@@ -53,6 +53,7 @@ impl PastTerms {
         let is_short = |term: &PastTerm| {
             !self.has_runs
                 && !only_failures
+                && !matches!(term.ending, "stepped_down" | "resigned")
                 && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
         };
         let counts =

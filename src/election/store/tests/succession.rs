@@ -68,6 +68,17 @@ fn priorities_yield_to_short_terms_unless_a_deploy_or_runs_explain_them() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
+fn priorities_hold_however_often_leaders_step_down_or_resign() {
+    for ending in ["stepped_down", "resigned"] {
+        let mut fleet = Fleet::new();
+        (0..9).for_each(|_| fleet.term(1, 1, ending));
+        assert_eq!(fleet.attempt("other", 0, false), None, "{ending}");
+        assert_eq!(fleet.server.command(&["HGET", fleet.caller.group.term(), "unstable"]), Reply::Nil);
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
 fn after_an_outage_an_instance_waits_five_seconds_for_a_higher_priority() {
     for (case, priority, standbys, ending, after_outage, waits) in [
         ("a standby whose entry has expired", 1, 1, "stopped", true, true),
@@ -121,14 +132,18 @@ fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-fn a_clean_term_ends_the_report_of_failures_but_not_that_of_a_restart_loop() {
-    for (ending, terms, is_still_reported) in [("lead_ended", 6, false), ("stopped", 15, true)] {
+fn a_clean_term_ends_the_report_of_failures_and_only_a_step_down_that_of_a_restart_loop() {
+    for (ending, terms, next_ending, is_still_reported) in [
+        ("lead_ended", 6, "stopped", false),
+        ("stopped", 15, "stopped", true),
+        ("stopped", 15, "stepped_down", false),
+    ] {
         let mut fleet = Fleet::new();
         let is_reported =
             |it: &Fleet| it.server.command(&["HEXISTS", it.caller.group.term(), "unstable"]).int() == 1;
         (0..terms).for_each(|_| fleet.term(0, 10, ending));
         assert!(is_reported(&fleet), "{ending}");
-        (0..2).for_each(|_| fleet.term(0, 10, "stopped"));
-        assert_eq!(is_reported(&fleet), is_still_reported, "{ending}");
+        (0..2).for_each(|_| fleet.term(0, 10, next_ending));
+        assert_eq!(is_reported(&fleet), is_still_reported, "{ending}, then {next_ending}");
     }
 }
