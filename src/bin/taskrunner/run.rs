@@ -17,6 +17,7 @@ mod candidate;
 mod capture;
 mod children;
 pub(crate) mod cron;
+mod detached;
 mod exit;
 mod invocation;
 mod job;
@@ -112,6 +113,7 @@ fn invocation(options: &RunOptions) -> Invocation {
     Invocation {
         command,
         background: None,
+        detaches_last_command: false,
         env,
         input: None,
         output_prefix,

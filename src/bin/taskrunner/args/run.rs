@@ -134,6 +134,9 @@ pub(crate) struct KeeperOptions {
     pub(crate) waits_for_background: bool,
 
     #[arg(long)]
+    pub(crate) detaches_last_command: bool,
+
+    #[arg(long)]
     pub(crate) until: u64,
 
     #[arg(last = true, required = true)]

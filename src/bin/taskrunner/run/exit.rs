@@ -28,6 +28,8 @@ pub(crate) enum Ending {
     Exited(ExitStatus),
     /// The same, but processes that it left behind had to be stopped. They may be mere helpers, such as `gpg-agent`.
     Lingered(ExitStatus),
+    /// The command before a crontab line's final `&` has failed. The shell had succeeded, so the run is not retried.
+    DetachedFailed(ExitStatus),
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
@@ -54,7 +56,11 @@ impl Ending {
     pub(super) fn outcome(self) -> RunOutcome {
         match self {
             Self::Exited(status) | Self::Lingered(status) if status.success() => RunOutcome::Succeeded,
-            Self::Exited(_) | Self::Lingered(_) | Self::Aborted | Self::NeedsTerminal => RunOutcome::Failed,
+            Self::Exited(_)
+            | Self::Lingered(_)
+            | Self::DetachedFailed(_)
+            | Self::Aborted
+            | Self::NeedsTerminal => RunOutcome::Failed,
             Self::TimedOut(_) => RunOutcome::TimedOut,
             Self::Stopped(_) | Self::Demoted(_) | Self::KeeperKilled => RunOutcome::Interrupted,
         }
@@ -72,7 +78,10 @@ impl Ending {
 
     pub(super) fn exit(self) -> ExitCode {
         let status = match self {
-            Self::Exited(status) | Self::Lingered(status) | Self::Stopped(status) => {
+            Self::Exited(status)
+            | Self::Lingered(status)
+            | Self::DetachedFailed(status)
+            | Self::Stopped(status) => {
                 return match status.code() {
                     Some(code) => ExitCode::from(code as u8),
                     None => exit_by(status.signal().unwrap_or(SIGTERM)),
@@ -93,6 +102,9 @@ impl fmt::Display for Ending {
             Self::Exited(status) => f.write_str(&status.to_string().replace(':', "")),
             Self::Lingered(status) => {
                 write!(f, "{}; {}", Self::Exited(*status), RunRecord::LEFTOVERS)
+            }
+            Self::DetachedFailed(status) => {
+                write!(f, "{} from the command before the final &", Self::Exited(*status))
             }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),

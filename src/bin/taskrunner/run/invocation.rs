@@ -32,6 +32,8 @@ pub(crate) struct Invocation {
     pub(crate) linger: Duration,
     /// With it, `linger` limits only daemons, and the command's exit status counts however its other processes end.
     pub(crate) background: Option<Arc<Background>>,
+    /// Whether the command is a shell that reports the result of its last command, as `detached` describes.
+    pub(crate) detaches_last_command: bool,
     pub(crate) ttl: Duration,
 }
 

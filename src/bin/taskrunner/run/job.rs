@@ -128,6 +128,7 @@ impl Notifier<'_> {
             input: Some(result.output.as_str().into()),
             timeout: Some(NOTIFY_LIMIT),
             background: self.invocation.background.as_ref().map(|_| Arc::default()),
+            detaches_last_command: false,
             ..self.invocation.clone()
         };
         let invocation = result.due.into_iter().fold(invocation, with_due);

@@ -11,9 +11,10 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
     Pid, Signal, getpgid, getpgrp, kill_current_process_group, kill_process, kill_process_group,
 };
-use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU};
+use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
+use super::detached::DetachSignal;
 use super::link::SupervisorLink;
 use super::processes::{self, Children, KILL_INTERVAL};
 use super::protocol::{Cause, Message, Order, Report, now};
@@ -41,10 +42,12 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
 /// Runs the command, and returns when it and everything below it have ended.
 fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
     processes::adopt_orphans()?;
+    // Registered first, so that it is set by the time the signal wakes this process.
+    let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
     // This process shares the command's group, so it must survive the signals sent there. They only wake it.
     let (signals, wake) = UnixStream::pair()?;
     signals.set_nonblocking(true)?;
-    for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP]) {
+    for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP, SIGURG]) {
         pipe::register(signal, wake.try_clone()?)?;
     }
     let timer = Timer::new()?;
@@ -60,6 +63,8 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         has_terminal: terminal::exists(),
         command: launch::start(&options.command, input)?,
         status: None,
+        detach_signal,
+        waiting_shell: None,
         deadline,
         stage: Stage::Running,
         cause: Cause::Exit,
@@ -78,8 +83,11 @@ struct Keeper<'a> {
     timer: Timer,
     has_terminal: bool,
     command: Pid,
-    /// Set once the command is reaped. From then on, its id may belong to another process.
+    /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
     status: Option<ExitStatus>,
+    detach_signal: Option<DetachSignal>,
+    /// The command, while it only waits for its detached command. It does not count as a leftover process.
+    waiting_shell: Option<Pid>,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Duration,
     stage: Stage,
@@ -132,7 +140,9 @@ impl Keeper<'_> {
                 self.stop_once(Cause::Terminal);
             }
             Stage::Lingering { until } if now < until => return Some(until.min(warn_at)),
-            Stage::Lingering { .. } if self.options.waits_for_background && processes::has_background() => {
+            Stage::Lingering { .. }
+                if self.options.waits_for_background && processes::has_background(self.waiting_shell) =>
+            {
                 self.stage = Stage::Lingering { until: now + self.options.linger };
             }
             Stage::Lingering { .. } => self.stop_once(Cause::Linger),
@@ -148,8 +158,10 @@ impl Keeper<'_> {
             }
             Stage::Stopping { until } => {
                 let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-                self.supervisor
-                    .print(&format!("killing {}, still running {when}", processes::describe_all()));
+                self.supervisor.print(&format!(
+                    "killing {}, still running {when}",
+                    processes::describe_all(self.waiting_shell)
+                ));
                 self.stage = Stage::Killing;
             }
             Stage::Killing => {
@@ -164,15 +176,19 @@ impl Keeper<'_> {
     fn reap(&mut self) -> io::Result<bool> {
         let was_running = matches!(self.stage, Stage::Running);
         loop {
-            match processes::reap()? {
+            let children = processes::reap()?;
+            // After the reap: a shell that has exited has sent its signal before.
+            if self.status.is_none() && self.detach_signal.as_ref().is_some_and(DetachSignal::has_arrived) {
+                self.waiting_shell = Some(self.command);
+                self.command_ended(ExitStatus::default());
+            }
+
+            match children {
                 Children::Ended(pid, status) if pid == self.command && self.status.is_none() => {
-                    self.status = Some(ExitStatus::from_raw(status.as_raw()));
-                    match self.stage {
-                        Stage::Running => {
-                            self.stage = Stage::Lingering { until: now() + self.options.linger }
-                        }
-                        _ => self.terminate_the_rest(),
-                    }
+                    self.command_ended(ExitStatus::from_raw(status.as_raw()));
+                }
+                Children::Ended(pid, status) if Some(pid) == self.waiting_shell => {
+                    self.detached_command_ended(ExitStatus::from_raw(status.as_raw()));
                 }
                 Children::Ended(..) => {}
                 Children::Suspended(_, signal) if self.has_terminal && is_from_terminal(signal) => {
@@ -193,6 +209,22 @@ impl Keeper<'_> {
                 }
                 Children::None => return Ok(false),
             }
+        }
+    }
+
+    fn command_ended(&mut self, status: ExitStatus) {
+        self.status = Some(status);
+        match self.stage {
+            Stage::Running => self.stage = Stage::Lingering { until: now() + self.options.linger },
+            _ => self.terminate_the_rest(),
+        }
+    }
+
+    /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
+    fn detached_command_ended(&mut self, status: ExitStatus) {
+        self.waiting_shell = None;
+        if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
+            self.supervisor.send(&Message::DetachedFailed(status));
         }
     }
 
@@ -228,7 +260,7 @@ impl Keeper<'_> {
         if let Stage::Lingering { .. } = self.stage {
             let advice =
                 if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
-            let names = processes::describe_all();
+            let names = processes::describe_all(self.waiting_shell);
             self.supervisor.print(&format!("terminating {names}, which the command left running{advice}"));
             self.supervisor.send(&Message::Leftovers(names));
         }

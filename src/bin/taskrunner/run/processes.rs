@@ -42,12 +42,19 @@ pub(super) fn below_this_one(others: &[Pid]) -> Vec<Pid> {
     found.split_off(1)
 }
 
+/// All processes below this one but `except`, whose children are included.
+fn all_but(except: Option<Pid>) -> Vec<Pid> {
+    let mut pids = below_this_one(&[]);
+    pids.retain(|pid| Some(*pid) != except);
+    pids
+}
+
 /// Whether a process below this one is still in its session, which a daemon leaves.
-pub(super) fn has_background() -> bool {
+pub(super) fn has_background(except: Option<Pid>) -> bool {
     let session = |pid: Pid| stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION);
     let own = session(getpid());
     // One look can miss a process that is being adopted.
-    (0..2).any(|_| below_this_one(&[]).into_iter().any(|pid| session(pid) == own))
+    (0..2).any(|_| all_but(except).into_iter().any(|pid| session(pid) == own))
 }
 
 /// The children of a process, as the kernel lists them for each of its threads. `None` if there is no such list.
@@ -104,8 +111,8 @@ pub(super) fn describe(pid: Pid) -> String {
 }
 
 /// Names the processes below this one.
-pub(super) fn describe_all() -> String {
-    let pids = below_this_one(&[]);
+pub(super) fn describe_all(except: Option<Pid>) -> String {
+    let pids = all_but(except);
     let named = pids.iter().copied().take(MAX_NAMED).map(describe).collect::<Vec<_>>().join(", ");
     match pids.len() {
         0 => "the remaining processes".to_owned(),

@@ -52,6 +52,8 @@ pub(super) enum Message {
     Exited(ExitStatus),
     /// The names of such processes, which are now being stopped.
     Leftovers(String),
+    /// The command before a crontab line's final `&` has failed by itself.
+    DetachedFailed(ExitStatus),
     Report(Report),
 }
 
@@ -60,6 +62,7 @@ impl fmt::Display for Message {
         match self {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
+            Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
             Self::Report(report) => report.fmt(f),
         }
     }
@@ -70,6 +73,9 @@ impl Message {
         match line.split_once(' ') {
             Some(("exited", status)) => Some(Self::Exited(ExitStatus::from_raw(status.parse().ok()?))),
             Some(("leftovers", names)) => Some(Self::Leftovers(names.to_owned())),
+            Some(("detached-failed", status)) => {
+                Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
+            }
             _ => Report::parse(line).map(Self::Report),
         }
     }
@@ -157,9 +163,10 @@ mod tests {
         }
         let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
         let reports = ended.into_iter().chain([Report::TooLate, Report::Failed]).map(Message::Report);
-        for message in
-            reports.chain([Message::Exited(ExitStatus::from_raw(9)), Message::Leftovers("a, b".to_owned())])
-        {
+        let status = ExitStatus::from_raw(9);
+        let others =
+            [Message::Exited(status), Message::Leftovers("a, b".to_owned()), Message::DetachedFailed(status)];
+        for message in reports.chain(others) {
             assert_eq!(Message::parse(&message.to_string()), Some(message));
         }
         assert_eq!((Order::parse("until soon"), Report::parse("")), (None, None));

@@ -61,6 +61,8 @@ struct Observed {
     /// How the run ends if its timeout or an operator was the first to stop it.
     stopped_as: Option<Ending>,
     leftovers: Option<String>,
+    /// The result of the command before a crontab line's final `&`, if that has failed by itself.
+    detached_failure: Option<ExitStatus>,
     is_demoted: bool,
     /// After SIGTERM, it was allowed to finish.
     is_finishing: bool,
@@ -118,6 +120,7 @@ impl Supervisor<'_> {
             .args(["keeper", "--grace", &duration(*grace), "--linger", &duration(*linger)])
             .args(["--warning", &duration((*ttl / 10).min(*grace))])
             .args(self.invocation.background.is_some().then_some("--waits-for-background"))
+            .args(self.invocation.detaches_last_command.then_some("--detaches-last-command"))
             .args(["--until", &until.as_nanos().to_string(), "--"])
             .args(command)
             .env("TASKRUNNER_TOKEN", token.to_string())
@@ -233,6 +236,7 @@ impl Supervisor<'_> {
                 }
             }
             Message::Leftovers(names) => observed.leftovers = Some(names),
+            Message::DetachedFailed(status) => observed.detached_failure = Some(status),
             Message::Report(report) => observed.report = Some(report),
         }
     }
@@ -244,6 +248,13 @@ impl Supervisor<'_> {
             Some(Report::TooLate) => (ExitStatus::from_raw(SIGTERM), Some(Cause::Deadline)),
             None => (ExitStatus::from_raw(SIGKILL), None),
         };
+        // A service manager may have signalled the detached command as well.
+        let is_stopped_with_us = |status: ExitStatus| {
+            status.code() == Some(128 + SIGTERM) && self.signals.stop_within(SIGNAL_SKEW).is_some()
+        };
+        if let Some(status) = observed.detached_failure.filter(|status| !is_stopped_with_us(*status)) {
+            return Ok(Ending::DetachedFailed(status));
+        }
         let is_terminated =
             matches!(cause, Some(Cause::Exit | Cause::Linger)) && status.signal() == Some(SIGTERM);
         let is_stopped =

@@ -4,6 +4,8 @@ use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use super::*;
 
+const NOTIFY: [&str; 2] = ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
+
 #[test]
 fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
     let job = JobFixture::new(Mode::Cron, "", "sleep 0.2; exit 7");
@@ -11,6 +13,49 @@ fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
     let _machine = job.lead(&["--linger", "0"]);
     job.control("run");
     assert_eq!(job.wait_for_runs(&[Failed])[0].detail, "exit status 7");
+}
+
+#[test]
+fn a_failure_before_the_final_ampersand_is_notified_and_not_retried() {
+    for shell in ["sh", "bash"] {
+        let job = detaching(shell, "retries=2", "echo ran >> out; exit 7");
+        let _machine = job.start("first", &NOTIFY);
+        let notified = job.fleet.wait_for_lines("notified", 1);
+        assert_eq!(notified, ["failed: exit status 7 from the command before the final &"], "{shell}");
+        job.wait_for_runs(&[Failed]);
+        assert_eq!(job.fleet.read("out"), "ran\n", "{shell}");
+    }
+}
+
+#[test]
+fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
+    let job = detaching("sh", "", "until [ -e fail ]; do sleep 0.1; done; exit 7");
+    let _machine = job.start("first", &NOTIFY);
+    job.wait_for_runs(&[Succeeded]);
+    job.fleet.write("fail", "");
+    job.fleet.wait_for_lines("notified", 1);
+    job.wait_for_runs(&[Failed]);
+    assert_has(&problems(&job), &["shop/backup", "exit status 7"]);
+}
+
+#[test]
+fn the_command_before_the_final_ampersand_may_succeed_or_be_stopped_without_a_failure() {
+    for script in ["true", "exec sleep 600", "exec setsid sleep 600"] {
+        let job = detaching("sh", "", script);
+        let machine = job.start("first", &NOTIFY);
+        job.wait_for_runs(&[Succeeded]);
+        job.fleet.write("job.sh", "true");
+        // A daemon is stopped after 3 s, and any other process when the job is needed again.
+        if script.contains("setsid") {
+            wait_until(|| job.fleet.runs(job.group)[0].detail.contains("terminated"));
+        }
+        job.control("run");
+        job.wait_for_runs(&[Succeeded, Succeeded]);
+        if script != "true" {
+            machine.prints("terminating \"sleep\"");
+        }
+        assert!(!job.fleet.dir.path().join("notified").exists(), "{script}");
+    }
 }
 
 #[test]
@@ -100,6 +145,15 @@ fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
     assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
     job.control("abort");
     job.wait_for_runs(&[Succeeded, Failed]);
+}
+
+/// A job that is due, and whose line ends with the script in the background.
+fn detaching(shell: &str, options: &'static str, script: &str) -> JobFixture {
+    let job = JobFixture::new(Mode::Cron, options, script);
+    let crontab = job.fleet.read("crontab").replace("sh job.sh", "mkdir -p logs; sh job.sh &");
+    job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));
+    job.miss(1);
+    job
 }
 
 /// Starts a machine, and waits until a run's shell has succeeded and left a process behind.

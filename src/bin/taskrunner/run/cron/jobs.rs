@@ -435,6 +435,7 @@ impl<'a> Jobs<'a> {
             grace: *grace,
             linger: linger.unwrap_or(SHORT_LINGER),
             background: linger.is_none().then(Arc::default),
+            detaches_last_command: job.detaches_last_command(),
             ttl: lease.ttl,
         };
         invocation.with_env("TASKRUNNER_GROUP", format!("{}/{}", self.shards.group(), job.name))

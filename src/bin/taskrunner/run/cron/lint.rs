@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
-use super::syntax::{in_foreground, mask_quoted};
+use super::syntax::{ends_in_background, split_comment};
 use crate::output::report;
 use crate::run::children::Keepers;
 use crate::run::invocation::is_program;
@@ -31,7 +31,7 @@ pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], keepers: &Keepers) 
 }
 
 fn check_text(job: &CronJob, warn: impl Fn(&str)) {
-    let (code, comment) = split_comment(&job.command);
+    let (_, comment) = split_comment(&job.command);
     // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
     let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
     let is_cut = word.starts_with('+')
@@ -43,8 +43,12 @@ fn check_text(job: &CronJob, warn: impl Fn(&str)) {
     if options_in(comment.as_bytes()).is_some() {
         warn("options after a command are ignored; put them on the line above it");
     }
-    if code.trim_end().ends_with('&') && in_foreground(&job.command) == job.command {
-        warn("the last command runs in the background, so every run counts as a success; remove the final &");
+    if ends_in_background(&job.command) {
+        let effect = match job.detaches_last_command() {
+            true => "it is not retried, and is stopped when the job is due again",
+            false => "every run counts as a success",
+        };
+        warn(&format!("the last command runs in the background, so {effect}; remove the final &"));
     }
 }
 
@@ -100,11 +104,4 @@ fn program_after_setup(code: &str) -> Option<&str> {
     let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
     let is_fixed = word.starts_with('/') || !word.contains('/') && !code.contains("PATH=");
     (is_plain && is_fixed && !BASH_WORDS.contains(&word)).then_some(word)
-}
-
-/// The command and its comment, with quoted text masked.
-fn split_comment(command: &str) -> (String, String) {
-    let mut code = mask_quoted(command).replace('\t', " ");
-    let comment = code.split_off(code.find(" #").map_or(code.len(), |at| at + 1));
-    (code, comment)
 }

@@ -16,6 +16,19 @@ pub(super) fn mask_quoted(command: &str) -> String {
     command.chars().map(mask).collect()
 }
 
+/// The command and its comment, with quoted text masked.
+pub(super) fn split_comment(command: &str) -> (String, String) {
+    let mut code = mask_quoted(command).replace('\t', " ");
+    let comment = code.split_off(code.find(" #").map_or(code.len(), |at| at + 1));
+    (code, comment)
+}
+
+/// Whether the command has a final `&` that [`in_foreground`] keeps.
+pub(super) fn ends_in_background(command: &str) -> bool {
+    let (code, _) = split_comment(in_foreground(command));
+    code.trim_end().strip_suffix('&').is_some_and(|rest| !rest.ends_with('&'))
+}
+
 /// Drops a final `&` that puts all of the work in the background, so that the command's own exit status counts.
 pub(super) fn in_foreground(command: &str) -> &str {
     let Some(rest) = command.trim_end().strip_suffix('&').filter(|rest| !rest.ends_with(['&', '\\'])) else {
@@ -59,6 +72,16 @@ mod tests {
         }
         for line in ["work; sleep 60 &", "a & b &", "cd / && a; b &", "a '(' ; b &", r"echo \&"] {
             assert_eq!(in_foreground(line), line);
+        }
+    }
+
+    #[test]
+    fn only_an_ampersand_that_the_shell_obeys_ends_a_line_in_the_background() {
+        for line in ["mkdir -p out; job &", "a & b& ", "job & # nightly"] {
+            assert!(ends_in_background(line), "{line}");
+        }
+        for line in ["job &", "a & b", "a; b # later &", r"a; echo \&", "a; echo '&'", "a; b &&"] {
+            assert!(!ends_in_background(line), "{line}");
         }
     }
 }

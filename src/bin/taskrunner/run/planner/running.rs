@@ -139,7 +139,9 @@ impl Planner {
         if memory.killed_keepers >= MAX_KILLED_KEEPERS {
             result.outcome = RunOutcome::Failed;
         }
-        let is_retried = is_failure && planned.is_some_and(|run| run.has_retry);
+        // The due time may be recorded as done since its shell succeeded.
+        let can_retry = !matches!(ending, Ending::DetachedFailed(_));
+        let is_retried = is_failure && can_retry && planned.is_some_and(|run| run.has_retry);
         let is_interrupted = result.outcome == RunOutcome::Interrupted;
         let what = match planned {
             Some(_) if is_interrupted => "was interrupted and will be repeated",

@@ -1,0 +1,29 @@
+//! How the keeper learns the result of `job` in a crontab line such as `mkdir -p out; job &`.
+//!
+//! Only a parent gets an exit status, so the shell stays and waits for the *detached* command. It first signals the keeper,
+//! which from then on acts as if the shell had exited with 0.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use signal_hook::consts::SIGURG;
+
+/// Follows the line. If the `&` was in a comment after all, a failure stays the shell's own. SIGURG is ignored by
+/// default, so it does no harm if a wrapper stands between the keeper and the shell.
+pub(super) const REPORT_DETACHED: &str = "\n(exit $?) && { kill -s URG $PPID; wait $!; }";
+
+/// The keeper's end of [`REPORT_DETACHED`].
+pub(super) struct DetachSignal(Arc<AtomicBool>);
+
+impl DetachSignal {
+    pub(super) fn listen() -> io::Result<Self> {
+        let has_arrived = Arc::default();
+        signal_hook::flag::register(SIGURG, Arc::clone(&has_arrived))?;
+        Ok(Self(has_arrived))
+    }
+
+    pub(super) fn has_arrived(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
