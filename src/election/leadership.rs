@@ -95,8 +95,10 @@ impl Leadership {
         self.shared.set_alive(self.token);
     }
 
-    /// Waits between two steps of your work. Returns earlier if the term ends. A
-    /// [`heartbeat`](super::Builder::heartbeat) does not count the job's own wait as silence.
+    /// Waits between two steps of your work. Returns earlier if the term ends.
+    ///
+    /// To a [`heartbeat`](super::Builder::heartbeat), this wait is a sign of life, on any thread. A thread that is not part
+    /// of the job should therefore wait with [`lost()`](Self::lost)`.recv_timeout(duration)`.
     ///
     /// # Errors
     ///

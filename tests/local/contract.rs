@@ -15,7 +15,8 @@ use taskrunner::election::{
 };
 
 use crate::support::electors::{MS, SAFE_TTL, side_by_side};
-use crate::support::{CAP, Gate, eventually, wait_until};
+use crate::support::warnings::warnings;
+use crate::support::{CAP, Gate, eventually, in_own_process, wait_until};
 
 /// As a ttl, it makes even the safety margin longer than any test.
 const HOUR: Duration = Duration::from_secs(3600);
@@ -56,6 +57,7 @@ struct Program {
     grace_period: Duration,
     heartbeat: Duration,
     waits: Option<bool>,
+    has_on_promote: bool,
     on_promote: Option<Code>,
     on_demote: Option<Code>,
     lead: Option<Code>,
@@ -75,6 +77,7 @@ fn for_both(waits: &[Option<bool>], test: impl Fn(Program) + Sync) {
                 grace_period: CAP,
                 heartbeat: HOUR,
                 waits,
+                has_on_promote: true,
                 on_promote: None,
                 on_demote: None,
                 lead: None,
@@ -106,15 +109,19 @@ impl Program {
                     }),
                     None => builder,
                 };
-                builder
-                    .on_promote(move |$($shard,)? leadership| {
+                let builder = match self.has_on_promote {
+                    true => builder.on_promote(move |$($shard,)? leadership| {
                         promoted.send(Call::Promote(leadership.token())).ok();
                         begun.send(leadership.clone()).ok();
                         promote(&leadership);
-                    })
+                    }),
+                    false => builder,
+                };
+                builder
                     .on_demote(move |$($shard,)? demotion| {
                         demoted.send(Call::Demote(demotion.token, demotion.reason)).ok();
-                        demote(&terms.try_recv().expect("on_promote came first"));
+                        // Only `on_promote` learns the real one.
+                        demote(&terms.try_recv().unwrap_or_else(|_| Leadership::for_test(demotion.token)));
                     })
                     .on_error(move |$($shard,)? error| _ = failed.send(error))
                     .start()

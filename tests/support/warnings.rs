@@ -35,6 +35,11 @@ impl Logged {
         wait_until(|| self.0.stop().is_ok() && !our_threads().contains(&"tr-log".to_owned()));
         WARNINGS.0.lock()
     }
+
+    /// Those of the warnings so far that contain this text.
+    pub(crate) fn with(&self, part: &str) -> Vec<String> {
+        self.lock().expect("no panic").iter().filter(|warning| warning.contains(part)).cloned().collect()
+    }
 }
 
 /// Records all warnings from now on.

@@ -190,7 +190,7 @@ impl Builder {
     }
 
     /// Takes the lease from a job that hangs: an instance leads only while its job calls [`Leadership::alive`] at least
-    /// this often. The job's own time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
+    /// this often. Time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
     ///
     /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
     /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
@@ -200,9 +200,9 @@ impl Builder {
     /// from its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
     ///
-    /// All threads of a job share one heartbeat. If a thread's sleep should count, call `alive()` on that thread, too.
-    /// The sleep of any other thread is ignored once the job evidently runs elsewhere, so that it cannot excuse a hang.
-    /// A hang in a thread pool goes unnoticed while the leader work sleeps, because the pool may just be idle.
+    /// All threads of a job share one heartbeat, so a hang goes unnoticed while any of them is in `sleep`. A thread that
+    /// is not part of the job should wait with `lost().recv_timeout(duration)` instead. If only the sleep of a thread
+    /// that never calls `alive()` covers the silence of another, that is logged once.
     ///
     /// Defaults to none: a job that hangs keeps the lease as long as its process lives.
     ///

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use crate::deferred::DeferredCalls;
+use crate::log::WarnOnce;
 
 pub(crate) struct CommonState {
     /// Wakes the futures of terms that have ended.
@@ -11,8 +12,8 @@ pub(crate) struct CommonState {
     /// Whether a job other than leader work has called `alive()`. Every later term is then watched from its start, so that
     /// a job that never starts is noticed, too.
     pub(crate) sends_heartbeats: AtomicBool,
-    /// Whether the log has said that the heartbeat watches nothing.
-    pub(crate) has_warned_of_heartbeat: AtomicBool,
+    /// The warnings about the heartbeat that were logged.
+    pub(crate) heartbeat_warnings: WarnOnce,
 }
 
 impl Default for CommonState {
@@ -20,7 +21,7 @@ impl Default for CommonState {
         Self {
             wakers: DeferredCalls::new("tr-wake"),
             sends_heartbeats: AtomicBool::new(false),
-            has_warned_of_heartbeat: AtomicBool::new(false),
+            heartbeat_warnings: WarnOnce::new(),
         }
     }
 }

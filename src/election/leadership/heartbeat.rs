@@ -1,87 +1,105 @@
 //! A job's signs of life in one term.
 //!
-//! `alive()` counts from every thread, and so does a sleep, unless its thread is a bystander. An idle thread looks like
-//! one that hangs, so it takes evidence to call a thread a bystander.
+//! `alive()` and `sleep()` count from every thread. A thread that paces the job and a bystander make the same calls, so we
+//! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
-use std::sync::{Arc, Weak};
+use std::cell::Cell;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use crate::clock::Instant;
 
 thread_local! {
-    /// A weak reference to it identifies the thread, and shows whether it still runs.
-    static THREAD: Arc<()> = Arc::new(());
+    static HAS_CALLED_ALIVE: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(crate) struct Heartbeat {
     is_watched: bool,
     /// Until `on_promote` has started the job: when silence begins to count anyway.
     starts_by: Option<Instant>,
+    /// The latest sign of life. It is in the future while a thread that calls `alive()` sleeps.
     last_sign: Instant,
-    threads: Vec<JobThread>,
+    /// When the sleep of the threads that have never called `alive()` ends.
+    others_sleep_until: Option<Instant>,
+    threads: JobThreads,
+    /// For how long the job had been silent when its first call of `alive()` began the watch.
+    unwatched_silence: Duration,
 }
 
-/// A thread that runs the leader work, or has called `alive()` or `sleep()`.
-#[derive(Default)]
-struct JobThread {
-    thread: Weak<()>,
-    is_leader_work: bool,
-    calls_alive: bool,
-    /// When its last sleep ends.
-    sleeps_until: Option<Instant>,
-    /// Whether another thread has called `alive()` during one of its sleeps.
-    has_slept_through_work: bool,
+/// The threads that have run the leader work, or have called `alive()` or `sleep()`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JobThreads {
+    None,
+    One(ThreadId),
+    Several,
 }
 
 impl Heartbeat {
     pub(super) fn new(now: Instant, is_watched: bool) -> Self {
-        Self { is_watched, starts_by: None, last_sign: now, threads: Vec::new() }
+        Self {
+            is_watched,
+            starts_by: None,
+            last_sign: now,
+            others_sleep_until: None,
+            threads: JobThreads::None,
+            unwatched_silence: Duration::ZERO,
+        }
     }
 
     /// The last sign of life, if the job is watched. It is in the future while the job sleeps or has yet to start.
     pub(super) fn alive_at(&self) -> Option<Instant> {
-        let sleeps = self.threads.iter().filter(|it| !self.is_bystander(it)).filter_map(|it| it.sleeps_until);
-        sleeps.chain(self.starts_by).chain([self.last_sign]).max().filter(|_| self.is_watched)
+        self.is_watched.then(|| self.latest_sign())
     }
 
-    /// Whether a thread never calls `alive()`, and the job evidently runs on another.
-    fn is_bystander(&self, sleeper: &JobThread) -> bool {
-        let runs_job = |other: &JobThread| {
-            let has_worked_meanwhile = other.calls_alive && sleeper.has_slept_through_work;
-            match (sleeper.is_leader_work, other.is_leader_work) {
-                // Leader work may sleep while its pool is idle. A thread that sleeps itself has a loop of its own.
-                (true, _) => has_worked_meanwhile && other.sleeps_until.is_some(),
-                (false, true) => other.calls_alive || other.sleeps_until.is_some(),
-                (false, false) => has_worked_meanwhile,
-            }
-        };
-        !sleeper.calls_alive && self.threads.iter().any(|other| other.is_running() && runs_job(other))
+    /// Whether the job would count as hanging, but for the sleep of a thread that may be a bystander.
+    pub(super) fn is_covered_by_sleep(&self, max_silence: Duration) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < max_silence;
+        self.is_watched
+            && self.threads == JobThreads::Several
+            && self.others_sleep_until.is_some_and(is_recent)
+            && !self.starts_by.is_some_and(is_recent)
+            && !is_recent(self.last_sign)
+    }
+
+    pub(super) fn unwatched_silence(&self) -> Duration {
+        self.unwatched_silence
     }
 
     /// Notes a call of `alive()`. Returns whether the job was not watched before.
     pub(super) fn alive(&mut self) -> bool {
-        self.progress();
-        self.starts_by = None;
-        self.caller().calls_alive = true;
-        for thread in &mut self.threads {
-            thread.has_slept_through_work |= thread.sleeps_until > Some(self.last_sign);
+        let begins_watch = !self.is_watched;
+        if begins_watch {
+            self.unwatched_silence = self.latest_sign().elapsed();
         }
-        !std::mem::replace(&mut self.is_watched, true)
+
+        self.is_watched = true;
+        self.starts_by = None;
+        self.progress();
+        self.note_thread();
+        HAS_CALLED_ALIVE.set(true);
+        begins_watch
     }
 
     /// A sign of life that, unlike `alive()`, does not start the watch.
     pub(crate) fn progress(&mut self) {
-        self.last_sign = Instant::now();
+        self.last_sign = self.last_sign.max(Instant::now());
     }
 
     pub(super) fn sleep_until(&mut self, end: Instant) {
-        self.caller().sleeps_until = Some(end);
+        self.note_thread();
+        if HAS_CALLED_ALIVE.get() {
+            self.last_sign = self.last_sign.max(end);
+        } else {
+            self.others_sleep_until = self.others_sleep_until.max(Some(end));
+        }
     }
 
     /// Notes that the leader work begins on the calling thread, or has ended.
     pub(super) fn set_working(&mut self, works: bool) {
-        *self = Self::new(Instant::now(), works);
-        self.caller().is_leader_work = works;
+        self.is_watched = works;
+        self.starts_by = None;
+        self.progress();
+        self.note_thread();
     }
 
     /// Notes that the job waits for its `on_promote`.
@@ -94,32 +112,57 @@ impl Heartbeat {
         self.starts_by = self.starts_by.map(|_| Instant::now() + limit);
     }
 
-    /// Notes that `on_promote` has returned, so the calling thread no longer belongs to the job.
+    /// Notes that `on_promote` has returned.
     pub(super) fn end_start(&mut self) {
-        let thread = current_thread();
-        self.threads.retain(|it| !it.thread.ptr_eq(&thread));
         self.starts_by = None;
         self.progress();
     }
 
-    fn caller(&mut self) -> &mut JobThread {
-        let thread = current_thread();
-        let at = self.threads.iter().position(|it| it.thread.ptr_eq(&thread)).unwrap_or_else(|| {
-            self.threads.retain(JobThread::is_running);
-            self.threads.push(JobThread { thread, ..JobThread::default() });
-            self.threads.len() - 1
-        });
-        &mut self.threads[at]
+    fn latest_sign(&self) -> Instant {
+        [self.others_sleep_until, self.starts_by].into_iter().flatten().fold(self.last_sign, Instant::max)
+    }
+
+    fn note_thread(&mut self) {
+        let caller = JobThreads::One(thread::current().id());
+        let is_alone = self.threads == JobThreads::None || self.threads == caller;
+        self.threads = if is_alone { caller } else { JobThreads::Several };
     }
 }
 
-impl JobThread {
-    fn is_running(&self) -> bool {
-        self.thread.strong_count() > 0
-    }
+/// A use of the heartbeat that is probably not what the user meant. An instance logs each kind once.
+#[derive(Clone, Copy)]
+pub(crate) enum HeartbeatWarning {
+    /// No job has ever called `alive()`.
+    NeverCalled,
+    /// The first call of `alive()` came after this long. Later terms are watched from their start.
+    SlowStart(Duration),
+    /// See [`Heartbeat::is_covered_by_sleep`].
+    CoveredBySleep,
 }
 
-/// A thread that is already running its destructors counts as ended.
-fn current_thread() -> Weak<()> {
-    THREAD.try_with(Arc::downgrade).unwrap_or_default()
+impl HeartbeatWarning {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::NeverCalled => "never called",
+            Self::SlowStart(_) => "slow start",
+            Self::CoveredBySleep => "covered by sleep",
+        }
+    }
+
+    pub(crate) fn message(self, max_silence: Duration) -> String {
+        match self {
+            Self::NeverCalled => format!(
+                "heartbeat does nothing yet, because no job has called alive(); call it at least every {max_silence:?}, \
+                 so that a job that hangs is taken over"
+            ),
+            Self::SlowStart(silence) => format!(
+                "the job took {silence:.1?} to first call alive(), so this instance's later terms will fail: they are \
+                 watched from their start, with a heartbeat of {max_silence:?}; call alive() during the start, or raise heartbeat"
+            ),
+            Self::CoveredBySleep => format!(
+                "the job has been silent for {max_silence:?}, and only the sleep() of a thread that never calls alive() keeps \
+                 its term; if that thread does not pace the job, let it wait with lost().recv_timeout(), so that it hides no hang"
+            ),
+        }
+    }
 }

@@ -14,7 +14,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
-use super::heartbeat::Heartbeat;
+use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership};
 use crate::clock::Instant;
 use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Role, Status};
@@ -441,13 +441,30 @@ impl SharedState {
         self.lock().term.as_ref()?.heartbeat.alive_at()
     }
 
-    /// Whether a term has been silent for this long, and no job has ever called `alive()`. True only once for an instance.
-    pub(crate) fn take_heartbeat_warning(&self, max_silence: Duration) -> bool {
-        self.lock().term.as_ref().is_some_and(|term| term.since.elapsed() >= max_silence)
-            && self.common().is_some_and(|it| {
-                !it.sends_heartbeats.load(Ordering::Relaxed)
-                    && !it.has_warned_of_heartbeat.swap(true, Ordering::Relaxed)
-            })
+    /// What to log about the heartbeat of the present term, unless this instance has logged that before.
+    pub(crate) fn take_heartbeat_warning(
+        &self,
+        max_silence: Duration,
+        has_leader_work: bool,
+    ) -> Option<HeartbeatWarning> {
+        let common = self.common()?;
+        let state = self.lock();
+        let term = state.term.as_ref()?;
+        let unwatched_silence = term.heartbeat.unwatched_silence();
+
+        let warning = if term.heartbeat.is_covered_by_sleep(max_silence) {
+            HeartbeatWarning::CoveredBySleep
+        } else if has_leader_work {
+            // It is watched from its start in every term.
+            return None;
+        } else if unwatched_silence > max_silence {
+            HeartbeatWarning::SlowStart(unwatched_silence)
+        } else if !common.sends_heartbeats.load(Ordering::Relaxed) && term.since.elapsed() >= max_silence {
+            HeartbeatWarning::NeverCalled
+        } else {
+            return None;
+        };
+        common.heartbeat_warnings.is_first(warning.name()).then_some(warning)
     }
 }
 

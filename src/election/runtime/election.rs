@@ -278,12 +278,10 @@ impl Election {
     fn watch_job(&mut self, now: Instant, max_silence: Duration) {
         // A job that sleeps or is not watched counts as alive now, so that the machine checks again.
         self.machine.work_was_alive(self.shared.alive_at().map_or(now, |at| at.min(now)));
-        if !self.handle.leader_work.is_used() && self.shared.take_heartbeat_warning(max_silence) {
-            log::warn!(
-                "group {:?}: heartbeat does nothing yet, because no job has called alive(); call it at least every \
-                 {max_silence:?}, so that a job that hangs is taken over",
-                self.handle.group.name(),
-            );
+        if let Some(warning) =
+            self.shared.take_heartbeat_warning(max_silence, self.handle.leader_work.is_used())
+        {
+            log::warn!("group {:?}: {}", self.handle.group.name(), warning.message(max_silence));
         }
     }
 

@@ -15,30 +15,95 @@ fn sleep_elsewhere(leadership: &Leadership, step: Duration) -> thread::JoinHandl
 }
 
 #[test]
-fn the_sleep_of_another_thread_does_not_excuse_a_hang() {
-    let jobs: [fn(&Leadership); 5] = [
-        |it| _ = (sleep_elsewhere(it, HOUR), it.alive(), hang(it)),
-        |it| _ = (sleep_elsewhere(it, 10 * MS), it.alive(), hang(it)),
-        |it| _ = (sleep_elsewhere(it, HOUR), it.sleep(MS), hang(it)),
-        // The first sign of life may come before the other thread has begun to sleep.
-        |it| {
-            sleep_elsewhere(it, HOUR);
+fn a_hang_is_noticed_beside_a_thread_that_waits_for_the_end_of_the_term() {
+    for_both(&[None], |program| {
+        let lead = code(|_, leadership| {
             thread::scope(|scope| {
-                _ = scope.spawn(|| (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it)));
+                scope.spawn(|| leadership.lost().recv_timeout(HOUR));
+                leadership.alive();
+                hang(leadership);
             });
-        },
-        |it| {
-            let worker = || (it.alive(), it.sleep(HEARTBEAT), it.alive(), hang(it));
-            thread::scope(|scope| _ = (scope.spawn(worker), it.sleep(HOUR)));
-        },
-    ];
-    side_by_side(jobs, |job| {
-        for_both(&[None], |program| {
-            let lead = code(move |_, leadership| job(leadership));
-            let instance = Program { heartbeat: 200 * MS, wait: HOUR, lead, ..program }.start();
-            instance.next_call();
-            assert!(matches!(instance.next_call(), Call::Demote(_, Reason::Silent)));
         });
+        let instance = Program { heartbeat: 200 * MS, wait: HOUR, lead, ..program }.start();
+        instance.next_call();
+        assert!(matches!(instance.next_call(), Call::Demote(_, Reason::Silent)));
+    });
+}
+
+#[test]
+fn a_thread_that_paces_the_job_keeps_the_term_with_its_sleep() {
+    /// Sleeps, and then wakes the calling thread, which has done its first round.
+    fn work_hourly(leadership: &Leadership) {
+        let pacer = sleep_elsewhere(leadership, HOUR);
+        leadership.alive();
+        pacer.join().expect("no panic");
+    }
+    let jobs = [
+        (None, code(|_, it| work_hourly(it))),
+        (code(|_, it| drop(sleep_elsewhere(it, HOUR))), code(|_, it| hang(it))),
+    ];
+    side_by_side(jobs, |(on_promote, lead)| {
+        for_both(&[None], |program| {
+            let (on_promote, lead) = (on_promote.clone(), lead.clone());
+            let instance = Program { heartbeat: HEARTBEAT, on_promote, lead, ..program }.start();
+            let leadership = instance.promoted();
+            thread::sleep(HEARTBEAT + 200 * MS);
+            assert!(instance.handle.health().is_ok() && leadership.is_valid());
+        });
+    });
+}
+
+#[test]
+fn a_sleep_that_may_hide_a_hang_is_logged_once_and_that_of_the_job_itself_is_not() {
+    in_own_process(|| {
+        let logged = warnings();
+        let jobs = [
+            code(|_, it| drop(it.sleep(HOUR))),
+            code(|_, it| {
+                sleep_elsewhere(it, HOUR);
+                it.alive();
+                it.sleep(HOUR).ok();
+            }),
+            code(|_, it| {
+                sleep_elsewhere(it, HOUR);
+                it.alive();
+                hang(it);
+            }),
+        ];
+        side_by_side(jobs, |lead| {
+            for_both(&[None], |program| {
+                let instance = Program { heartbeat: HEARTBEAT, lead: lead.clone(), ..program }.start();
+                instance.promoted();
+                thread::sleep(2 * HEARTBEAT + 200 * MS);
+                instance.handle.stop().expect("a clean stop");
+            });
+        });
+        assert_eq!(
+            logged.with("lost().recv_timeout()").len(),
+            2,
+            "once for each handle, and only for the last job"
+        );
+    });
+}
+
+#[test]
+fn a_first_term_logs_a_start_that_is_too_slow_for_later_terms() {
+    in_own_process(|| {
+        let logged = warnings();
+        side_by_side([(10 * MS, 50 * MS), (HOUR, Duration::ZERO)], |(heartbeat, warm_up)| {
+            for_both(&[None], |program| {
+                let instance = Program { heartbeat, wait: HOUR, has_on_promote: false, ..program }.start();
+                let leadership = instance.leads();
+                thread::sleep(warm_up);
+                leadership.alive();
+                instance.handle.stop().expect("a clean stop");
+            });
+        });
+        assert_eq!(
+            logged.with("later terms will fail").len(),
+            2,
+            "once for each handle, and only after a warm-up"
+        );
     });
 }
 
