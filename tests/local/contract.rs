@@ -3,6 +3,7 @@
 mod clean_ups;
 mod heartbeat;
 mod order;
+mod recovery;
 mod stops;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -290,8 +290,9 @@ impl Builder {
     ///
     /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
     /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
-    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. An `on_demote` that panics
-    /// never finishes its clean-up, so [`Elector::health`] fails and this instance does not lead again.
+    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. If `on_demote` panics, the job may
+    /// still run, so the lease is kept and [`Elector::health`] fails for the rest of the grace period. The lease is then
+    /// released, and this instance contends again after one `wait`.
     ///
     /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
     /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call

@@ -91,6 +91,8 @@ pub(super) struct ProvenTerm {
 #[derive(Debug, Default)]
 pub(super) struct Guards {
     pub(super) count: usize,
+    /// Whether an awaited `on_demote` has panicked. Its job may still run, so that counts as a guard for the grace period.
+    is_abandoned: bool,
     /// Whether there has ever been one.
     is_used: bool,
     /// The machine has ended the term, and may have released its lease.
@@ -102,6 +104,10 @@ pub(super) struct Guards {
 impl Guards {
     fn add(&mut self) {
         (self.count, self.is_used) = (self.count + 1, true);
+    }
+
+    fn hold_release(&self) -> bool {
+        self.count > 0 || self.is_abandoned
     }
 }
 
@@ -144,6 +150,9 @@ impl ElectorState {
     /// Fails while leader work or a guard outlives its grace period.
     fn check_overrun(&self) -> Result<(), Error> {
         let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
+        if self.guards.is_abandoned {
+            return Err(Error::clean_up_unfinished(token));
+        }
         Err(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0))
     }
 
@@ -213,7 +222,10 @@ impl SharedState {
                 Some(Err(error)) => return Err(error.clone()),
                 None => {}
             }
-            state.check_overrun()?;
+            // An abandoned guard ends by itself, and a caller of `run()` must still be there for the next term.
+            if !state.guards.is_abandoned {
+                state.check_overrun()?;
+            }
             if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
                 return Err(error.clone());
             }
@@ -502,8 +514,8 @@ impl SharedState {
     /// and returns whether the machine still leads. It must not wait.
     pub(crate) fn decide(&self, step: impl FnOnce(bool) -> bool) -> bool {
         let guards = &mut self.lock().guards;
-        guards.has_term_ended = !step(guards.count > 0);
-        guards.count > 0
+        guards.has_term_ended = !step(guards.hold_release());
+        guards.hold_release()
     }
 
     pub(crate) fn try_add_guard(&self, token: u64) -> bool {
@@ -527,6 +539,25 @@ impl SharedState {
         drop(state);
         if is_awaited {
             (self.step_down)(token);
+        }
+    }
+
+    /// Holds the release back and fails the health check, until [`clear_abandoned_guard`](Self::clear_abandoned_guard).
+    pub(crate) fn abandon_guard(&self, token: u64, ended_at: Instant) {
+        let mut state = self.lock();
+        state.guards.is_abandoned = true;
+        state.status.overrun = Some((token, ended_at));
+    }
+
+    pub(crate) fn has_abandoned_guard(&self) -> bool {
+        self.lock().guards.is_abandoned
+    }
+
+    pub(crate) fn clear_abandoned_guard(&self) {
+        let mut state = self.lock();
+        state.guards.is_abandoned = false;
+        if state.guards.count == 0 && !state.is_working {
+            state.status.overrun = None;
         }
     }
 

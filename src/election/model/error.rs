@@ -313,6 +313,15 @@ impl Error {
         Self::new(ErrorKind::Overrun, message)
     }
 
+    /// An awaited `on_demote` has panicked.
+    pub(crate) fn clean_up_unfinished(token: u64) -> Self {
+        let message = format!(
+            "the job of the term with token {token} may still run, because on_demote has panicked; \
+             the lease is released at the end of the grace period, and this instance contends again after one wait"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
     pub(crate) fn dropped_by_panic() -> Self {
         Self::new(ErrorKind::Panicked, "the thread that owned the elector panicked")
     }

@@ -78,6 +78,8 @@ pub(crate) enum Input {
     WorkReturned { token: u64, has_failed: bool },
     /// The job of this term has failed. Its leader work and guards may still have to end.
     JobFailed { token: u64 },
+    /// The clean-up of the last term will never finish. The term counts as failed, however it has ended.
+    CleanUpFailed,
     /// The driver has carried out [`Effect::Renewed`] too late: the deadline before it had passed.
     RenewedTooLate,
     /// The user gives up leadership and does not contend for `pause`.
@@ -358,6 +360,7 @@ impl Machine {
             Input::WorkStarted { token } => self.work_started(token),
             Input::WorkReturned { token, has_failed } => self.work_returned(now, token, has_failed, out),
             Input::JobFailed { token } => self.job_failed(now, token, out),
+            Input::CleanUpFailed => self.clean_up_failed(now),
             Input::RenewedTooLate => self.end_term(now, Reason::Expired, out),
             Input::StepDown { pause } => self.step_down(now, pause, out),
             Input::StepDownFailed { pause } => {
@@ -484,6 +487,14 @@ impl Machine {
             if term.lets_expire && now.at < term.ended_at + self.timing.grace_period {
                 (term.lets_expire, term.next) = (false, now.at);
             }
+        }
+    }
+
+    fn clean_up_failed(&mut self, now: Moment) {
+        let Phase::Releasing(term) = &mut self.phase else { return };
+        term.pause = term.pause.max(self.timing.wait);
+        if !term.reason.is_some_and(Reason::is_failure) {
+            self.ranking.term_ended(now.at, true);
         }
     }
 

@@ -96,9 +96,7 @@ impl Caller<'_> {
                 &format!("{panic}; if it was to stop a job, that may still run"),
             );
             if rules.wait == CallbackWait::GracePeriod {
-                // The job may still run, so its guard stays.
-                election.shared.update_status(|status| status.overrun = Some(ended));
-                return election.warn(error);
+                election.shared.abandon_guard(ended.0, ended.1);
             }
             election.warn(error);
         }

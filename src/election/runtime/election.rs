@@ -319,6 +319,9 @@ impl Election {
         if let Some(max_silence) = self.timing.max_silence {
             self.watch_job(now.at, max_silence);
         }
+        if matches!(input, Input::CleanUpFailed) {
+            self.shared.clear_abandoned_guard();
+        }
         let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
         self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
         let is_guarded = self.shared.decide(|is_guarded| {
@@ -482,6 +485,10 @@ impl Election {
                 );
             }
             Effect::Resubscribe => orders.push(StoreOrder::Resubscribe),
+            Effect::WorkOverran { token, .. } if self.shared.has_abandoned_guard() => {
+                self.warn(Error::clean_up_unfinished(token));
+                return Some(Input::CleanUpFailed);
+            }
             Effect::WorkOverran { token, ended_at } => {
                 self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
                 self.warn(Error::overrun(token, ended_at.elapsed(), self.is_guarded));

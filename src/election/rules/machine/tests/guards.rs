@@ -59,3 +59,13 @@ fn the_pause_after_failed_work_starts_after_the_clean_up() {
     let activities = [1499, 1500].map(|at| scene.machine.activity(Instant::from_millis(at)));
     assert_eq!(activities, [ElectionActivity::Failed, ElectionActivity::Contending]);
 }
+
+#[test]
+fn a_clean_up_that_has_failed_is_followed_by_the_release_and_a_pause() {
+    let mut scene = guarded();
+    scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
+    scene.answer(110, renewed(), &[]).wakes(400, &["overrun 7 since 100"]).machine.set_guarded(false);
+    scene.at(400, Input::CleanUpFailed, &["release 7 by 900"]).answer(410, Ok(Answer::Released), &["done"]);
+    let activities = [1599, 1600].map(|at| scene.machine.activity(Instant::from_millis(at)));
+    assert_eq!(activities, [ElectionActivity::Paused, ElectionActivity::Contending]);
+}

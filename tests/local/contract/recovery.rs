@@ -1,0 +1,78 @@
+//! No passing fault leaves an instance out for good.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::*;
+
+const GRACE_PERIOD: Duration = Duration::from_millis(300);
+
+/// Code that has this fault in its first call only.
+fn once(fault: fn(&Leadership)) -> Option<Code> {
+    let has_passed = AtomicBool::new(false);
+    code(move |_, leadership| {
+        if !has_passed.swap(true, Ordering::Relaxed) {
+            fault(leadership);
+        }
+    })
+}
+
+fn panics(_: &Leadership) {
+    panic!("as planned");
+}
+
+fn outlives_the_grace_period(leadership: &Leadership) {
+    leadership.step_down();
+    thread::sleep(3 * GRACE_PERIOD);
+}
+
+fn panics_under_a_guard(leadership: &Leadership) {
+    let _guard = leadership.hold_release();
+    panic!("as planned");
+}
+
+#[test]
+fn an_instance_leads_and_is_healthy_again_after_a_fault_in_any_of_its_code() {
+    let faults: [fn(&Leadership); 3] = [panics, outlives_the_grace_period, panics_under_a_guard];
+    let cases =
+        ["on_promote", "on_demote", "lead"].into_iter().flat_map(|place| faults.map(|it| (place, it)));
+    side_by_side(cases, |(place, fault)| {
+        for_both(&WAITS, |program| {
+            let program = Program { ttl: SAFE_TTL, grace_period: GRACE_PERIOD, ..program };
+            let instance = match place {
+                "on_promote" => Program { on_promote: once(fault), ..program },
+                "on_demote" => {
+                    Program { on_promote: once(Leadership::step_down), on_demote: once(fault), ..program }
+                }
+                _ => Program { lead: once(fault), ..program },
+            }
+            .start();
+
+            assert!(matches!(instance.next_call(), Call::Promote(_)), "{place}");
+            assert!(matches!(instance.next_call(), Call::Demote(..)), "{place}");
+            assert!(matches!(instance.next_call(), Call::Promote(_)), "{place}");
+            wait_until(|| instance.handle.leadership().is_some() && instance.handle.health().is_ok());
+        });
+    });
+}
+
+#[test]
+fn run_goes_on_with_the_next_term_after_a_panic_in_an_awaited_on_demote() {
+    let elector = Elector::builder(MemoryStore::new(), "job")
+        .ttl(HOUR)
+        .wait(10 * MS)
+        .grace_period(2000 * MS)
+        .wait_for_callbacks(true)
+        .on_demote(|demotion| assert_eq!(demotion.reason, Reason::Stopped, "as planned"))
+        .start()
+        .expect("valid options");
+    let mut terms = 0;
+    let outcome = elector.run(|leadership| {
+        terms += 1;
+        match terms {
+            1 => leadership.step_down(),
+            _ => elector.stop()?,
+        }
+        Ok(())
+    });
+    assert_eq!((outcome.map_err(|error| error.to_string()), terms), (Ok(()), 2));
+}
