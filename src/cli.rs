@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::election::{Elector, Error, Shards};
+use crate::election::{Builder, Elector, Error, Shards, ShardsBuilder};
 pub use crate::jobs::cli::*;
 
 /// Steps down, and records the term as failed.
@@ -17,4 +17,14 @@ pub fn step_down_failed(elector: &Elector, failure: &str, pause: Duration) -> Re
 /// Sets whether to hold a shard only while no other instance will.
 pub fn set_last_resort(shards: &Shards, shard: &str, is_last_resort: bool) {
     shards.set_last_resort(shard, is_last_resort);
+}
+
+/// Says that keepers stop this elector's commands before its lease ends, so that no clean-up is logged as late.
+pub fn supervised_elector(builder: Builder) -> Builder {
+    builder.with_our_work()
+}
+
+/// Like [`supervised_elector`].
+pub fn supervised_shards(builder: ShardsBuilder) -> ShardsBuilder {
+    builder.with_our_work()
 }

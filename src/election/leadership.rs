@@ -144,7 +144,7 @@ impl Leadership {
     /// protected. It is zero once the lease has been released or lost.
     #[must_use]
     pub fn lease_remaining(&self) -> Duration {
-        self.shared.lock().lease_remaining(self.token)
+        self.shared.lease_remaining(self.token)
     }
 
     /// A channel that disconnects when the term ends, for `select!`. It never carries a message.

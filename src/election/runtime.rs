@@ -10,6 +10,7 @@
 
 mod callbacks;
 mod calls;
+mod clean_up;
 mod commands;
 mod driver;
 mod election;
@@ -61,12 +62,23 @@ pub(crate) struct Settings {
     pub(crate) callbacks: Callbacks,
     pub(crate) report_callbacks: ReportCallbacks,
     pub(crate) work: Option<WorkFunction>,
+    /// See [`ElectionHandle::has_our_work`].
+    pub(crate) has_our_work: bool,
 }
 
 impl Settings {
     pub(crate) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
-        let (identity, options, callbacks, report_callbacks) = Default::default();
-        Self { store, group, identity, options, is_candidate: true, callbacks, report_callbacks, work: None }
+        Self {
+            store,
+            group,
+            identity: Identity::default(),
+            options: Options::default(),
+            is_candidate: true,
+            callbacks: Callbacks::default(),
+            report_callbacks: ReportCallbacks::default(),
+            work: None,
+            has_our_work: false,
+        }
     }
 }
 
@@ -81,6 +93,7 @@ pub(crate) struct Runtime {
     pub(crate) reports: Reports,
     common: Arc<CommonState>,
     work: Option<WorkFunction>,
+    has_our_work: bool,
     /// Whether the shards' coordinator has ended without a stop.
     has_crashed: AtomicBool,
     last_election: AtomicU64,
@@ -100,7 +113,9 @@ pub(crate) struct Started {
 impl Runtime {
     /// Checks the settings and starts the threads.
     pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
-        let Settings { store, group, identity, options, callbacks, report_callbacks, work, .. } = settings;
+        let Settings {
+            store, group, identity, options, callbacks, report_callbacks, work, has_our_work, ..
+        } = settings;
         let (timing, group, id, store) = (options.check()?, Group::new(&group)?, identity.new_id()?, store?);
         let (owner, calls) = (ElectorId::new(), callbacks.rules(timing).map(CallQueue::new).map(Arc::new));
         let (reports, reports_open) = Reports::new(&report_callbacks);
@@ -117,6 +132,7 @@ impl Runtime {
             reports: reports.clone(),
             common: Arc::default(),
             work,
+            has_our_work,
             has_crashed: AtomicBool::new(false),
             last_election: AtomicU64::new(0),
             elections: Mutex::default(),
@@ -152,6 +168,7 @@ impl Runtime {
             number,
             shared: commands.shared_state(group.clone(), Arc::clone(&self.common)),
             leader_work: LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote),
+            has_our_work: self.has_our_work,
             reports: self.reports.clone(),
             shard: Arc::clone(&shard),
             group,

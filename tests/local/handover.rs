@@ -165,15 +165,16 @@ fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_re
 }
 
 #[test]
-fn on_promote_is_not_called_once_the_grace_period_is_over_or_an_outage_has_cost_the_lease() {
+fn a_promotion_that_waits_behind_a_slow_call_goes_with_its_term() {
     side_by_side([false, true], |is_outage| {
-        let ((store, switch), gate, (sender, calls)) =
-            (MemoryStore::new().with_switch(), Gate::new(), unbounded());
+        let (store, switch) = MemoryStore::new().with_switch();
+        let gate = Gate::new();
+        let (sender, calls) = unbounded();
         let (blocked, demoted) = (gate.clone(), sender.clone());
         let shards = Shards::builder(store, "feeds", ["first"])
             .ttl(if is_outage { SAFE_TTL } else { LONG })
             .wait(LONG)
-            .grace_period(if is_outage { 2 * CAP } else { 10 * MS })
+            .grace_period(2 * CAP)
             .wait_for_callbacks(true)
             .on_promote(move |shard, _| _ = (sender.send(shard.to_owned()), blocked.pass()))
             .on_demote(move |shard, _| _ = demoted.send(shard.to_owned()))
@@ -182,13 +183,15 @@ fn on_promote_is_not_called_once_the_grace_period_is_over_or_an_outage_has_cost_
         gate.hold(|| {
             shards.add("late").expect("a good name");
             let late = eventually(CAP, || shards.leadership("late").ok_or("not held"));
+            // Only now does the call count as slow.
+            thread::sleep(50 * MS);
             if is_outage {
                 switch.cut();
-                wait_until(|| late.lease_remaining().is_zero());
             } else {
                 late.step_down();
-                wait_until(|| shards.health().is_err_and(|it| it.kind() == ErrorKind::Overrun));
             }
+            wait_until(|| late.lease_remaining().is_zero());
+            shards.health().expect("nothing waits for the call");
         });
         shards.stop().ok();
         assert_eq!(Vec::from_iter(calls), ["first"; 2]);

@@ -127,3 +127,33 @@ fn the_driver_neither_formats_nor_drops_a_jobs_error() {
     let threads = Vec::from_iter(std::iter::from_fn(|| threads.recv_timeout(CAP).ok()));
     assert!(threads.len() == 2 && !threads.contains(&"tr-driver".to_owned()), "{threads:?}");
 }
+
+#[test]
+fn shards_whose_callbacks_wait_for_each_other_are_told_to_use_a_service() {
+    in_own_process(|| {
+        let logged = warnings();
+        let start = |on_demote: Box<dyn Fn() + Send>| {
+            let (promoted, promotions) = unbounded();
+            let shards = Shards::builder(MemoryStore::new(), "feeds", ["a", "b", "c"])
+                .grace_period(Duration::from_millis(100))
+                .on_promote(move |_, _| promoted.send(()).unwrap_or_default())
+                .on_demote(move |_, _| on_demote())
+                .start()
+                .expect("good options");
+            wait_until(|| promotions.len() == 3);
+            shards
+        };
+
+        let slow = start(Box::new(|| thread::sleep(Duration::from_millis(300))));
+        slow.set_candidate(false).expect("it is drained");
+        wait_until(|| !logged.with("the callbacks took").is_empty());
+        let [warning] = &logged.with("the callbacks took")[..] else { panic!("one warning for all shards") };
+        assert!(warning.contains("use service()") && !warning.contains("ttl"), "{warning}");
+
+        let (_unblock, blocked) = bounded::<()>(0);
+        let stuck = start(Box::new(move || blocked.recv().unwrap_or_default()));
+        stuck.stop().expect_err("a callback still runs");
+        let [warning] = &logged.with("for 2 of the shards")[..] else { panic!("one warning at the stop") };
+        assert!(warning.contains("use service()"), "{warning}");
+    });
+}

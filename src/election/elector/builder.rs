@@ -335,6 +335,13 @@ impl Builder {
         Self { kind, ..self }
     }
 
+    /// Says that the leader work is the task runner's or the command line's.
+    #[cfg(feature = "runner")]
+    pub(crate) fn with_our_work(mut self) -> Self {
+        self.settings.has_our_work = true;
+        self
+    }
+
     #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
         self.settings.work.is_some()

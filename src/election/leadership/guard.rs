@@ -14,6 +14,8 @@ pub struct ReleaseGuard {
     leadership: Leadership,
     /// False for the elector's own guards, and for one that a destructor takes during an earlier panic.
     fails_on_panic: bool,
+    /// False if the driver drops it, which must not wait for room in its own inbox.
+    wakes_driver: bool,
 }
 
 impl Leadership {
@@ -51,7 +53,11 @@ impl Leadership {
     /// ```
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
         match self.shared().try_add_guard(self.token()) {
-            true => Ok(ReleaseGuard { leadership: self.clone(), fails_on_panic: !thread::panicking() }),
+            true => Ok(ReleaseGuard {
+                leadership: self.clone(),
+                fails_on_panic: !thread::panicking(),
+                wakes_driver: true,
+            }),
             false => Err(Error::not_leading(self.token())),
         }
     }
@@ -61,7 +67,12 @@ impl ReleaseGuard {
     /// A guard for a term that is just beginning. Only the driver may call this, before the machine's next input.
     pub(crate) fn on_promotion(leadership: &Leadership) -> Self {
         leadership.shared().add_guard();
-        Self { leadership: leadership.clone(), fails_on_panic: false }
+        Self { leadership: leadership.clone(), fails_on_panic: false, wakes_driver: true }
+    }
+
+    /// Only the driver may call this, and it must then give the machine an input.
+    pub(crate) fn drop_on_driver(mut self) {
+        self.wakes_driver = false;
     }
 }
 
@@ -70,6 +81,9 @@ impl Drop for ReleaseGuard {
         if self.fails_on_panic && thread::panicking() {
             self.leadership.report_failure(Error::guard_panicked());
         }
-        self.leadership.shared().remove_guard(self.leadership.token());
+        let shared = self.leadership.shared();
+        if shared.remove_guard() && self.wakes_driver {
+            (shared.step_down)(self.leadership.token());
+        }
     }
 }

@@ -280,6 +280,11 @@ impl SharedState {
         self.lock().lease_until = until;
     }
 
+    /// See [`Leadership::lease_remaining`].
+    pub(crate) fn lease_remaining(&self, token: u64) -> Duration {
+        self.lock().lease_remaining(token)
+    }
+
     /// When the present term ends if it is not renewed.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.lock().term.as_ref().map(|term| term.deadline)
@@ -532,14 +537,11 @@ impl SharedState {
         self.lock().guards.add();
     }
 
-    pub(crate) fn remove_guard(&self, token: u64) {
+    /// Returns whether the driver was waiting for this guard.
+    pub(super) fn remove_guard(&self) -> bool {
         let mut state = self.lock();
         state.guards.count -= 1;
-        let is_awaited = state.guards.count == 0 && state.guards.has_term_ended && state.outcome.is_none();
-        drop(state);
-        if is_awaited {
-            (self.step_down)(token);
-        }
+        state.guards.count == 0 && state.guards.has_term_ended && state.outcome.is_none()
     }
 
     /// Holds the release back and fails the health check, until [`clear_abandoned_guard`](Self::clear_abandoned_guard).

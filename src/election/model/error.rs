@@ -313,6 +313,14 @@ impl Error {
         Self::new(ErrorKind::Overrun, message)
     }
 
+    /// `on_demote` still runs, and the job does not depend on it.
+    pub(crate) fn on_demote_blocks(since: Duration) -> Self {
+        let message = format!(
+            "on_demote has not returned within {since:.1?}, and later calls of it wait until it does"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
     /// An awaited `on_demote` has panicked.
     pub(crate) fn clean_up_unfinished(token: u64) -> Self {
         let message = format!(

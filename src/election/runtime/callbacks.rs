@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::{Call, CallQueue, CallbackRules, CallbackWait, TermCall};
+use super::clean_up::{CleanUp, Cleaner};
 use super::commands::Command;
 use super::handle::ElectionHandle;
+use crate::clock::Instant;
 use crate::election::leadership::{Leadership, ReleaseGuard};
-use crate::election::model::{Demotion, Error, ErrorKind, Timing, ttl_for};
+use crate::election::model::{Demotion, Error, Timing};
 use crate::panics::caught;
 
 thread_local! {
@@ -41,14 +43,14 @@ impl Callbacks {
         while let Some(call) = queue.pop() {
             match call {
                 Call::Promote(term, guard) => caller.promote(&term, guard),
-                Call::Demote(term, demotion) => caller.demote(&term, demotion),
+                Call::Demote(term, demotion, clean_up) => caller.demote(&term, demotion, &clean_up),
                 Call::NewLeader(election, leader) => {
                     election.reports.new_leader(Arc::clone(&election), leader);
                 }
             }
             // Shards that end together get one report, with the time that covers them all.
-            if let Some((took, election)) = caller.slowest.take_if(|_| !queue.has_demotion()) {
-                election.warn(slow_clean_up(took, &queue.rules, election.group.is_shard()));
+            if let Some(late) = caller.slowest.take_if(|_| !queue.has_demotion()) {
+                late.report();
             }
         }
     }
@@ -60,7 +62,28 @@ struct Caller<'a> {
     /// The terms whose clean-up has not finished, by their place in the queue.
     started: BTreeMap<u64, Option<ReleaseGuard>>,
     /// The longest clean-up that has outlasted its lease and is not reported yet.
-    slowest: Option<(Duration, Arc<ElectionHandle>)>,
+    slowest: Option<LateCallbacks>,
+}
+
+/// Callbacks whose clean-up has outlasted its lease.
+struct LateCallbacks {
+    election: Arc<ElectionHandle>,
+    took: Duration,
+    error: Error,
+    /// False if the job's guard was late too, and that is in the log already.
+    must_log: bool,
+    reaches_on_error: bool,
+}
+
+impl LateCallbacks {
+    fn report(self) {
+        if self.must_log {
+            self.election.log(&self.error);
+        }
+        if self.reaches_on_error {
+            self.election.announce(self.error);
+        }
+    }
 }
 
 impl Caller<'_> {
@@ -83,35 +106,62 @@ impl Caller<'_> {
         }
     }
 
-    fn demote(&mut self, term: &TermCall, demotion: Demotion) {
+    fn demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
+        // Calls come in pairs, and this term's promotion was skipped.
         if !self.started.contains_key(&term.place) {
             return;
         }
-        let (election, rules, ended) = (&term.election, self.queue.rules, (demotion.token, demotion.at));
+
+        let called_at = Instant::now();
+        let ended_at = demotion.at;
         if let Some(on_demote) = &mut self.callbacks.on_demote
-            && let Err(panic) = caught(|| on_demote(&election.shard, demotion))
+            && let Err(panic) = caught(|| on_demote(&term.election.shard, demotion))
         {
-            let error = Error::panicked(
-                "on_demote",
-                &format!("{panic}; if it was to stop a job, that may still run"),
-            );
-            if rules.wait == CallbackWait::GracePeriod {
-                election.shared.abandon_guard(ended.0, ended.1);
+            if self.queue.rules.wait == CallbackWait::GracePeriod {
+                term.election.shared.abandon_guard(clean_up.token, ended_at);
             }
-            election.warn(error);
+            let panic = format!("{panic}; if it was to stop a job, that may still run");
+            term.election.warn(Error::panicked("on_demote", &panic));
         }
-        let took = term.queued_at.elapsed();
-        let to_beat = self.slowest.as_ref().map_or(rules.slow_after(), |(longest, _)| *longest);
-        let is_unreported = match rules.wait {
-            CallbackWait::Never => false,
-            CallbackWait::SafetyMargin => true,
-            // After that, the machine has reported an overrun.
+
+        self.check_clean_up(term, clean_up, called_at.elapsed());
+        self.finish(term);
+    }
+
+    /// Notes a clean-up that has outlasted its lease. `in_on_demote` is the part of it that its own `on_demote` took.
+    fn check_clean_up(&mut self, term: &TermCall, clean_up: &CleanUp, in_on_demote: Duration) {
+        let election = &term.election;
+        let rules = self.queue.rules;
+        let has_waited_for_release = HAS_WAITED_FOR_RELEASE.take();
+        let Some(took) = clean_up.late_after(&election.shared) else { return };
+
+        let reaches_on_error = match rules.wait {
+            CallbackWait::Never => return,
+            // Otherwise nothing says that the callbacks run the job.
+            CallbackWait::SafetyMargin => rules.has_on_promote && !election.leader_work.is_used(),
+            // After the grace period, the machine has reported an overrun.
             CallbackWait::GracePeriod => took < rules.timing.grace_period,
         };
-        if is_unreported && took > to_beat && !term.leadership.is_protected() {
-            self.slowest = Some((took, Arc::clone(election)));
-        }
-        self.finish(term);
+        let in_queue = took.saturating_sub(in_on_demote);
+        let cleaner = if has_waited_for_release {
+            Cleaner::ReleasingCallbacks
+        } else if election.group.is_shard() && in_queue > rules.slow_after().max(in_on_demote / 2) {
+            Cleaner::QueuedCallbacks
+        } else {
+            Cleaner::Callbacks
+        };
+
+        let must_log = clean_up.take_turn_to_log();
+        let earlier = self.slowest.take();
+        let reaches_on_error = reaches_on_error || earlier.as_ref().is_some_and(|late| late.reaches_on_error);
+        let slowest = earlier.filter(|late| late.took >= took).unwrap_or_else(|| LateCallbacks {
+            election: Arc::clone(election),
+            took,
+            error: clean_up.error(cleaner, took),
+            must_log,
+            reaches_on_error,
+        });
+        self.slowest = Some(LateCallbacks { reaches_on_error, ..slowest });
     }
 
     /// Lets the term's release go ahead.
@@ -120,39 +170,4 @@ impl Caller<'_> {
         self.started.remove(&term.place);
         term.election.commands.send_surely(Command::CallbacksReturned { token: term.leadership.token() });
     }
-}
-
-fn slow_clean_up(took: Duration, rules: &CallbackRules, is_shard: bool) -> Error {
-    if HAS_WAITED_FOR_RELEASE.take() {
-        let message = "a callback called stop(), step_down() or set_candidate() and waited for the release, \
-             so the lease was released before the callbacks had returned; \
-             set wait_for_callbacks(true) if they stop a job, or wait_for_callbacks(false) if they only notify";
-        return Error::new(ErrorKind::Overrun, message);
-    }
-    // A fifth more, in tenths of a second.
-    let (timing, enough) =
-        (&rules.timing, Duration::from_millis((took.as_secs_f64() * 12.0).ceil() as u64 * 100));
-    let mut message = format!(
-        "the callbacks took {took:.2?} to return after their term ended and outlasted its lease, \
-         so the job may have run twice; "
-    );
-    if rules.wait == CallbackWait::SafetyMargin {
-        message += &format!(
-            "a release waits only {:?} unless you set wait_for_callbacks(true)",
-            timing.callback_limit()
-        );
-        if enough > timing.grace_period {
-            message += &format!(" and grace_period to {enough:?}");
-        }
-        message += "; if they only notify, set wait_for_callbacks(false); ";
-    }
-    let margin = enough.max(timing.safety_margin);
-    message += &format!("to cover an outage of Redis, set safety_margin to {margin:?}");
-    if let Some(ttl) = ttl_for(Some(margin), timing.jitter, timing.ttl).filter(|ttl| *ttl != timing.ttl) {
-        message += &format!(" and ttl to {ttl:?}");
-    }
-    if is_shard {
-        message += "; allow more if further shards can end together, as all do in a stop or an outage";
-    }
-    Error::new(ErrorKind::Overrun, message)
 }

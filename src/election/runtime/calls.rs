@@ -1,19 +1,21 @@
 //! The queue between the driver and the thread of `on_promote` and `on_demote`. It never makes the driver wait.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::clean_up::{CleanUp, SHORTEST_SLOW, STOP_SHARDS_IN_PARALLEL};
 use super::handle::ElectionHandle;
 use crate::clock::Instant;
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason, Timing};
+use crate::log;
 use crate::panics::locked;
 
 /// How long the queue can be before whole terms are skipped.
 const BACKLOG: usize = 256;
-/// No callback counts as slow or stuck sooner, so that a grace period of zero does not report every one.
-const SHORTEST_SLOW: Duration = Duration::from_millis(20);
+/// No callback counts as stuck sooner, so that a grace period of zero does not report every one.
 const SHORTEST_STUCK: Duration = Duration::from_millis(100);
 
 /// How long a release waits for the callbacks of its term.
@@ -47,6 +49,11 @@ impl CallbackRules {
         self.has_on_promote && self.wait != CallbackWait::Never
     }
 
+    /// Whether a stuck callback keeps this instance from its job: the release waits for it, or the next `on_promote` would.
+    fn can_overrun(&self) -> bool {
+        self.wait == CallbackWait::GracePeriod || self.starts_job()
+    }
+
     pub(super) fn slow_after(&self) -> Duration {
         self.timing.callback_limit().max(SHORTEST_SLOW)
     }
@@ -58,7 +65,7 @@ impl CallbackRules {
 
 pub(super) enum Call {
     Promote(TermCall, Option<ReleaseGuard>),
-    Demote(TermCall, Demotion),
+    Demote(TermCall, Demotion, Arc<CleanUp>),
     /// Only passed on, so that `on_new_leader` follows the promotion or demotion that led to it.
     NewLeader(Arc<ElectionHandle>, Leader),
 }
@@ -97,7 +104,7 @@ struct RunningCall {
     since: Instant,
     /// Once it has held up a clean-up for too long: the token of that term, and when it ended.
     overrun: Option<(u64, Instant)>,
-    /// Whether the promotions that wait for it have been reported.
+    /// Whether it was reported without being an overrun: it holds up promotions, or nothing that matters.
     is_reported: bool,
 }
 
@@ -138,19 +145,23 @@ impl CallQueue {
     }
 
     /// Queues a demotion. Returns false if the callbacks are so far behind that the whole term is skipped instead.
-    pub(super) fn demote(&self, term: &TermCall, demotion: Demotion) -> bool {
+    pub(super) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
         let mut pending = locked(&self.pending);
-        let is_behind = match self.rules.wait {
-            // A guarded election starts no further term, so it needs no limit.
-            CallbackWait::GracePeriod => false,
-            // The last release has already waited in vain for the call in progress.
-            _ if self.rules.starts_job() && pending.runs_for(&term.election) => true,
-            _ => pending.calls.len() > BACKLOG,
-        };
-        if is_behind && pending.calls.remove(&term.place).is_some() {
+        // The job would start only to be stopped, and the release would wait for all calls ahead of it.
+        let is_held_up = self.rules.starts_job() && pending.holds_up(term);
+        // A guarded election starts no further term, so it needs no limit.
+        let is_full = self.rules.wait != CallbackWait::GracePeriod && pending.calls.len() > BACKLOG;
+        if (is_held_up || is_full)
+            && let Some(Call::Promote(_, guard)) = pending.calls.remove(&term.place)
+        {
+            drop(pending);
+            if let Some(guard) = guard {
+                guard.drop_on_driver();
+            }
             return false;
         }
-        let call = Call::Demote(TermCall { queued_at: Instant::now(), ..term.clone() }, demotion);
+
+        let call = Call::Demote(TermCall { queued_at: Instant::now(), ..term.clone() }, demotion, clean_up);
         self.push(pending, term.place + 1, call);
         true
     }
@@ -181,41 +192,47 @@ impl CallQueue {
         let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
         let next = calls.values().find_map(Call::term);
         let Some(running) = running else {
-            return CallProgress { is_pending: next.is_some(), ..Default::default() };
+            return CallProgress { is_pending: next.is_some(), ..CallProgress::default() };
         };
-        let Some((held_up, is_demotion)) = running.is_demotion.then_some((&running.term, true)).or(next)
-        else {
+
+        let error = match next {
+            _ if running.is_demotion => running.check_clean_up(&running.term.clone(), &self.rules),
+            Some((demotion, true)) => running.check_clean_up(demotion, &self.rules),
+            Some((promotion, false)) => running.check_start(promotion, &self.rules),
             // It holds up nothing yet, and it may be a job that returns when its term ends.
-            let waited = running.since.elapsed();
-            if waited > self.rules.stuck_after() && !std::mem::replace(has_warned, true) {
-                running.term.election.log(&Error::callback_blocks("on_demote can be called", waited));
+            None => {
+                let waited = running.since.elapsed();
+                if waited > self.rules.stuck_after() && !mem::replace(has_warned, true) {
+                    running.term.election.log(&Error::callback_blocks("on_demote can be called", waited));
+                }
+                return CallProgress { is_pending: !*has_warned, ..CallProgress::default() };
             }
-            return CallProgress { is_pending: !*has_warned, ..Default::default() };
         };
-        let (waited, mut error) = (running.since.max(held_up.queued_at).elapsed(), None);
-        if waited > self.rules.stuck_after() && running.overrun.is_none() {
-            if is_demotion {
-                running.overrun = Some((held_up.leadership.token(), held_up.queued_at));
-                // The machine reports the overrun of a guard.
-                error = running.error().filter(|_| self.rules.wait != CallbackWait::GracePeriod);
-            } else if !std::mem::replace(&mut running.is_reported, true) {
-                error = Some(Error::callback_blocks("the other shards start", waited));
-            }
+        CallProgress {
+            is_pending: true,
+            is_stuck: running.overrun.is_some() || running.start_hangs(&self.rules),
+            report: error.map(|error| (Arc::clone(&running.term.election), error)),
         }
-        let report = error.map(|error| (Arc::clone(&running.term.election), error));
-        // Only a heartbeat says how long is too long for a start.
-        let hangs = self.rules.timing.max_silence.is_some_and(|it| {
-            running.is_reported && running.since.elapsed().saturating_sub(it) > self.rules.stuck_after()
-        });
-        CallProgress { is_pending: true, is_stuck: hangs || running.overrun.is_some(), report }
     }
 
-    /// Logs a callback that has become stuck since the driver ended.
-    pub(crate) fn log_if_stuck(&self) {
-        if self.rules.wait != CallbackWait::Never
-            && let Some((election, error)) = self.check_progress().report
-        {
+    /// Logs why the callbacks have not finished by the end of a stop.
+    pub(crate) fn log_unfinished(&self) {
+        if self.rules.wait == CallbackWait::Never {
+            return;
+        }
+        if let Some((election, error)) = self.check_progress().report {
             election.log(&error);
+        }
+
+        let pending = locked(&self.pending);
+        let waiting = pending.calls.values().filter(|call| matches!(call, Call::Demote(..))).count();
+        if let Some(running) = &pending.running
+            && running.term.election.group.is_shard()
+            && waiting > 0
+        {
+            log::warn!(
+                "the stop has ended before on_demote was called for {waiting} of the shards; {STOP_SHARDS_IN_PARALLEL}"
+            );
         }
     }
 
@@ -272,6 +289,17 @@ impl PendingCalls {
         self.last_place
     }
 
+    /// Whether the term's promotion would wait behind slow calls. Quick callbacks see even the shortest term.
+    fn holds_up(&self, term: &TermCall) -> bool {
+        let running = self.running.iter().map(|running| &running.term);
+        let waiting = self.calls.range(..term.place).filter_map(|(_, call)| Some(call.term()?.0));
+        // In the first case, the last release has already waited in vain for the call in progress.
+        self.runs_for(&term.election)
+            || running
+                .chain(waiting)
+                .any(|ahead| ahead.queued_at.min(term.queued_at).elapsed() > SHORTEST_SLOW)
+    }
+
     /// Whether the call in progress belongs to this election.
     fn runs_for(&self, election: &ElectionHandle) -> bool {
         self.running.as_ref().is_some_and(|it| it.term.election.number == election.number)
@@ -283,13 +311,47 @@ impl Call {
     fn term(&self) -> Option<(&TermCall, bool)> {
         match self {
             Self::Promote(term, _) => Some((term, false)),
-            Self::Demote(term, _) => Some((term, true)),
+            Self::Demote(term, ..) => Some((term, true)),
             Self::NewLeader(..) => None,
         }
     }
 }
 
 impl RunningCall {
+    /// Judges this call while `demotion` waits for it, or is this call. Returns an error to report.
+    fn check_clean_up(&mut self, demotion: &TermCall, rules: &CallbackRules) -> Option<Error> {
+        let waited = self.since.max(demotion.queued_at).elapsed();
+        if waited <= rules.stuck_after() || self.overrun.is_some() {
+            return None;
+        }
+        if !rules.can_overrun() {
+            if !mem::replace(&mut self.is_reported, true) {
+                self.term.election.log(&Error::on_demote_blocks(waited));
+            }
+            return None;
+        }
+
+        self.overrun = Some((demotion.leadership.token(), demotion.queued_at));
+        // The machine reports the overrun of a guard.
+        self.error().filter(|_| rules.wait != CallbackWait::GracePeriod)
+    }
+
+    /// Judges this call of `on_promote` while another shard's waits for it. Returns an error to report.
+    fn check_start(&mut self, promotion: &TermCall, rules: &CallbackRules) -> Option<Error> {
+        let waited = self.since.max(promotion.queued_at).elapsed();
+        let is_slow = waited > rules.stuck_after() && self.overrun.is_none() && rules.can_overrun();
+        (is_slow && !mem::replace(&mut self.is_reported, true))
+            .then(|| Error::callback_blocks("the other shards start", waited))
+    }
+
+    /// Whether this call of `on_promote` has held up other shards for too long. Only a heartbeat says how long that is.
+    fn start_hangs(&self, rules: &CallbackRules) -> bool {
+        let Some(max_silence) = rules.timing.max_silence else { return false };
+        !self.is_demotion
+            && self.is_reported
+            && self.since.elapsed().saturating_sub(max_silence) > rules.stuck_after()
+    }
+
     fn error(&self) -> Option<Error> {
         let name = if self.is_demotion { "on_demote" } else { "on_promote" };
         self.overrun.map(|(token, ended_at)| Error::callback_stuck(name, token, ended_at.elapsed()))

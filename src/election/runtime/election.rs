@@ -6,6 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use super::calls::{CallQueue, CallbackWait, TermCall};
+use super::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use super::commands::{Command, ElectionId};
 use super::events::EventSenders;
 use super::handle::ElectionHandle;
@@ -40,6 +41,8 @@ pub(crate) struct Election {
     failure: Option<Error>,
     /// The last term that ended, and why. Its release records the reason.
     ended: Option<(u64, Reason)>,
+    /// The clean-up after that term, until the next one begins.
+    clean_up: Option<Arc<CleanUp>>,
     /// The last term whose successor this instance was named.
     named_after: Option<u64>,
     /// Callers of `step_down()`, who wait until the lease is released.
@@ -112,6 +115,7 @@ impl Election {
             term: None,
             failure: None,
             ended: None,
+            clean_up: None,
             named_after: None,
             waiting: Vec::new(),
             sent_at: now.at,
@@ -228,7 +232,7 @@ impl Election {
             Command::StartWork { token, reply } => self.start_work(token, &reply),
             Command::WorkReturned { token, failure, noted } => {
                 self.work_runs = false;
-                self.end_overrun();
+                self.work_ended();
                 drop(noted);
                 let has_failed = failure.is_some();
                 if let Some(error) = failure {
@@ -285,10 +289,33 @@ impl Election {
         }
     }
 
-    fn end_overrun(&self) {
-        if !self.work_runs && !self.is_guarded {
-            self.shared.update_status(|status| status.overrun = None);
+    /// The leader work has returned, or the guards have changed. Once neither is left, their clean-up is over.
+    fn work_ended(&self) {
+        if self.work_runs || self.is_guarded {
+            return;
         }
+        self.shared.update_status(|status| status.overrun = None);
+
+        if !self.handle.has_our_work
+            && let Some(clean_up) = &self.clean_up
+            && let Some(took) = clean_up.late_after(&self.shared)
+            && clean_up.take_turn_to_log()
+        {
+            // An outage can make all shards late at once.
+            let message =
+                format!("group {:?}: {}", self.handle.group.name(), clean_up.error(Cleaner::Work, took));
+            self.warnings.log_as((None, ErrorKind::Overrun), &message);
+        }
+    }
+
+    /// Notes that the lease no longer protects anything.
+    fn lease_ended(&self, end: LeaseEnd) {
+        if let Some(clean_up) = &self.clean_up
+            && !self.shared.lease_remaining(clean_up.token).is_zero()
+        {
+            clean_up.lease_ended(end);
+        }
+        self.shared.set_lease_until(None);
     }
 
     /// Permits leader work on a caller's thread, if this instance leads in that term and no other work runs.
@@ -330,7 +357,7 @@ impl Election {
             self.machine.is_leading()
         });
         if std::mem::replace(&mut self.is_guarded, is_guarded) != is_guarded {
-            self.end_overrun();
+            self.work_ended();
         }
         if is_answer && !self.machine.needs_intervention() {
             self.shared.set_obstacle(None);
@@ -376,7 +403,7 @@ impl Election {
                             .set_lease_until(Some(sent_at + (self.timing.ttl - self.timing.safety_margin)));
                     }
                     Answer::Renewed { .. } => {}
-                    _ => self.shared.set_lease_until(None),
+                    _ => self.lease_ended(LeaseEnd::Vanished),
                 }
                 self.shared.measure(|it| it.answered(now.saturating_duration_since(sent_at)));
                 return self.shared.update_status(|status| status.failing_since = None);
@@ -409,7 +436,7 @@ impl Election {
                     Action::Acquire { .. } => {
                         self.shared.update_status(|status| status.counters.attempts += 1);
                     }
-                    Action::Release { .. } => self.shared.set_lease_until(None),
+                    Action::Release { .. } => self.lease_ended(LeaseEnd::Released),
                     _ => {}
                 }
                 let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
@@ -423,6 +450,7 @@ impl Election {
                 // If `stop()` has returned without this driver, the term does not begin, and no event is sent.
                 let leadership = self.shared.begin_term(token, sent_at, deadline)?;
                 self.term = Some(token);
+                self.clean_up = None;
                 self.events.send(&Event::Promoted(leadership.clone()));
                 log::info!("group {group:?}: promoted, token {token}");
                 let previous = self.ended.map(|(_, reason)| reason);
@@ -444,8 +472,13 @@ impl Election {
             Effect::Demoted { token, reason } => {
                 orders.extend(self.record_failure(token, reason));
                 let demotion = self.demoted(token, reason)?;
+                let clean_up = Arc::new(CleanUp::begin(token, reason, self.timing));
+                if reason == Reason::Lost {
+                    clean_up.lease_ended(LeaseEnd::Vanished);
+                }
+                self.clean_up = Some(Arc::clone(&clean_up));
                 // The release need not wait for callbacks that skip the term.
-                return self.call_on_demote(demotion).then_some(Input::Tick);
+                return self.call_on_demote(demotion, clean_up).then_some(Input::Tick);
             }
             Effect::LeaderChanged(leader) => {
                 self.shared.update_status(|status| status.leader.clone_from(&leader));
@@ -570,9 +603,9 @@ impl Election {
     }
 
     /// Returns whether the callbacks skip the term instead.
-    fn call_on_demote(&mut self, demotion: Demotion) -> bool {
+    fn call_on_demote(&mut self, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
         let Some(calls) = &self.calls else { return false };
-        self.called.take_if(|term| !calls.demote(term, demotion)).is_some()
+        self.called.take_if(|term| !calls.demote(term, demotion, clean_up)).is_some()
     }
 
     fn call_on_new_leader(&mut self, leader: Leader) {
@@ -641,7 +674,8 @@ impl Drop for Election {
         self.shared.end_elector(Err(Error::crashed()));
         if let Some(token) = self.term {
             let at = Instant::now();
-            self.call_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at });
+            let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, self.timing));
+            self.call_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
         }
         if !self.has_stopped {
             log::error!(

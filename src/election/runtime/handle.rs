@@ -18,6 +18,9 @@ pub(crate) struct ElectionHandle {
     pub(crate) shared: Arc<SharedState>,
     pub(crate) commands: Commands,
     pub(crate) leader_work: LeaderWork,
+    /// Whether the leader work and the guards belong to the task runner or the command line. The runner fences its writes,
+    /// and a keeper stops its command in time, so a late clean-up is harmless.
+    pub(crate) has_our_work: bool,
     pub(crate) reports: Reports,
 }
 
@@ -25,6 +28,11 @@ impl ElectionHandle {
     /// Reports an error from a thread other than the driver's. Only the event needs the driver, which may have ended.
     pub(super) fn warn(self: &Arc<Self>, error: Error) {
         self.log(&error);
+        self.announce(error);
+    }
+
+    /// Like [`warn`](Self::warn), without the log.
+    pub(super) fn announce(self: &Arc<Self>, error: Error) {
         self.record(&error);
         self.commands.send(Command::Announce(error));
     }

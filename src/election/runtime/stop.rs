@@ -95,7 +95,7 @@ impl Stopper {
             Err(error) if error.kind() == ErrorKind::Crashed => Err(error),
             outcome if running.is_empty() => outcome,
             outcome => {
-                runtime.calls.iter().for_each(|calls| calls.log_if_stuck());
+                runtime.calls.iter().for_each(|calls| calls.log_unfinished());
                 let error = Error::threads_left(runtime.group.name(), &running, outcome.err());
                 // The driver may be held up. This instance does not lead any more, whatever the driver does later.
                 runtime.elections().values().for_each(|it| it.shared.end_elector(Err(error.clone())));

@@ -189,6 +189,13 @@ impl ShardsBuilder {
         self
     }
 
+    /// Says that the guards are the command line's.
+    #[cfg(feature = "cli")]
+    pub(crate) fn with_our_work(mut self) -> Self {
+        self.settings.has_our_work = true;
+        self
+    }
+
     /// Checks the options and names, and joins the group in the background. To learn whether that has worked, call
     /// [`Shards::wait_until_ready`].
     ///

@@ -1,4 +1,4 @@
-//! How long a release waits for the callbacks, and what follows if they take longer.
+//! How long a release waits for a clean-up, and what follows if it takes longer.
 
 use super::*;
 
@@ -66,6 +66,85 @@ fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings
 }
 
 #[test]
+fn slow_callbacks_that_may_only_notify_are_logged_and_do_not_reach_on_error() {
+    in_own_process(|| {
+        let logged = warnings();
+        let programs: [fn(Program) -> Program; 2] = [
+            |program| Program { lead: code(|_, it| drop(it.sleep(HOUR))), ..program },
+            |program| Program { has_on_promote: false, ..program },
+        ];
+        side_by_side(programs, |change| {
+            for_both(&[None], |program| {
+                let program = Program { ttl: SAFE_TTL, ..program };
+                let gate = Gate::new();
+                let one = change(Program { on_demote: gated(&gate), ..program.clone() }).start();
+                one.leads();
+                let two = program.start();
+                thread::scope(|scope| {
+                    scope.spawn(|| one.handle.drain().expect("it is released"));
+                    gate.hold(|| drop(two.promoted()));
+                });
+                one.handle.stop().expect("a clean stop");
+                assert!(one.errors.is_empty() && one.handle.last_error().is_none());
+            });
+        });
+        assert_eq!(logged.with("wait_for_callbacks(false) if they only notify").len(), 4);
+    });
+}
+
+#[test]
+fn leader_work_that_outlasts_its_lease_is_logged_once_with_the_remedy_for_the_cause() {
+    in_own_process(|| {
+        let logged = warnings();
+        let remedies = ["set safety_margin to", "set grace_period to", "raise heartbeat"];
+        side_by_side(remedies, |remedy| {
+            for_both(&[Some(false)], |program| {
+                let (store, switch) = program.store.with_switch();
+                let gate = Gate::new();
+                let program = Program { store, ttl: SAFE_TTL, wait: HOUR, lead: gated(&gate), ..program };
+                let instance = match remedy {
+                    "set grace_period to" => Program { grace_period: 100 * MS, ..program },
+                    "raise heartbeat" => Program { heartbeat: 1000 * MS, ..program },
+                    _ => program,
+                }
+                .start();
+                let leadership = instance.leads();
+                gate.hold(|| {
+                    match remedy {
+                        "set safety_margin to" => switch.cut(),
+                        "set grace_period to" => leadership.step_down(),
+                        _ => {}
+                    }
+                    wait_until(|| instance.calls.len() == 2 && leadership.lease_remaining().is_zero());
+                    thread::sleep(SAFE_TTL / 10);
+                });
+                switch.mend();
+                wait_until(|| !logged.with(remedy).is_empty() && instance.handle.health().is_ok());
+                instance.handle.stop().ok();
+            });
+        });
+        assert_eq!(remedies.map(|remedy| logged.with(remedy).len()), [2; 3], "once for each handle");
+    });
+}
+
+#[test]
+fn a_slow_clean_up_within_its_lease_is_not_logged() {
+    in_own_process(|| {
+        let logged = warnings();
+        for_both(&[Some(true)], |program| {
+            let slow = code(|_, leadership| {
+                leadership.lost().recv().ok();
+                thread::sleep(SAFE_TTL / 5);
+            });
+            let instance = Program { ttl: SAFE_TTL, lead: slow.clone(), on_demote: slow, ..program }.start();
+            instance.promoted();
+            instance.handle.stop().expect("a clean stop");
+        });
+        assert_eq!(logged.with(""), [""; 0]);
+    });
+}
+
+#[test]
 fn an_awaited_clean_up_that_outlasts_its_lease_in_an_outage_is_reported() {
     for_both(&[Some(true)], |program| {
         let ((store, switch), gate) = (program.store.with_switch(), Gate::new());
@@ -107,6 +186,30 @@ fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns(
             one.promoted();
             assert_eq!(one.handle.health(), Ok(()));
             one.handle.stop().expect("a clean stop");
+        });
+    });
+}
+
+#[test]
+fn a_stuck_on_demote_that_no_on_promote_waits_for_is_only_logged() {
+    in_own_process(|| {
+        let logged = warnings();
+        for_both(&[None], |program| {
+            let (unblock, on_demote) = blocking();
+            let (started, works) = unbounded();
+            let lead = code(move |_, leadership| drop(started.send(leadership.clone())));
+            let program =
+                Program { ttl: SAFE_TTL, grace_period: 1000 * MS, has_on_promote: false, ..program };
+            let instance = Program { on_demote, lead, ..program }.start();
+            works.recv_timeout(CAP).expect("the work starts").step_down();
+            wait_until(|| logged.with("on_demote has not returned").len() == 2);
+
+            works.recv_timeout(CAP).expect("the work starts again").step_down();
+            works.recv_timeout(CAP).expect("and again");
+            assert_eq!(instance.handle.health(), Ok(()));
+            drop(unblock);
+            instance.handle.stop().expect("a clean stop");
+            assert!(instance.errors.is_empty());
         });
     });
 }

@@ -71,7 +71,7 @@ impl CronOptions {
     /// It has no shards until the jobs are loaded.
     pub(crate) fn shards(&self, store: RedisStore, group: &str) -> ShardsBuilder {
         let lease = &self.lease;
-        let builder = Shards::builder(store, group, Vec::<String>::new())
+        let builder = taskrunner::cli::supervised_shards(Shards::builder(store, group, Vec::<String>::new()))
             .ttl(lease.ttl)
             .wait(lease.wait)
             .jitter(lease.jitter)

@@ -33,7 +33,7 @@ impl<'a> Candidate<'a> {
         signals: &'a Signals,
     ) -> Result<Self, EarlyExit> {
         let (sender, terms) = bounded(0);
-        let elector = builder
+        let elector = taskrunner::cli::supervised_elector(builder)
             .grace_period(options.grace + 2 * KEEPER_ALLOWANCE)
             .lead(move |leadership| {
                 let (work, done) = bounded(0);
