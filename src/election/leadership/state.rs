@@ -62,6 +62,8 @@ pub(super) struct ElectorState {
     pub(super) guards: Guards,
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
+    /// When the last clean-up ended. Never from a promotion until then.
+    cleaned_up_at: Option<Instant>,
     pub(super) term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
     pub(super) outcome: Option<Result<(), Error>>,
@@ -278,6 +280,16 @@ impl SharedState {
     /// Notes that the lease was renewed after its term, or with `None` that it no longer protects anything.
     pub(crate) fn set_lease_until(&self, until: Option<Instant>) {
         self.lock().lease_until = until;
+    }
+
+    /// Notes whether a term or its clean-up lasts.
+    pub(crate) fn set_in_use(&self, is_in_use: bool) {
+        self.lock().cleaned_up_at = Some(if is_in_use { Instant::NEVER } else { Instant::now() });
+    }
+
+    /// When the clean-up of the latest term ended, if there was a term. Never if it has not ended yet.
+    pub(crate) fn cleaned_up_at(&self) -> Option<Instant> {
+        self.lock().cleaned_up_at
     }
 
     /// See [`Leadership::lease_remaining`].

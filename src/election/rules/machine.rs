@@ -401,6 +401,11 @@ impl Machine {
         matches!(self.phase, Phase::Leading(_))
     }
 
+    /// Whether the user's code may still be running for the latest term, so that no release is due yet.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.is_leading() || matches!(&self.phase, Phase::Releasing(term) if term.is_cleaning_up())
+    }
+
     /// Whether the last answer stays the same until somebody changes something.
     pub(crate) fn needs_intervention(&self) -> bool {
         self.needs_intervention
@@ -646,6 +651,8 @@ impl Machine {
         term.callbacks_until.take_if(|until| !self.has_callbacks || now.at >= *until);
         if was_cleaning_up && !term.is_cleaning_up() {
             term.next = now.at;
+            // The rest of the grace period is not for the release.
+            self.stop_by = self.stop_by.map(|by| by.min(now.at + self.timing.release_limit()));
             // A pause that passed during the clean-up would give no other instance a chance.
             self.pause_until = self.pause_until.max(now.at + term.pause);
             if term.reason.is_some_and(Reason::is_failure) {

@@ -351,11 +351,15 @@ impl Election {
         }
         let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
         self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
+        let was_in_use = self.machine.is_in_use();
         let is_guarded = self.shared.decide(|is_guarded| {
             self.machine.set_guarded(is_guarded);
             self.machine.handle(now, input, &mut effects);
             self.machine.is_leading()
         });
+        if self.machine.is_in_use() != was_in_use {
+            self.shared.set_in_use(!was_in_use);
+        }
         if std::mem::replace(&mut self.is_guarded, is_guarded) != is_guarded {
             self.work_ended();
         }

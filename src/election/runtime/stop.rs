@@ -161,8 +161,8 @@ impl Drop for Stopper {
 }
 
 impl Runtime {
-    /// Waits for the answer that follows a release, for `limit` and any grace period. Returns `Ok(None)` if the release
-    /// may wait for the caller.
+    /// Waits for the answer that follows a release: for the clean-up, up to the grace period, and then for `limit`. Returns
+    /// `Ok(None)` if the release may wait for the caller.
     pub(crate) fn wait_for_release<T>(
         &self,
         answer: &Receiver<T>,
@@ -171,8 +171,30 @@ impl Runtime {
         if self.would_wait_for_itself() {
             return Ok(None);
         }
-        // A term may get its first guard until the driver has ended it, so the grace period is looked up last.
-        answer.recv_timeout(limit + SLACK).or_else(|_| answer.recv_timeout(self.grace_period())).map(Some)
+
+        let asked_at = Instant::now();
+        let mut release_from = asked_at;
+        loop {
+            let left = (release_from + limit + SLACK).saturating_duration_since(Instant::now());
+            match answer.recv_timeout(left) {
+                Err(RecvTimeoutError::Timeout) => {}
+                outcome => return outcome.map(Some),
+            }
+
+            // A term may get its first guard until the driver has ended it, so the grace period is looked up late.
+            let cleaned_up_at = self.cleaned_up_since(asked_at).min(asked_at + self.grace_period());
+            if cleaned_up_at <= release_from {
+                return Err(RecvTimeoutError::Timeout);
+            }
+            release_from = cleaned_up_at;
+        }
+    }
+
+    /// When the last clean-up ended, but no earlier than `since`. The present time while one lasts.
+    pub(crate) fn cleaned_up_since(&self, since: Instant) -> Instant {
+        let elections = self.elections();
+        let ends = elections.values().filter_map(|election| election.shared.cleaned_up_at());
+        ends.fold(since, Instant::max).min(Instant::now())
     }
 
     /// The first error with which an election has ended.

@@ -225,6 +225,7 @@ impl ShardsBuilder {
             reports: unbounded(),
             draining: Vec::new(),
             waiting: Vec::new(),
+            stop_began_at: Instant::NEVER,
             stop_by: Instant::NEVER,
         };
         let (commands, received) = unbounded();

@@ -55,6 +55,7 @@ pub(super) struct Coordinator {
     pub(super) draining: Vec<Sender<()>>,
     /// The callers of `wait_until_ready`, and until when they wait.
     pub(super) waiting: Vec<(Instant, Sender<Result<(), Error>>)>,
+    pub(super) stop_began_at: Instant,
     pub(super) stop_by: Instant,
 }
 
@@ -89,6 +90,11 @@ impl Coordinator {
             .try_iter()
             .filter(|it| matches!(it, ShardsCommand::Stop(_)))
             .for_each(|stop| self.execute(stop));
+        if self.is_stopping() {
+            // The rest of the grace period is not for the store.
+            let cleaned_up_at = self.runtime.cleaned_up_since(self.stop_began_at);
+            self.stop_by = self.stop_by.min(cleaned_up_at + self.runtime.timing.release_limit());
+        }
         // If this fails, the entry expires.
         self.exchange(&self.balancer.leave()).ok();
         self.state.lock().holders = Arc::default();
@@ -121,6 +127,7 @@ impl Coordinator {
             ShardsCommand::SetLastResort(name, is_set) => self.balancer.set_last_resort(&name, is_set),
             // Rounds continue, so that each shard moves as soon as its own work has ended.
             ShardsCommand::Stop(by) => {
+                self.stop_began_at = Instant::now();
                 self.stop_by = by;
                 self.waiting.clear();
                 self.runtime.driver.stop(Duration::MAX);

@@ -91,3 +91,19 @@ fn a_stop_waits_for_a_clean_up_that_outlasts_its_call_limits() {
         instance.handle.stop().expect("the grace period covers it");
     });
 }
+
+#[test]
+fn without_the_store_a_stop_or_a_drain_does_not_wait_out_a_grace_period_that_the_work_has_not_used() {
+    side_by_side([Handle::stop, Handle::drain], |ending| {
+        for_both(&[None], |program| {
+            let (store, switch) = program.store.with_switch();
+            let lead = code(|_, leadership| drop(leadership.sleep(HOUR)));
+            let instance = Program { store, grace_period: HOUR, lead, ..program }.start();
+            instance.promoted();
+            switch.cut();
+            let (done, outcome) = unbounded();
+            thread::spawn(move || done.send(ending(&instance.handle)));
+            outcome.recv_timeout(CAP).expect("it returns").expect_err("the lease is not released");
+        });
+    });
+}

@@ -69,3 +69,13 @@ fn a_clean_up_that_has_failed_is_followed_by_the_release_and_a_pause() {
     let activities = [1599, 1600].map(|at| scene.machine.activity(Instant::from_millis(at)));
     assert_eq!(activities, [ElectionActivity::Paused, ElectionActivity::Contending]);
 }
+
+#[test]
+fn a_stop_gives_up_its_release_two_call_limits_after_the_clean_up() {
+    let mut scene = leading(Timing { ttl: 30_000 * MS, grace_period: 30_000 * MS, ..TIMING });
+    scene.machine.set_guarded(true);
+    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 2100"]);
+    scene.machine.set_guarded(false);
+    scene.at(200, Input::Tick, &[]);
+    assert_eq!(scene.machine.wake_at(), Instant::from_millis(1200));
+}
