@@ -121,15 +121,7 @@ impl Leadership {
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
         self.with_heartbeat(|it| it.sleep_until(end));
-        loop {
-            self.check()?;
-            let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Ok(());
-            }
-            // The channel disconnects when the term ends. That can be late, so the wait ends by the deadline, too.
-            self.lost.recv_timeout(left.min(self.remaining())).ok();
-        }
+        self.wait_until(end)
     }
 
     /// How long the term lasts if no renewal succeeds. Zero once it has ended.
@@ -257,13 +249,34 @@ impl Leadership {
         }
     }
 
+    /// Waits for the end of the term. Unlike a sleep, this is no sign of life.
+    pub(crate) fn wait_until_ended(&self) {
+        self.wait_until(Instant::NEVER).expect_err("only the end of the term ends this wait");
+    }
+
+    /// Fails if the term ends first.
+    fn wait_until(&self, end: Instant) -> Result<(), Error> {
+        loop {
+            self.check()?;
+            let left = end.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Ok(());
+            }
+            // The channel disconnects when the term ends. That can be late, so the wait ends by the deadline, too.
+            self.lost.recv_timeout(left.min(self.remaining())).ok();
+        }
+    }
+
     /// Turns a job's error into a failure. Returns `None` if it only says that the term has ended.
     pub(crate) fn as_failure(&self, error: Box<dyn std::error::Error + Send + Sync>) -> Option<Error> {
+        (!self.only_says_term_ended(&*error)).then(|| Error::work_failed(error))
+    }
+
+    pub(crate) fn only_says_term_ended(&self, error: &(dyn std::error::Error + 'static)) -> bool {
         let is_not_leading =
             error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);
         // A job that passes on the end of another term would otherwise leave this one without a job.
-        let has_ended = Error::is_end_of_term(&*error, self.token) || is_not_leading && !self.is_valid();
-        (!has_ended).then(|| Error::work_failed(error))
+        Error::is_end_of_term(error, self.token) || is_not_leading && !self.is_valid()
     }
 
     /// Reports the error, and ends the term because of it unless it has ended.

@@ -20,6 +20,7 @@ mod inbox;
 mod leader_work;
 mod listener;
 mod reports;
+mod service;
 mod stop;
 mod thread;
 mod warnings;
@@ -40,6 +41,7 @@ pub(crate) use handle::ElectionHandle;
 pub use leader_work::WorkResult;
 use leader_work::{LeaderWork, WorkFunction};
 use reports::{ReportCallbacks, Reports, ReportsOpen};
+pub(crate) use service::{ServiceError, StopResult, service_work};
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
 #[cfg(test)]
@@ -61,7 +63,9 @@ pub(crate) struct Settings {
     pub(crate) is_candidate: bool,
     pub(crate) callbacks: Callbacks,
     pub(crate) report_callbacks: ReportCallbacks,
-    pub(crate) work: Option<WorkFunction>,
+    pub(crate) lead: Option<WorkFunction>,
+    /// More than one is an error.
+    pub(crate) services: Vec<WorkFunction>,
     /// See [`ElectionHandle::has_our_work`].
     pub(crate) has_our_work: bool,
 }
@@ -76,8 +80,23 @@ impl Settings {
             is_candidate: true,
             callbacks: Callbacks::default(),
             report_callbacks: ReportCallbacks::default(),
-            work: None,
+            lead: None,
+            services: Vec::new(),
             has_our_work: false,
+        }
+    }
+
+    /// The leader work, if there is any.
+    pub(crate) fn work(&self) -> Result<Option<WorkFunction>, Error> {
+        match (&self.lead, self.services.as_slice()) {
+            (lead, []) => Ok(lead.clone()),
+            (None, [service]) => Ok(Some(Arc::clone(service))),
+            (Some(_), _) => Err(Error::options(
+                "lead() and service() are both set, but a term has only one job; start the work of one from the other",
+            )),
+            (None, _) => Err(Error::options(
+                "service() is set more than once, but a term has only one job; let one call start and stop all services",
+            )),
         }
     }
 }
@@ -113,9 +132,9 @@ pub(crate) struct Started {
 impl Runtime {
     /// Checks the settings and starts the threads.
     pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
-        let Settings {
-            store, group, identity, options, callbacks, report_callbacks, work, has_our_work, ..
-        } = settings;
+        let work = settings.work()?;
+        let Settings { store, group, identity, options, callbacks, report_callbacks, has_our_work, .. } =
+            settings;
         let (timing, group, id, store) = (options.check()?, Group::new(&group)?, identity.new_id()?, store?);
         let (owner, calls) = (ElectorId::new(), callbacks.rules(timing).map(CallQueue::new).map(Arc::new));
         let (reports, reports_open) = Reports::new(&report_callbacks);

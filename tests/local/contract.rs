@@ -4,6 +4,7 @@ mod clean_ups;
 mod heartbeat;
 mod order;
 mod recovery;
+mod services;
 mod stops;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::election::{
-    Elector, Error, ErrorKind, Leadership, MemoryStore, Reason, Shards, inspect, inspect_shards,
+    Elector, Error, ErrorKind, Leadership, MemoryStore, Reason, Shards, WorkResult, inspect, inspect_shards,
 };
 
 use crate::support::electors::{MS, SAFE_TTL, side_by_side};
@@ -62,7 +63,17 @@ struct Program {
     on_promote: Option<Code>,
     on_demote: Option<Code>,
     lead: Option<Code>,
+    service: Option<Service>,
 }
+
+/// A service whose value is its term.
+#[derive(Clone)]
+struct Service {
+    start: Arc<ServiceStep>,
+    stop: Arc<ServiceStep>,
+}
+
+type ServiceStep = dyn Fn(&Leadership) -> WorkResult + Send + Sync;
 
 /// Runs a test against both handles, with each of these values of `wait_for_callbacks`.
 fn for_both(waits: &[Option<bool>], test: impl Fn(Program) + Sync) {
@@ -82,6 +93,7 @@ fn for_both(waits: &[Option<bool>], test: impl Fn(Program) + Sync) {
                 on_promote: None,
                 on_demote: None,
                 lead: None,
+                service: None,
             };
             let thread = thread::Builder::new().name(format!("sharded: {is_sharded}, waits: {waits:?}"));
             thread.spawn_scoped(scope, || test(program)).expect("a thread");
@@ -108,6 +120,13 @@ impl Program {
                         lead(&leadership);
                         Ok(())
                     }),
+                    None => builder,
+                };
+                let builder = match self.service.clone() {
+                    Some(Service { start, stop }) => builder.service(
+                        move |$($shard,)? leadership| start(&leadership).map(|()| leadership),
+                        move |leadership| stop(&leadership),
+                    ),
                     None => builder,
                 };
                 let builder = match self.has_on_promote {

@@ -17,6 +17,7 @@ mod logging;
 mod lua;
 mod one_leader;
 mod registration;
+mod services;
 mod shards;
 mod slow_callbacks;
 mod status;

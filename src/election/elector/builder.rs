@@ -7,7 +7,10 @@ use std::time::Duration;
 use super::Elector;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict};
-use crate::election::runtime::{CallbackWait, EventSenders, Runtime, Settings, Started, WorkResult};
+use crate::election::runtime::{
+    CallbackWait, EventSenders, Runtime, ServiceError, Settings, Started, StopResult, WorkResult,
+    service_work,
+};
 use crate::election::store::LeaseStore;
 
 /// Configures an [`Elector`]; made by [`Elector::builder`].
@@ -176,7 +179,69 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.work = Some(Arc::new(move |_, leadership| work(leadership)));
+        self.settings.lead = Some(Arc::new(move |_, leadership| work(leadership)));
+        self
+    }
+
+    /// Sets a service that runs only while this instance leads: `start` is called when a term begins, and `stop` gets its
+    /// value when the term ends.
+    ///
+    /// This is [leader work](Self::lead), and follows the same rules. Both functions run on one thread, so the value need
+    /// not be `Send`. The lease is released only after `stop` has returned, which may take up to the
+    /// [`grace_period`](Self::grace_period).
+    ///
+    /// - `start` must return once the service is running. If it returns an error or panics, that is reported, and another
+    ///   instance takes over. The error can be any `std::error::Error + Send + Sync`, a `Box<dyn Error>`, an
+    ///   `anyhow::Error` or a string.
+    /// - `stop` is called exactly once after each successful start, even if the term has ended during the start. It can be
+    ///   `drop`. It returns `()` or a `Result<(), _>`, whose error is reported.
+    /// - A running service reports its own failure with [`Leadership::fail`].
+    /// - With a [`heartbeat`](Self::heartbeat), `start` and then the running service must call [`Leadership::alive`] in
+    ///   time. The return of `start` counts as one such call.
+    ///
+    /// A builder takes either one service or [`lead`](Self::lead). Otherwise [`start`](Self::start) returns an error.
+    ///
+    /// Defaults to no service.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::net::TcpListener;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "gateway")
+    ///     .service(|_leadership| TcpListener::bind("127.0.0.1:0"), drop)
+    ///     .start()?;
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    ///
+    /// A closure that builds its own `Ok` must name the error type:
+    ///
+    /// ```
+    /// use std::io::{self, Write};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let builder = Elector::builder(MemoryStore::new(), "journal").service(
+    ///     |leadership| -> io::Result<_> {
+    ///         let mut journal = io::BufWriter::new(io::stdout());
+    ///         writeln!(journal, "term {}", leadership.token())?;
+    ///         Ok(journal)
+    ///     },
+    ///     |mut journal| journal.flush(),
+    /// );
+    /// ```
+    pub fn service<S, E, R, StartKind, StopKind>(
+        mut self,
+        start: impl Fn(Leadership) -> Result<S, E> + Send + Sync + 'static,
+        stop: impl Fn(S) -> R + Send + Sync + 'static,
+    ) -> Self
+    where
+        E: ServiceError<StartKind>,
+        R: StopResult<StopKind>,
+    {
+        self.settings.services.push(service_work(move |_, leadership| start(leadership), stop));
         self
     }
 
@@ -196,8 +261,9 @@ impl Builder {
     /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
     /// contends again one `wait` after the clean-up.
     ///
-    /// Work that is given to [`lead`](Self::lead) or [`run`](Elector::run) is watched while it runs. Any other job is watched
-    /// from its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
+    /// A [`service`](Self::service) and work that is given to [`lead`](Self::lead) or [`run`](Elector::run) are watched
+    /// while they run. Any other job is watched from
+    /// its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
     ///
     /// All threads of a job share one heartbeat, so a hang goes unnoticed while any of them is in `sleep`. A thread that
@@ -229,9 +295,10 @@ impl Builder {
         self
     }
 
-    /// Sets a callback for promotions. It should start the job on another thread, and return.
+    /// Sets a callback for promotions. It should return quickly.
     ///
-    /// If it panics, the term fails and another instance takes over. A job that it starts should hold a
+    /// Use it for notifications, and [`lead`](Self::lead) or [`service`](Self::service) for the job. If it panics, the
+    /// term fails and another instance takes over. A job that it starts on another thread should hold a
     /// [guard](Leadership::hold_release), so that a panic there does the same, and pass its errors to [`Leadership::fail`].
     ///
     /// One thread calls this and [`on_demote`](Self::on_demote), in pairs and in order. Neither is called for a term whose
@@ -268,15 +335,16 @@ impl Builder {
         self
     }
 
-    /// Sets a callback for demotions. It should stop what [`on_promote`](Self::on_promote) has started.
+    /// Sets a callback for demotions.
     ///
     /// The release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
-    /// shorter, and then goes ahead. A slower clean-up is reported as an [`Overrun`](crate::election::ErrorKind::Overrun), with the
-    /// settings that would cover it.
+    /// shorter, and then goes ahead. A slower call is logged, with the remedy. It is also reported as an
+    /// [`Overrun`](crate::election::ErrorKind::Overrun) if there is an [`on_promote`](Self::on_promote) and no leader work,
+    /// since the callbacks then seem to run the job.
     ///
-    /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is reported, too. Until it
-    /// returns, [`Elector::health`] fails, and this instance does not contend. [`Elector::wait_for_leadership`] and
-    /// [`Elector::run`] keep waiting meanwhile.
+    /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is logged, too. If there is an
+    /// `on_promote`, which would have to wait for it, it is also reported. Until it returns, [`Elector::health`] then
+    /// fails, and this instance does not contend. [`Elector::wait_for_leadership`] and [`Elector::run`] keep waiting meanwhile.
     ///
     /// [`Elector::stop`] waits for this callback, so a job that it joins must call [`Leadership::step_down`] instead.
     ///
@@ -344,15 +412,16 @@ impl Builder {
 
     #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
-        self.settings.work.is_some()
+        self.settings.lead.is_some() || !self.settings.services.is_empty()
     }
 
-    /// Checks the timing options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
+    /// Checks the options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
     ///
     /// # Errors
     ///
     /// [`Permanent`](crate::election::ErrorKind::Permanent) if one is invalid.
     pub fn validate(&self) -> Result<(), Error> {
+        self.settings.work()?;
         self.settings.options.check()?;
         Group::new(&self.settings.group)?;
         self.settings.identity.check()

@@ -341,7 +341,7 @@ impl Error {
 
     pub(crate) fn work_runs_already(token: u64) -> Self {
         let message = format!(
-            "leader work runs already under token {token}; use either lead() or one call of run() at a time"
+            "leader work runs already under token {token}; use only one of lead(), service() and a call of run() at a time"
         );
         Self::new(ErrorKind::Permanent, message)
     }

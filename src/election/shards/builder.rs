@@ -14,7 +14,10 @@ use super::state::SharedShards;
 use crate::clock::Instant;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict};
-use crate::election::runtime::{CallbackWait, Runtime, Settings, Started, ThreadRole, Warnings, WorkResult};
+use crate::election::runtime::{
+    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, Warnings, WorkResult,
+    service_work,
+};
 use crate::election::store::LeaseStore;
 
 /// Configures [`Shards`]; made by [`Shards::builder`].
@@ -41,7 +44,43 @@ impl ShardsBuilder {
     ///
     /// Defaults to no work.
     pub fn lead(mut self, work: impl Fn(&str, Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.work = Some(Arc::new(work));
+        self.settings.lead = Some(Arc::new(work));
+        self
+    }
+
+    /// Sets a service that runs once for each held shard. `start` gets the shard's name.
+    ///
+    /// The rules are those of [`Builder::service`](crate::election::Builder::service). Each shard has its own thread, so
+    /// shards start and stop in parallel, and a failure moves only its own shard.
+    ///
+    /// Defaults to no service.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{MemoryStore, Shards};
+    /// # struct Consumer;
+    /// # impl Consumer {
+    /// #     fn start(_topic: &str) -> std::io::Result<Self> { Ok(Self) }
+    /// #     fn close(self) {}
+    /// # }
+    ///
+    /// let shards = Shards::builder(MemoryStore::new(), "consumers", ["orders", "refunds"])
+    ///     .service(|topic, _leadership| Consumer::start(topic), Consumer::close)
+    ///     .start()?;
+    /// shards.stop()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn service<S, E, R, StartKind, StopKind>(
+        mut self,
+        start: impl Fn(&str, Leadership) -> Result<S, E> + Send + Sync + 'static,
+        stop: impl Fn(S) -> R + Send + Sync + 'static,
+    ) -> Self
+    where
+        E: ServiceError<StartKind>,
+        R: StopResult<StopKind>,
+    {
+        self.settings.services.push(service_work(start, stop));
         self
     }
 
@@ -58,8 +97,8 @@ impl ShardsBuilder {
     /// If it panics, that shard's term [fails](Leadership::fail), and the shard moves to another instance.
     ///
     /// One thread calls this and [`on_demote`](Self::on_demote) for all shards, so keep both short. The rules are those of
-    /// [`Builder::on_promote`](crate::election::Builder::on_promote), and a demotion goes ahead of any promotions that are
-    /// waiting.
+    /// [`Builder::on_promote`](crate::election::Builder::on_promote). A demotion goes ahead of any promotions that are
+    /// waiting. If a term ends while its promotion waits behind slow calls, neither callback is called for it.
     ///
     /// Defaults to no callback.
     pub fn on_promote(mut self, callback: impl FnMut(&str, Leadership) + Send + 'static) -> Self {
@@ -82,8 +121,8 @@ impl ShardsBuilder {
     /// Changes how long each release waits for the callbacks; see
     /// [`Builder::wait_for_callbacks`](crate::election::Builder::wait_for_callbacks).
     ///
-    /// One thread calls the callbacks, so all shards that end together must fit into one grace period. If they do not, give
-    /// each job a [guard](Leadership::hold_release) instead, and let the jobs stop in parallel.
+    /// One thread calls the callbacks, so all shards that end together must fit into one grace period. If they do not, use
+    /// [`service`](Self::service), which stops them in parallel.
     ///
     /// Defaults to neither: a release waits for one safety margin.
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {

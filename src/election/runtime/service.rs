@@ -1,0 +1,101 @@
+//! A service: leader work that is made of a start and a stop.
+
+use std::error::Error as StdError;
+use std::sync::Arc;
+
+use super::leader_work::{WorkFunction, WorkResult};
+use crate::causes::with_causes;
+use crate::election::leadership::Leadership;
+
+/// The leader work that runs a service for the length of each term. `start` gets the shard's name.
+pub(crate) fn service_work<S, E, R, StartKind, StopKind>(
+    start: impl Fn(&str, Leadership) -> Result<S, E> + Send + Sync + 'static,
+    stop: impl Fn(S) -> R + Send + Sync + 'static,
+) -> WorkFunction
+where
+    E: ServiceError<StartKind>,
+    R: StopResult<StopKind>,
+{
+    Arc::new(move |shard, leadership| {
+        leadership.check()?;
+        let service = match start(shard, leadership.clone()) {
+            Ok(service) => service,
+            Err(error) => return error.into_work_result(&leadership),
+        };
+        leadership.with_heartbeat(|heartbeat| heartbeat.progress());
+
+        leadership.wait_until_ended();
+        stop(service).into_work_result(&leadership)
+    })
+}
+
+// Users cannot name the following items, so they are free to change. The compiler infers `Kind`. It is there because no single
+// conversion accepts both `Box<dyn Error>` and `Box<dyn Error + Send + Sync>`, and two would count as overlapping.
+
+/// The error of a service's start or stop.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be the error of a service",
+    note = "use a type that implements `std::error::Error + Send + Sync`, a `Box<dyn Error>`, an `anyhow::Error` or a string"
+)]
+pub trait ServiceError<Kind> {
+    fn into_work_result(self, leadership: &Leadership) -> WorkResult;
+}
+
+#[derive(Debug)]
+pub enum Sendable {}
+
+#[derive(Debug)]
+pub enum NotSendable {}
+
+impl<E: Into<Box<dyn StdError + Send + Sync>>> ServiceError<Sendable> for E {
+    fn into_work_result(self, _: &Leadership) -> WorkResult {
+        Err(self.into())
+    }
+}
+
+/// It cannot leave its thread, so only its text is reported.
+impl ServiceError<NotSendable> for Box<dyn StdError> {
+    fn into_work_result(self, leadership: &Leadership) -> WorkResult {
+        if leadership.only_says_term_ended(&*self) {
+            return Ok(());
+        }
+        Err(with_causes(&self.to_string(), self.source()).into())
+    }
+}
+
+/// What a service's stop returns.
+#[diagnostic::on_unimplemented(
+    message = "the stop of a service must return `()` or `Result<(), E>`, not `{Self}`",
+    note = "to ignore the value, end the closure with a semicolon"
+)]
+pub trait StopResult<Kind> {
+    fn into_work_result(self, leadership: &Leadership) -> WorkResult;
+}
+
+impl StopResult<()> for () {
+    fn into_work_result(self, _: &Leadership) -> WorkResult {
+        Ok(())
+    }
+}
+
+impl<E: ServiceError<Kind>, Kind> StopResult<Kind> for Result<(), E> {
+    fn into_work_result(self, leadership: &Leadership) -> WorkResult {
+        self.or_else(|error| error.into_work_result(leadership))
+    }
+}
+
+/// For a closure such as `|_| todo!()`.
+impl StopResult<()> for <fn() -> ! as Function>::Output {
+    fn into_work_result(self, _: &Leadership) -> WorkResult {
+        self
+    }
+}
+
+/// Stable Rust can name the type `!` only as a function's result.
+pub trait Function {
+    type Output;
+}
+
+impl<T> Function for fn() -> T {
+    type Output = T;
+}
