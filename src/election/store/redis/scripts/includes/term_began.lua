@@ -5,12 +5,11 @@
 
 -- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
 local function record_instability(term_key, now, standbys)
-  local recorded, runs, has_ranks, terms = unpack(redis.call('HMGET', term_key, 'unstable', 'runs', 'ranked', 'terms'))
+  local recorded, runs, has_ranks = unpack(redis.call('HMGET', term_key, 'unstable', 'runs', 'ranked'))
   local count, first, last, lasted = (recorded or ''):match('^(%d+) (%d+) (%d+) (%d+)')
   -- Equals that have had more such terms than a deploy explains stay unstable with each further short term. Their
   -- successor then need not wait while dozens of terms are read again.
   local continues = count and tonumber(count) > standbys + 2 and math.abs(now - last) < 60e6
-    and not was_handed_over(read_term(term_key, terms))
   if runs or has_ranks or not continues then
     local since
     count, since = unstable_terms(term_key, now)

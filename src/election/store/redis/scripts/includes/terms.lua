@@ -13,11 +13,6 @@ local function read_term(term_key, number)
     rank = rank or DEFAULT_RANK, standbys = standbys or 0}
 end
 
--- Whether the leader has stepped down or was asked to resign. Such a term is healthy, however short it was.
-local function was_handed_over(term)
-  return term and (term.ending == 'stepped_down' or term.ending == 'resigned')
-end
-
 -- If the group is unstable, returns how many terms show that, and when the first began. It reads from the newest term
 -- back, so that a healthy group costs one read. With `only_failures`, short terms do not count.
 local function unstable_terms(term_key, now, only_failures)
@@ -25,7 +20,8 @@ local function unstable_terms(term_key, now, only_failures)
   local all_failed, has_risen, instances, newest = true, true, 0, nil
   for count = 1, 50 do
     local term = read_term(term_key, (tonumber(last) or 0) + 1 - count)
-    if not term or now - term.since >= 3600e6 or was_handed_over(term) then return end
+    if not term or now - term.since >= 3600e6 then return end
+    if term.ending == 'stepped_down' or term.ending == 'resigned' then return end
     if term.ending ~= 'open' and term.ending ~= 'lead_ended' and term.ending ~= 'silent' then
       if runs or only_failures or term.lasted >= 60e6 then return end
       all_failed = false
