@@ -15,8 +15,8 @@
 //!
 //! - **error:** an internal thread panicked or could not be started.
 //! - **warn:** something needs attention. A recurring error is logged immediately, then once a minute with a count.
-//!   - Elections: Redis errors, unexpected demotions, failed leader work, a slow or panicking callback, an unclean stop on drop,
-//!     an unsent release notification, a token far ahead of the server's clock.
+//!   - Elections: Redis errors, unexpected demotions, failed leader work, a late clean-up, a slow or panicking callback,
+//!     an unclean stop on drop, an unsent release notification, a token far ahead of the server's clock.
 //!   - Tasks: runner errors, failed tasks, new and expired dead letters, entries deleted while their task was
 //!     unfinished, a Go leader, tasks left in the old default stream.
 //!   - Configuration: disabled certificate verification, stray characters in a name, no reachable Sentinel, a server

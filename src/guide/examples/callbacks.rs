@@ -1,31 +1,36 @@
-//! The README's program, which starts and stops a job with callbacks.
+//! The guide's program that starts its job from a callback.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use std::{sync::mpsc, thread, time::Duration};
-use taskrunner::election::{Elector, Leadership};
+use std::{thread, time::Duration};
+use taskrunner::election::{Elector, Leadership, WorkResult};
 
-fn send_invoices(leadership: &Leadership) {
-    let Ok(_guard) = leadership.hold_release() else { return }; // Hands over if this thread panics.
-    println!("job started");
-    // The sleep fails as soon as this instance stops leading.
-    while leadership.sleep(Duration::from_secs(2)).is_ok() {
+fn send_invoices(leadership: &Leadership) -> WorkResult {
+    loop {
         println!("sending the invoices that are due");
+        leadership.sleep(Duration::from_secs(2))?;
     }
-    println!("job stopped");
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
-    let (started, jobs) = mpsc::channel();
     let elector = Elector::builder(&url, "invoices")
-        .on_promote(move |leadership| _ = started.send(thread::spawn(move || send_invoices(&leadership))))
-        .on_demote(move |_| _ = jobs.try_recv().map(|job| job.join()))
+        .on_promote(|leadership| {
+            let Ok(guard) = leadership.hold_release() else { return };
+            thread::spawn(move || {
+                let _guard = guard; // The release waits for it, and a panic hands over.
+                println!("job started");
+                if let Err(error) = send_invoices(&leadership) {
+                    leadership.fail(error); // Does nothing once the term has ended.
+                }
+                println!("job stopped");
+            });
+        })
         .start()?;
-    signals.forever().next(); // The rest of your program runs on every instance.
-    Ok(elector.stop()?) // Stops the job and hands over.
+    signals.forever().next();
+    Ok(elector.stop()?)
 }

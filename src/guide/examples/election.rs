@@ -1,11 +1,16 @@
-//! The guide's program with leader work.
+//! The README's first program.
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use std::io::{self, Write};
 use std::time::Duration;
 use taskrunner::election::Elector;
+
+fn send_invoices() -> io::Result<()> {
+    writeln!(io::stdout(), "sending the invoices that are due")
+}
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
@@ -14,17 +19,13 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elector = Elector::builder(&url, "invoices")
         .on_promote(|term| println!("{} leads, token {}", std::process::id(), term.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
-        // Runs on the leader only. `?` returns as soon as this instance stops leading.
         .lead(|leadership| {
             loop {
-                println!("sending the invoices that are due");
-                leadership.sleep(Duration::from_secs(2))?;
+                send_invoices()?; // After an error or a panic, another instance takes over.
+                leadership.sleep(Duration::from_secs(2))?; // Returns when the term ends.
             }
         })
         .start()?;
-
-    // The rest of your program runs on every instance. This one waits for a signal.
-    signals.forever().next();
-    elector.stop()?; // Ends the work and hands over to another instance.
-    Ok(())
+    signals.forever().next(); // The rest of your program runs on every instance.
+    Ok(elector.stop()?) // Ends the job and hands over.
 }

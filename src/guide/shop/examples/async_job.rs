@@ -16,17 +16,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let elector = Elector::builder(&url, "invoices")
         .safety_margin(Duration::from_secs(1)) // Covers the clean-up if Redis is unreachable.
         .heartbeat(Duration::from_secs(10))
-        .on_promote(move |leadership| {
-            let Ok(guard) = leadership.hold_release() else { return };
-            runtime.spawn(async move {
-                let _guard = guard;
-                leadership.alive(); // The job must repeat this between its steps.
-                tokio::select! {
-                    () = leadership.ended() => {}
-                    Err(error) = send_invoices_forever(&leadership) => leadership.fail(error),
-                }
+        .lead(move |leadership| {
+            runtime.block_on(async {
+                let result = tokio::select! {
+                    () = leadership.ended() => Ok(()),
+                    result = send_invoices_forever(&leadership) => result,
+                };
                 flush_and_close().await;
-            });
+                Ok(result?)
+            })
         })
         .start()?;
     terminate.recv().await;
