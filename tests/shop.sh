@@ -38,9 +38,11 @@ server = http.HTTPServer(("127.0.0.1", 0), Handler)
 print("port", server.server_port)
 server.serve_forever()'
 logs webhook '^port [0-9]+$'
-port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
+port=$(free_port) report_port=$(free_port)
+reports() { timeout 5 cat <"/dev/tcp/127.0.0.1/$report_port" | grep -x "$1 cents"; }
 SHOP_WEBHOOK=127.0.0.1:$(awk '/^port/ { print $2 }' "$work/webhook.log")
-export REDIS_URL=redis://127.0.0.1:$port SHOP_DATABASE=$work/shop.db SHOP_WEBHOOK
+export REDIS_URL=redis://127.0.0.1:$port SHOP_DATABASE=$work/shop.db SHOP_WEBHOOK SHOP_REPORT=127.0.0.1:$report_port
 
 # An order needs no Redis.
 target/debug/shop order ada@example.com 1250
@@ -49,6 +51,7 @@ logs redis 'Ready to accept'
 start old target/debug/shop serve
 old=$!
 logs old 'task [0-9]+-[0-9]+: announced order 1$'
+await reports 0
 
 start new target/debug/shop serve
 new=$!
@@ -60,6 +63,9 @@ target/debug/shop order grace@example.com 500
 logs new 'announced order 2$'
 await target/debug/taskrunner queue schedules run add-up --group shop
 logs new 'sales are 1750 cents'
+# Both instances use one port, which the old one must have closed before the new one started.
+await reports 1750
+if grep 'leader work failed' "$work/new.log"; then exit 1; fi
 kill -TERM "$new"
 wait "$new"
 [ "$(grep -c 'PUT /orders/' "$work/webhook.log")" -eq 2 ]

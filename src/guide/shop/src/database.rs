@@ -67,12 +67,16 @@ impl Database {
 
     /// Adds up the confirmed orders of each day, and returns the total in cents.
     pub fn add_up_sales(&self) -> Result<i64> {
-        let connection = self.lock();
-        connection.execute(
+        self.lock().execute(
             "REPLACE INTO sales SELECT day, sum(cents) FROM orders WHERE is_confirmed GROUP BY day",
             [],
         )?;
-        Ok(connection.query_row("SELECT coalesce(sum(cents), 0) FROM sales", [], |row| row.get(0))?)
+        self.total_sales()
+    }
+
+    /// In cents, as of the last time that they were added up.
+    pub fn total_sales(&self) -> Result<i64> {
+        Ok(self.lock().query_row("SELECT coalesce(sum(cents), 0) FROM sales", [], |row| row.get(0))?)
     }
 
     /// A panic rolls its transaction back, so the connection stays usable.

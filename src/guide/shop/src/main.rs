@@ -1,6 +1,7 @@
 //! A small shop. `shop serve` runs on every machine, and `shop order EMAIL CENTS` places an order.
 
 mod database;
+mod report;
 mod settings;
 mod tasks;
 mod webhook;
@@ -15,6 +16,7 @@ use taskrunner::election::Elector;
 use taskrunner::runner::Client;
 
 use crate::database::Database;
+use crate::report::ReportServer;
 use crate::settings::Settings;
 use crate::tasks::Shop;
 use crate::webhook::Webhook;
@@ -56,14 +58,16 @@ fn serve(settings: &Settings) -> Result<()> {
     let webhook = settings.webhook.as_deref().map(Webhook::new).transpose()?;
     let shop = Arc::new(Shop { database: Database::open(&settings.database)?, webhook });
     let runner = tasks::register(&settings.redis_url, &shop).workers(settings.workers).start()?;
-    let relay = start_relay(settings, shop, runner.client().clone())?;
+    let relay = start_relay(settings, Arc::clone(&shop), runner.client().clone())?;
+    let report = start_report(settings, shop)?;
 
     signals.forever().next();
     log::info!("stopping");
     // The relay goes first, because it uses the runner's client.
     let relay_stopped = relay.stop();
+    let report_stopped = report.stop();
     runner.stop(GRACE)?;
-    Ok(relay_stopped?)
+    Ok(relay_stopped.and(report_stopped)?)
 }
 
 /// One instance moves the tasks of committed orders to Redis.
@@ -76,4 +80,11 @@ fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<E
             client.relay(&leadership, |limit| database.pending_tasks(limit), |ids| database.delete_tasks(ids))
         });
     Ok(relay.start()?)
+}
+
+/// One instance serves the sales report.
+fn start_report(settings: &Settings, shop: Arc<Shop>) -> Result<Elector> {
+    let address = settings.report_address.clone();
+    let start = move |leadership| ReportServer::start(&address, Arc::clone(&shop), leadership);
+    Ok(Elector::builder(&settings.redis_url, "shop-report").service(start, ReportServer::shutdown).start()?)
 }

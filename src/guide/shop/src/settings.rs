@@ -12,6 +12,8 @@ pub struct Settings {
     pub workers: u32,
     /// `HOST:PORT` of a service that wants to hear of each confirmed order.
     pub webhook: Option<String>,
+    /// `HOST:PORT` on which one instance reports the sales.
+    pub report_address: String,
 }
 
 impl Settings {
@@ -22,6 +24,7 @@ impl Settings {
             database: variable("SHOP_DATABASE")?.unwrap_or_else(|| "shop.db".to_owned()),
             workers: workers.map_err(|_| "SHOP_WORKERS must be a number")?,
             webhook: variable("SHOP_WEBHOOK")?,
+            report_address: variable("SHOP_REPORT")?.unwrap_or_else(|| "127.0.0.1:7400".to_owned()),
         })
     }
 }
