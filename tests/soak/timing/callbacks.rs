@@ -1,4 +1,4 @@
-//! Handovers between processes that start and stop a job with callbacks alone, judged from what the jobs wrote.
+//! Handovers between processes that start and stop a job, with callbacks or as a service, judged from what the jobs wrote.
 
 #![allow(clippy::print_stdout, reason = "the figures are part of the result")]
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{env, thread};
 
 use crossbeam_channel::unbounded;
-use taskrunner::election::{Elector, RedisStore, inspect, resign};
+use taskrunner::election::{Builder, Elector, RedisStore, inspect, resign};
 use tempfile::NamedTempFile;
 
 use crate::support::electors::MS;
@@ -30,13 +30,18 @@ fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
 }
 
 #[test]
-fn without_any_option_a_service_that_stops_in_100_ms_never_overlaps() {
+fn without_any_option_a_service_that_stops_in_a_second_never_overlaps() {
+    hand_over(&["service"; 4], "fail", rounds(100, 4));
+}
+
+#[test]
+fn without_any_option_callbacks_that_stop_in_100_ms_never_overlap() {
     // After a failure or a resignation, an instance pauses for 6 s. With this many, one is nearly always ready.
     hand_over(&["default"; 6], "fail", rounds(200, 4));
 }
 
 #[test]
-fn without_any_option_a_service_that_stops_in_1500_ms_gets_a_warning() {
+fn without_any_option_callbacks_that_stop_in_1500_ms_get_a_warning() {
     act_as_instance();
     let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
     let mut instance = start_instance(&server, "slow", ledger.path());
@@ -132,12 +137,25 @@ pub(super) fn jobs(ledger: &Path) -> Vec<Job> {
     jobs
 }
 
-/// Follows the orders on its input, and stops when that closes.
-fn run_instance(url: &str, kind: &str, ledger: &str) -> ! {
-    env_logger::builder().filter_level(log::LevelFilter::Warn).target(env_logger::Target::Stdout).init();
-    let ledger = Arc::new(File::options().append(true).open(ledger).expect("the ledger exists"));
+fn record(mut ledger: &File, token: u64) -> io::Result<()> {
+    ledger.write_all(format!("{token} {} {}\n", process::id(), now_us()).as_bytes())
+}
+
+fn with_service(builder: Builder, ledger: Arc<File>) -> Builder {
+    builder.service(
+        move |leadership| {
+            record(&ledger, leadership.token()).map(|()| (Arc::clone(&ledger), leadership.token()))
+        },
+        |(ledger, token)| {
+            thread::sleep(1000 * MS);
+            record(&ledger, token)
+        },
+    )
+}
+
+fn with_callbacks(builder: Builder, kind: &str, ledger: Arc<File>) -> Builder {
     let (started, running) = unbounded();
-    let (builder, uses_guard) = (Elector::builder(url, "job"), kind == "guard");
+    let uses_guard = kind == "guard";
     let (builder, clean_up): (_, fn() -> Duration) = match kind {
         "default" => (builder, || 100 * MS),
         "slow" => (builder, || 1500 * MS),
@@ -151,26 +169,32 @@ fn run_instance(url: &str, kind: &str, ledger: &str) -> ! {
         let Ok(guard) = uses_guard.then(|| leadership.hold_release()).transpose() else { return };
         let (ledger, (stop, stopped)) = (Arc::clone(&ledger), unbounded::<()>());
         let job = thread::spawn(move || {
-            let write = || {
-                (&*ledger)
-                    .write_all(format!("{} {} {}\n", leadership.token(), process::id(), now_us()).as_bytes())
-            };
-            write().expect("writable");
+            record(&ledger, leadership.token()).expect("writable");
             stopped.recv().ok();
             thread::sleep(clean_up());
-            write().expect("writable");
+            record(&ledger, leadership.token()).expect("writable");
             drop(guard);
         });
         started.send((stop, job)).expect("on_demote listens");
     });
-    let builder = builder.on_demote(move |_| {
+    builder.on_demote(move |_| {
         for (stop, job) in running.try_iter() {
             drop(stop);
             if !uses_guard {
                 job.join().expect("no panic");
             }
         }
-    });
+    })
+}
+
+/// Follows the orders on its input, and stops when that closes.
+fn run_instance(url: &str, kind: &str, ledger: &str) -> ! {
+    env_logger::builder().filter_level(log::LevelFilter::Warn).target(env_logger::Target::Stdout).init();
+    let ledger = Arc::new(File::options().append(true).open(ledger).expect("the ledger exists"));
+    let builder = match kind {
+        "service" => with_service(Elector::builder(url, "job"), ledger),
+        _ => with_callbacks(Elector::builder(url, "job"), kind, ledger),
+    };
     let elector = builder.start().expect("valid options");
     // After a stall these calls can report an overrun. Only the ledger counts.
     for order in io::stdin().lines() {
