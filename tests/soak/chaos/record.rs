@@ -36,9 +36,11 @@ pub(super) enum Event {
         ended: u64,
         reason: String,
     },
+    /// The lease was renewed until the deadline during the clean-up. That is 0 if the lease was gone.
     CleanedUp {
         job: String,
         token: u64,
+        deadline: u64,
     },
     Notified {
         job: String,

@@ -17,11 +17,13 @@ pub(super) const WAIT: Duration = Duration::from_millis(700);
 pub(in crate::chaos) const HEARTBEAT: Duration = Duration::from_millis(1500);
 
 /// Short leases give many terms, and long ones outlast a failover.
-pub(in crate::chaos) static JOBS: [Job; 7] = [
+pub(in crate::chaos) static JOBS: [Job; 9] = [
     Job { group: "callbacks", style: Style::Callbacks, ttl: Duration::from_millis(600), is_strict: false },
     Job { group: "defaults", style: Style::Defaults, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "work", style: Style::Work, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "shards", style: Style::Shards, ttl: Duration::from_secs(4), is_strict: false },
+    Job { group: "service", style: Style::Service, ttl: Duration::from_secs(2), is_strict: false },
+    Job { group: "consumers", style: Style::ShardService, ttl: Duration::from_secs(2), is_strict: false },
     Job { group: "strict-callbacks", style: Style::Callbacks, ttl: Duration::from_secs(3), is_strict: true },
     Job { group: "strict-work", style: Style::Work, ttl: Duration::from_secs(1), is_strict: true },
     Job { group: "strict-shards", style: Style::Shards, ttl: Duration::from_secs(3), is_strict: true },
@@ -36,12 +38,15 @@ pub(in crate::chaos) struct Job {
 
 #[derive(PartialEq)]
 enum Style {
-    /// `on_promote` starts a thread that holds a guard.
+    /// `on_promote` starts a thread that holds a guard, or fails to.
     Callbacks,
     /// `on_promote` starts a thread, `on_demote` joins it, and no option is set.
     Defaults,
     Work,
     Shards,
+    /// `service` starts and joins a thread.
+    Service,
+    ShardService,
 }
 
 pub(super) enum Candidate {
@@ -68,7 +73,7 @@ macro_rules! configure {
     ($builder:expr, $job:expr, $settings:expr) => {{
         let policy = [RenewErrorPolicy::Demote, RenewErrorPolicy::Retry][$settings.machine % 2];
         let builder = $builder.name(&$settings.name).ttl($job.ttl).wait($job.wait());
-        let builder = builder.renew_error(policy);
+        let builder = builder.renew_error(policy).grace_period($job.time_to_clean_up());
         let builder = if $job.can_hang() { builder.heartbeat(HEARTBEAT) } else { builder };
         let strict = Strict::replicas($settings.replicas).longest_ttl($job.longest_ttl($settings.version));
         if $job.is_strict { builder.strict(strict) } else { builder }
@@ -78,9 +83,9 @@ macro_rules! configure {
 impl Job {
     /// A name for each of its leases.
     pub(in crate::chaos) fn names(&self) -> Vec<String> {
-        match self.style {
-            Style::Shards => (0..3).map(|shard| format!("{}/{shard}", self.group)).collect(),
-            Style::Callbacks | Style::Defaults | Style::Work => vec![self.group.to_owned()],
+        match self.is_sharded() {
+            true => (0..3).map(|shard| format!("{}/{shard}", self.group)).collect(),
+            false => vec![self.group.to_owned()],
         }
     }
 
@@ -88,9 +93,9 @@ impl Job {
     pub(in crate::chaos) fn keys(&self, name: &str) -> (String, String) {
         let lease = lease_key(self.group);
         let shard = format!("{{{lease}}}:shard:{}", digest(name));
-        match self.style {
-            Style::Shards => (shard.clone(), format!("{shard}:term")),
-            Style::Callbacks | Style::Defaults | Style::Work => (lease.clone(), term_of(&lease)),
+        match self.is_sharded() {
+            true => (shard.clone(), format!("{shard}:term")),
+            false => (lease.clone(), term_of(&lease)),
         }
     }
 
@@ -103,13 +108,31 @@ impl Job {
         self.style == Style::Defaults
     }
 
+    fn is_sharded(&self) -> bool {
+        matches!(self.style, Style::Shards | Style::ShardService)
+    }
+
+    pub(in crate::chaos) fn is_service(&self) -> bool {
+        matches!(self.style, Style::Service | Style::ShardService)
+    }
+
     pub(in crate::chaos) fn wait(&self) -> Duration {
         if self.has_defaults() { 6 * SECOND } else { WAIT }
     }
 
     /// For how long a release waits for the clean-up: the safety margin, or else the grace period.
     pub(in crate::chaos) fn time_to_clean_up(&self) -> Duration {
-        if self.has_defaults() { self.ttl / 20 } else { self.ttl }
+        match self.style {
+            Style::Defaults => self.ttl / 20,
+            Style::Service | Style::ShardService => 2 * self.clean_up(),
+            Style::Callbacks | Style::Work | Style::Shards => self.ttl,
+        }
+    }
+
+    /// How long the clean-up takes. That of a service needs three renewals. The others take much longer than a handover,
+    /// but less than the default safety margin.
+    pub(in crate::chaos) fn clean_up(&self) -> Duration {
+        if self.is_service() { self.ttl + self.ttl / 4 } else { 100 * MS }
     }
 
     /// Two jobs never hang and have no heartbeat, so only a failure can free their lease.
@@ -122,15 +145,24 @@ impl Job {
         let run =
             move |name: &str, leadership| Run { instance, job: self, name: name.to_owned(), leadership };
         let builder = match self.style {
-            Style::Shards => {
+            Style::Shards | Style::ShardService => {
                 let builder =
                     configure!(Shards::builder(store, group, self.names()), self, instance.settings)
-                        .lead(move |shard, leadership| run(shard, leadership).work())
                         .on_promote(|shard, leadership| record_start(instance, shard, &leadership))
                         .on_demote(|shard, demotion| record_end(instance, shard, &demotion))
                         .on_error(|_, error| instance.record_error(error.kind(), error));
+                let builder = match self.is_service() {
+                    true => {
+                        builder.service(move |shard, leadership| run(shard, leadership).spawn(), Run::join)
+                    }
+                    false => builder.lead(move |shard, leadership| run(shard, leadership).work()),
+                };
                 return Candidate::Shards(Box::new(builder.start().expect("valid options")));
             }
+            Style::Service => configure!(Elector::builder(store, group), self, instance.settings)
+                .service(move |leadership| run(group, leadership).spawn(), Run::join)
+                .on_promote(|leadership| record_start(instance, group, &leadership))
+                .on_demote(|demotion| record_end(instance, group, &demotion)),
             Style::Work => configure!(Elector::builder(store, group), self, instance.settings)
                 .lead(move |leadership| run(group, leadership).work())
                 .on_promote(|leadership| record_start(instance, group, &leadership))
@@ -139,9 +171,16 @@ impl Job {
                 .on_promote(move |leadership| {
                     record_start(instance, group, &leadership);
                     let Ok(guard) = leadership.hold_release() else { return };
+                    let run = run(group, leadership);
+                    // The term then ends while this callback is still cleaning up.
+                    if let Err(error) = run.start() {
+                        return run.leadership.fail(error);
+                    }
                     thread::spawn(move || {
+                        // In this order, so that the guard outlasts the clean-up.
                         let _guard = guard;
-                        run(group, leadership).work_and_report();
+                        let run = run;
+                        run.work_and_report();
                     });
                 })
                 .on_demote(|demotion| record_end(instance, group, &demotion)),

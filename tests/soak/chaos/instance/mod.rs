@@ -20,6 +20,7 @@ use taskrunner::election::RedisStore;
 
 pub(super) use self::jobs::{HEARTBEAT, JOBS, Job};
 pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES};
+pub(super) use self::work::SLOWEST_START;
 use super::SECOND;
 use super::record::{Event, Recorder};
 use super::resource::ResourceUrls;
@@ -67,6 +68,11 @@ struct Instance {
 impl Instance {
     fn health(&self) -> Health {
         *self.health.lock().expect("nothing panics under this lock")
+    }
+
+    /// Whether the round's faults are still going on. Instances dispatch tasks for just as long.
+    fn has_faults(&self) -> bool {
+        self.dispatches.load(Ordering::Relaxed)
     }
 
     fn record_error(&self, kind: impl Debug, error: impl Display) {

@@ -1,6 +1,7 @@
 //! What a job does, from its start to the end of its clean-up.
 
-use std::thread;
+use std::error::Error;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use taskrunner::election::{Leadership, WorkResult};
@@ -10,8 +11,9 @@ use crate::chaos::record::{Event, Span};
 use crate::chaos::{MS, resource};
 use crate::support::stalls::{now_us, us};
 
-/// Much longer than a handover, and shorter than the default safety margin.
-const CLEAN_UP: Duration = Duration::from_millis(100);
+pub(in crate::chaos) const SLOWEST_START: Duration = Duration::from_millis(400);
+/// During the faults, a service steps down after this long, so that many of them strike a clean-up.
+const SERVICE_TERM: Duration = Duration::from_millis(1500);
 
 /// A job in one term. It cleans up when it is dropped, also after a panic.
 pub(super) struct Run {
@@ -23,6 +25,42 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// Takes a random time, and fails now and then while there are faults.
+    pub(super) fn start(&self) -> WorkResult {
+        let Self { instance, name, leadership, .. } = self;
+        thread::sleep(SLOWEST_START.mul_f64(rand::random()));
+        if !(instance.has_faults() && rand::random_bool(0.2)) {
+            return Ok(());
+        }
+
+        let from = now_us();
+        let deadline = from + us(leadership.remaining());
+        leadership.check()?;
+        let span = Span { from, to: from };
+        instance.recorder.add(Event::Led {
+            job: name.clone(),
+            token: leadership.token(),
+            span,
+            deadline,
+            is_working: false,
+        });
+        Err("the start fails on purpose".into())
+    }
+
+    /// Starts a service.
+    pub(super) fn spawn(self) -> Result<JoinHandle<Self>, Box<dyn Error + Send + Sync>> {
+        self.start()?;
+        Ok(thread::spawn(move || {
+            self.work_and_report();
+            self
+        }))
+    }
+
+    /// Stops a service, and cleans up.
+    pub(super) fn join(service: JoinHandle<Self>) {
+        drop(service.join().expect("a service does not panic"));
+    }
+
     /// Checks the term again and again, and records for how long it was valid.
     pub(super) fn work(&self) -> WorkResult {
         let Self { instance, job, name, leadership } = self;
@@ -49,6 +87,9 @@ impl Run {
                 record(span, deadline, true);
                 recorded = now;
             }
+            if job.is_service() && instance.has_faults() && span.length() > us(SERVICE_TERM) {
+                leadership.step_down();
+            }
         }
         record(span, deadline, span.to > from);
         leadership.check()?;
@@ -56,7 +97,7 @@ impl Run {
             thread::sleep(50 * MS);
         }
         // Without a guard, the elector cannot notice a panic.
-        assert!(token % 2 == 0 || job.has_defaults(), "the job panics on purpose");
+        assert!(token % 2 == 0 || job.has_defaults() || job.is_service(), "the job panics on purpose");
         Err("the job fails on purpose".into())
     }
 
@@ -76,9 +117,21 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         self.write(&self.instance.settings.resource.slow);
-        thread::sleep(CLEAN_UP);
-        self.instance
-            .recorder
-            .add(Event::CleanedUp { job: self.name.clone(), token: self.leadership.token() });
+        let end = now_us() + us(self.job.clean_up());
+        let mut deadline = 0;
+        while now_us() < end {
+            // The clock is read first, so that the deadline never claims too much.
+            let now = now_us();
+            let remaining = self.leadership.lease_remaining();
+            if !remaining.is_zero() {
+                deadline = deadline.max(now + us(remaining));
+            }
+            thread::sleep(25 * MS);
+        }
+        self.instance.recorder.add(Event::CleanedUp {
+            job: self.name.clone(),
+            token: self.leadership.token(),
+            deadline,
+        });
     }
 }

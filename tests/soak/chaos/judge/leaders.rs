@@ -38,7 +38,7 @@ impl Terms {
         for Line { at, by, event } in lines {
             let (Event::Led { job, token, .. }
             | Event::Demoted { job, token, .. }
-            | Event::CleanedUp { job, token }) = event
+            | Event::CleanedUp { job, token, .. }) = event
             else {
                 continue;
             };
@@ -64,7 +64,10 @@ impl Terms {
                     (term.ended, term.has_failed) =
                         (Some(*ended), reason == "WorkFailed" || reason == "Silent");
                 }
-                (Event::CleanedUp { .. }, Some(term)) => term.cleaned_up = Some(*at),
+                (Event::CleanedUp { deadline, .. }, Some(term)) => {
+                    term.cleaned_up = Some(*at);
+                    term.deadline = term.deadline.max(*deadline);
+                }
                 // It ended before its job began.
                 _ => {}
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::leaders::{Term, Terms};
 use super::losses::Losses;
 use super::{Figures, Verdict, exceptions};
-use crate::chaos::instance::{HEARTBEAT, JOBS, Job};
+use crate::chaos::instance::{HEARTBEAT, JOBS, Job, SLOWEST_START};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::recovery::STUCK_AFTER;
 use crate::chaos::{MS, SECOND};
@@ -17,7 +17,12 @@ const DRAIN: Duration = Duration::from_secs(45);
 /// Guarantee 8: a hung job's lease expires, strict mode may park it, and a healthy candidate takes over.
 fn takeover(job: &Job) -> Duration {
     let parked = if job.is_strict { job.longest_ttl(1) } else { Duration::ZERO };
-    (HEARTBEAT + job.ttl) + parked + (job.ttl + job.wait() + 550 * MS)
+    (HEARTBEAT + job.ttl) + parked + (job.ttl + job.wait() + 550 * MS) + start_and_stop(job)
+}
+
+/// What a service adds to each handover. The other jobs start and clean up within the bound.
+fn start_and_stop(job: &Job) -> Duration {
+    if job.is_service() { SLOWEST_START + job.clean_up() } else { Duration::ZERO }
 }
 
 pub(super) fn judge(
@@ -52,7 +57,7 @@ pub(super) fn judge(
             let gap = Span { from: worked.max(calm), to: span.from };
             figures.longest_calm_gap = figures.longest_calm_gap.max(gap.length());
             // "Each term that a broken instance wins first adds its own length", and only one is broken.
-            let bound = takeover(job) + broken_terms.min(1) * (HEARTBEAT + job.ttl);
+            let bound = takeover(job) + broken_terms.min(1) * (HEARTBEAT + job.ttl + start_and_stop(job));
             check(job.group, gap, bound, format!("no working leader: {name}"));
             (worked, broken_terms) = (worked.max(span.to), 0);
         }
