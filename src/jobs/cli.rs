@@ -35,6 +35,8 @@ pub struct JobChange<'a> {
     pub skipped: Option<(SystemTime, &'a str)>,
     pub last_due: Option<SystemTime>,
     pub next_due: Option<Option<SystemTime>>,
+    /// Takes back a success that was recorded too early.
+    pub last_success: Option<Option<SystemTime>>,
     /// Marks the run in progress.
     pub is_hung: bool,
 }
@@ -92,6 +94,7 @@ impl RunLog {
                 // It does not replace the last run, whose failure it would hide.
                 updates.extend([RUNS.set(skipped.number), run(skipped.number).set(skipped)]);
             }
+            updates.extend(change.last_success.map(|at| LAST_SUCCESS.set(at)));
             updates.extend(change.is_hung.then(|| HUNG.set(record.last_start())));
             updates.extend(change.last_due.map(|due| LAST_DUE.set(due)));
             updates.extend(change.next_due.into_iter().flat_map(next_due_updates));

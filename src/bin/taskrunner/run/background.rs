@@ -1,6 +1,7 @@
 //! For how long the processes that a crontab's shell leaves behind may run: until the job is needed again.
 
 use std::process::ExitStatus;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +17,12 @@ pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
 pub(crate) struct Background {
     /// Set only if the shell has exited by itself, and left processes behind.
     pub(super) exit: OnceLock<ShellExit>,
+    /// Set if the command before the line's final `&` has failed.
+    pub(super) detached_failure: OnceLock<ShellExit>,
+    /// Whether `--notify` was run for that before the run had ended.
+    has_notified: AtomicBool,
+    /// The job's last success before this run's was recorded, if it was.
+    pub(super) earlier_success: OnceLock<Option<SystemTime>>,
     next_run: Mutex<Option<NextRun>>,
 }
 
@@ -47,6 +54,16 @@ impl Background {
     /// An operator has asked for a run.
     pub(super) fn make_way_now(&self) {
         self.next_run().iter_mut().for_each(|next| next.due = Duration::ZERO);
+    }
+
+    /// The failure of the command before the final `&`, once, if other processes have kept its run going for this long.
+    pub(super) fn take_failure_after(&self, delay: Duration) -> Option<ExitStatus> {
+        let failure = self.detached_failure.get().filter(|failure| now() >= failure.at + delay)?;
+        (!self.has_notified.swap(true, Ordering::Relaxed)).then_some(failure.status)
+    }
+
+    pub(super) fn has_notified(&self) -> bool {
+        self.has_notified.load(Ordering::Relaxed)
     }
 
     /// When to stop the processes, and their grace period. `None` while the shell runs.

@@ -236,7 +236,15 @@ impl Supervisor<'_> {
                 }
             }
             Message::Leftovers(names) => observed.leftovers = Some(names),
-            Message::DetachedFailed(status) => observed.detached_failure = Some(status),
+            Message::DetachedFailed(status) => {
+                observed.detached_failure = Some(status);
+                // Whether SIGTERM was part of a stop is decided when the run ends.
+                if let Some(background) = &self.invocation.background
+                    && status.code() != Some(128 + SIGTERM)
+                {
+                    background.detached_failure.get_or_init(|| ShellExit { status, at: now() });
+                }
+            }
             Message::Report(report) => observed.report = Some(report),
         }
     }

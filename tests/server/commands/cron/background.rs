@@ -35,7 +35,19 @@ fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
     job.fleet.write("fail", "");
     job.fleet.wait_for_lines("notified", 1);
     job.wait_for_runs(&[Failed]);
+    assert_eq!(job.status().last_success, None);
     assert_has(&problems(&job), &["shop/backup", "exit status 7"]);
+}
+
+#[test]
+fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_other_processes() {
+    let job = detaching("sh", "", "sleep 600 & exit 7");
+    let _machine = job.start("first", &NOTIFY);
+    job.fleet.wait_for_lines("notified", 1);
+    job.fleet.write("job.sh", "true");
+    job.control("run");
+    job.wait_for_runs(&[Failed, Succeeded]);
+    assert_eq!(job.fleet.read("notified").lines().count(), 1);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
 
 use super::Scheduler;
 use crate::run::background::Background;
+use crate::run::exit::Ending;
 use crate::run::planner::{POLL_INTERVAL, RunResult};
 
 /// A success is recorded after this long, even if its background processes go on.
@@ -30,6 +31,18 @@ impl ActiveRun<'_> {
         let exit = self.background?.exit.get().filter(|exit| exit.status.success())?;
         Some(self.record.started_at + (exit.at - self.start))
     }
+
+    /// The job's last success before this run, if this run was recorded as a success while it lasted.
+    pub(super) fn earlier_success(&self) -> Option<Option<SystemTime>> {
+        self.background?.earlier_success.get().copied()
+    }
+
+    /// A failure whose notification must not wait for the run's other background processes. Their output is not known yet.
+    fn take_early_failure(&self) -> Option<RunResult> {
+        let status = self.background?.take_failure_after(POLL_INTERVAL)?;
+        let detail = Ending::DetachedFailed(status).to_string();
+        Some(RunResult { due: self.record.due, outcome: RunOutcome::Failed, detail, output: String::new() })
+    }
 }
 
 impl Scheduler {
@@ -42,6 +55,9 @@ impl Scheduler {
         notify: impl Fn(&RunResult),
     ) {
         while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if let Some(failure) = run.take_early_failure() {
+                notify(&failure);
+            }
             select! {
                 send(TURN.0, ()) -> _ => {}
                 recv(ended) -> _ => return,
@@ -69,10 +85,12 @@ impl Scheduler {
             background.make_way_now();
         }
         if status.now >= at + RECORD_AFTER
+            && background.detached_failure.get().is_none()
             && status.last_run.iter().any(|it| it.outcome == RunOutcome::Running)
         {
             let (outcome, detail) = (RunOutcome::Succeeded, RunRecord::IN_BACKGROUND);
             let ended = Some(EndedRun { run: run.record, outcome, detail, output: "", at: Some(at) });
+            background.earlier_success.get_or_init(|| status.last_success);
             // The next poll tries again.
             self.log.change(run.record.token, &JobChange { ended, ..JobChange::default() }).ok();
         }

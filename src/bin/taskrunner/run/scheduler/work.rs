@@ -10,6 +10,7 @@ use super::watch::ActiveRun;
 use super::{RETRY_PAUSE, Scheduler, job_change};
 use crate::lines::rfc3339;
 use crate::output::{CliError, io_error};
+use crate::run::background::Background;
 use crate::run::exit::{EarlyExit, Ending};
 use crate::run::job::{Job, ended_run};
 use crate::run::planner::{DueRun, RunResult, Work};
@@ -58,7 +59,9 @@ impl Scheduler {
         // Processes that had to be stopped say nothing about how long the job takes.
         let at = active.succeeded_at().filter(|_| matches!(ending, Some(Ending::Lingered(_))));
         let ended = Some(EndedRun { at, ..ended_run(&record, &run.result) });
-        let change = JobChange { ended, ..job_change(&run.change) };
+        let last_success =
+            active.earlier_success().filter(|_| matches!(ending, Some(Ending::DetachedFailed(_))));
+        let change = JobChange { ended, last_success, ..job_change(&run.change) };
         let recorded = self.retry(term, job, true, |log| log.change(record.token, &change));
         if let Some(due) = due.filter(|_| !matches!(recorded, Ok(Some(())))) {
             self.say(&format!(
@@ -72,7 +75,7 @@ impl Scheduler {
             // Nothing is lost, so this must not match an alert on "skipping".
             self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(first)));
         }
-        if run.notifies {
+        if run.notifies && !active.background.is_some_and(Background::has_notified) {
             job.notifier.notify(term, &run.result);
         }
         recorded.map(|_| ending)
