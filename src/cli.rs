@@ -21,10 +21,10 @@ pub fn set_last_resort(shards: &Shards, shard: &str, is_last_resort: bool) {
 
 /// Says that keepers stop this elector's commands before its lease ends, so that no clean-up is logged as late.
 pub fn supervised_elector(builder: Builder) -> Builder {
-    builder.with_our_work()
+    builder.ignore_late_work()
 }
 
 /// Like [`supervised_elector`].
 pub fn supervised_shards(builder: ShardsBuilder) -> ShardsBuilder {
-    builder.with_our_work()
+    builder.ignore_late_work()
 }

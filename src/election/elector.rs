@@ -188,15 +188,18 @@ impl Elector {
     ///
     /// - [`Permanent`](ErrorKind::Permanent) if other leader work runs already.
     /// - [`Overrun`](ErrorKind::Overrun) and [`Crashed`](ErrorKind::Crashed) as from
-    ///   [`wait_for_leadership`](Self::wait_for_leadership).
+    ///   [`wait_for_leadership`](Self::wait_for_leadership). As after a panic, terms then fail until `run` is called again.
     pub fn run(&self, mut work: impl FnMut(Leadership) -> WorkResult) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
-        self.election.leader_work.set_used();
         loop {
+            self.election.leader_work.set_used();
             let leadership = match self.election.shared.wait(None) {
                 Ok(leadership) => leadership,
                 Err(error) if error.kind() == ErrorKind::Stopped => return Ok(()),
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.election.leader_work.abandon();
+                    return Err(error);
+                }
             };
             match self.election.leader_work.run_here(leadership.clone(), &mut work) {
                 Err(error) if error.kind() != ErrorKind::NotLeading => return Err(error),
@@ -224,7 +227,8 @@ impl Elector {
     ///   forked since the start.
     /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
     /// - [`Overrun`](ErrorKind::Overrun) if leader work, a guard or a callback has outlived its grace period and not
-    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
+    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason. Also for the rest of the
+    ///   grace period after a panic in an [awaited](Builder::wait_for_callbacks) `on_demote`.
     pub fn health(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         if !self.runtime.driver.ping(PING_LIMIT) && self.election.shared.outcome().is_none() {

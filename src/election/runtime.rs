@@ -66,8 +66,8 @@ pub(crate) struct Settings {
     pub(crate) lead: Option<WorkFunction>,
     /// More than one is an error.
     pub(crate) services: Vec<WorkFunction>,
-    /// See [`ElectionHandle::has_our_work`].
-    pub(crate) has_our_work: bool,
+    /// See [`ElectionHandle::ignores_late_work`].
+    pub(crate) ignores_late_work: bool,
 }
 
 impl Settings {
@@ -82,7 +82,7 @@ impl Settings {
             report_callbacks: ReportCallbacks::default(),
             lead: None,
             services: Vec::new(),
-            has_our_work: false,
+            ignores_late_work: false,
         }
     }
 
@@ -112,7 +112,7 @@ pub(crate) struct Runtime {
     pub(crate) reports: Reports,
     common: Arc<CommonState>,
     work: Option<WorkFunction>,
-    has_our_work: bool,
+    ignores_late_work: bool,
     /// Whether the shards' coordinator has ended without a stop.
     has_crashed: AtomicBool,
     last_election: AtomicU64,
@@ -133,8 +133,9 @@ impl Runtime {
     /// Checks the settings and starts the threads.
     pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
         let work = settings.work()?;
-        let Settings { store, group, identity, options, callbacks, report_callbacks, has_our_work, .. } =
-            settings;
+        let Settings {
+            store, group, identity, options, callbacks, report_callbacks, ignores_late_work, ..
+        } = settings;
         let (timing, group, id, store) = (options.check()?, Group::new(&group)?, identity.new_id()?, store?);
         let (owner, calls) = (ElectorId::new(), callbacks.rules(timing).map(CallQueue::new).map(Arc::new));
         let (reports, reports_open) = Reports::new(&report_callbacks);
@@ -151,7 +152,7 @@ impl Runtime {
             reports: reports.clone(),
             common: Arc::default(),
             work,
-            has_our_work,
+            ignores_late_work,
             has_crashed: AtomicBool::new(false),
             last_election: AtomicU64::new(0),
             elections: Mutex::default(),
@@ -187,7 +188,7 @@ impl Runtime {
             number,
             shared: commands.shared_state(group.clone(), Arc::clone(&self.common)),
             leader_work: LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote),
-            has_our_work: self.has_our_work,
+            ignores_late_work: self.ignores_late_work,
             reports: self.reports.clone(),
             shard: Arc::clone(&shard),
             group,

@@ -172,7 +172,7 @@ fn a_promotion_that_waits_behind_a_slow_call_goes_with_its_term() {
         let (sender, calls) = unbounded();
         let (blocked, demoted) = (gate.clone(), sender.clone());
         let shards = Shards::builder(store, "feeds", ["first"])
-            .ttl(if is_outage { SAFE_TTL } else { LONG })
+            .ttl(SAFE_TTL)
             .wait(LONG)
             .grace_period(2 * CAP)
             .wait_for_callbacks(true)
@@ -183,8 +183,8 @@ fn a_promotion_that_waits_behind_a_slow_call_goes_with_its_term() {
         gate.hold(|| {
             shards.add("late").expect("a good name");
             let late = eventually(CAP, || shards.leadership("late").ok_or("not held"));
-            // Only now does the call count as slow.
-            thread::sleep(50 * MS);
+            // The call counts as slow after the safety margin.
+            thread::sleep(SAFE_TTL / 10);
             if is_outage {
                 switch.cut();
             } else {
@@ -196,6 +196,32 @@ fn a_promotion_that_waits_behind_a_slow_call_goes_with_its_term() {
         shards.stop().ok();
         assert_eq!(Vec::from_iter(calls), ["first"; 2]);
     });
+}
+
+#[test]
+fn a_stop_right_after_the_start_does_not_start_the_shards_that_wait_behind_a_slow_call() {
+    let gate = Gate::new();
+    let (sender, promotions) = unbounded();
+    let blocked = gate.clone();
+    let shards = Shards::builder(MemoryStore::new(), "feeds", ["a", "b", "c"])
+        .ttl(LONG)
+        .safety_margin(LONG / 50)
+        .wait_for_callbacks(true)
+        .on_promote(move |_, _| {
+            sender.send(()).expect("the test listens");
+            blocked.pass().expect("the test lets it go on");
+        })
+        .start()
+        .expect("valid options");
+    thread::scope(|scope| {
+        gate.hold(|| {
+            wait_until(|| shards.held().len() == 3);
+            scope.spawn(|| shards.stop().expect("a clean stop"));
+            wait_until(|| shards.held().is_empty());
+            thread::sleep(LONG / 50);
+        });
+    });
+    assert_eq!(promotions.len(), 1);
 }
 
 #[test]

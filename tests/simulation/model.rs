@@ -348,7 +348,16 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 1..4 => SHORT_TERM,
                 _ => Duration::from_millis(*dice.pick(&[1, 1, 1, 50, 125, 250, 2500])),
             });
-            let mut ending = *dice.pick(&["stopped", "stopped", "renew_error", "lead_ended"]);
+            let mut ending = *dice.pick(&[
+                "stopped",
+                "stopped",
+                "stopped",
+                "stopped",
+                "renew_error",
+                "lead_ended",
+                "lead_ended",
+                "stepped_down",
+            ]);
             let who = *dice.pick(&[winner, winner, 0, 1, 2]);
             let token = tokens[tokens.len() - 1 - dice.below(3.min(tokens.len() as u64)) as usize / 2];
             let (mut ttl, mut strict) = (TTL, !is_orderly && dice.below(3) > 0);

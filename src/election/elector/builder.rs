@@ -194,8 +194,10 @@ impl Builder {
     ///   instance takes over. The error can be any `std::error::Error + Send + Sync`, a `Box<dyn Error>`, an
     ///   `anyhow::Error` or a string.
     /// - `stop` is called exactly once after each successful start, even if the term has ended during the start. It can be
-    ///   `drop`. It returns `()` or a `Result<(), _>`, whose error is reported.
-    /// - A running service reports its own failure with [`Leadership::fail`].
+    ///   `drop`. It returns `()` or a `Result<(), _>`, whose error is logged and passed to [`on_error`](Self::on_error).
+    ///   So is a panic. The lease is released all the same.
+    /// - A running service reports its own failure with [`Leadership::fail`]. To have a panic on one of its
+    ///   threads noticed, move a [guard](Leadership::hold_release) into that thread.
     /// - With a [`heartbeat`](Self::heartbeat), `start` and then the running service must call [`Leadership::alive`] in
     ///   time. The return of `start` counts as one such call.
     ///
@@ -403,10 +405,10 @@ impl Builder {
         Self { kind, ..self }
     }
 
-    /// Says that the leader work is the task runner's or the command line's.
+    /// Does not log leader work that outlasts its lease.
     #[cfg(feature = "runner")]
-    pub(crate) fn with_our_work(mut self) -> Self {
-        self.settings.has_our_work = true;
+    pub(crate) fn ignore_late_work(mut self) -> Self {
+        self.settings.ignores_late_work = true;
         self
     }
 

@@ -102,6 +102,11 @@ impl Heartbeat {
         self.note_thread();
     }
 
+    /// Notes that the leader work only starts and stops the job, which runs on other threads.
+    pub(crate) fn delegate(&mut self) {
+        self.threads = JobThreads::None;
+    }
+
     /// Notes that the job waits for its `on_promote`.
     pub(crate) fn await_start(&mut self) {
         self.starts_by = Some(Instant::NEVER);
@@ -160,8 +165,8 @@ impl HeartbeatWarning {
                  watched from their start, with a heartbeat of {max_silence:?}; call alive() during the start, or raise heartbeat"
             ),
             Self::CoveredBySleep => format!(
-                "the job has been silent for {max_silence:?}, and only the sleep() of a thread that never calls alive() keeps \
-                 its term; if that thread does not pace the job, let it wait with lost().recv_timeout(), so that it hides no hang"
+                "the job has not called alive() for {max_silence:?}, and keeps its term only because another thread is in sleep(); \
+                 that is fine if this thread paces the job; otherwise it can hide a hang, and should wait with lost().recv_timeout()"
             ),
         }
     }

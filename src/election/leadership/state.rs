@@ -62,7 +62,7 @@ pub(super) struct ElectorState {
     pub(super) guards: Guards,
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
-    /// When the last clean-up ended. Never from a promotion until then.
+    /// When the last clean-up ended. While a term or its clean-up lasts, this is `Instant::NEVER`.
     cleaned_up_at: Option<Instant>,
     pub(super) term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
@@ -94,7 +94,7 @@ pub(super) struct ProvenTerm {
 pub(super) struct Guards {
     pub(super) count: usize,
     /// Whether an awaited `on_demote` has panicked. Its job may still run, so that counts as a guard for the grace period.
-    is_abandoned: bool,
+    has_failed_clean_up: bool,
     /// Whether there has ever been one.
     is_used: bool,
     /// The machine has ended the term, and may have released its lease.
@@ -109,7 +109,7 @@ impl Guards {
     }
 
     fn hold_release(&self) -> bool {
-        self.count > 0 || self.is_abandoned
+        self.count > 0 || self.has_failed_clean_up
     }
 }
 
@@ -152,7 +152,7 @@ impl ElectorState {
     /// Fails while leader work or a guard outlives its grace period.
     fn check_overrun(&self) -> Result<(), Error> {
         let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
-        if self.guards.is_abandoned {
+        if self.guards.has_failed_clean_up {
             return Err(Error::clean_up_unfinished(token));
         }
         Err(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0))
@@ -224,8 +224,8 @@ impl SharedState {
                 Some(Err(error)) => return Err(error.clone()),
                 None => {}
             }
-            // An abandoned guard ends by itself, and a caller of `run()` must still be there for the next term.
-            if !state.guards.is_abandoned {
+            // A failed clean-up is over with the grace period, and a caller of `run()` must still be there for the next term.
+            if !state.guards.has_failed_clean_up {
                 state.check_overrun()?;
             }
             if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
@@ -282,12 +282,11 @@ impl SharedState {
         self.lock().lease_until = until;
     }
 
-    /// Notes whether a term or its clean-up lasts.
-    pub(crate) fn set_in_use(&self, is_in_use: bool) {
-        self.lock().cleaned_up_at = Some(if is_in_use { Instant::NEVER } else { Instant::now() });
+    pub(crate) fn set_cleaned_up_at(&self, at: Instant) {
+        self.lock().cleaned_up_at = Some(at);
     }
 
-    /// When the clean-up of the latest term ended, if there was a term. Never if it has not ended yet.
+    /// When the clean-up of the latest term ended, if there was a term. `Instant::NEVER` if it has not ended yet.
     pub(crate) fn cleaned_up_at(&self) -> Option<Instant> {
         self.lock().cleaned_up_at
     }
@@ -556,20 +555,20 @@ impl SharedState {
         state.guards.count == 0 && state.guards.has_term_ended && state.outcome.is_none()
     }
 
-    /// Holds the release back and fails the health check, until [`clear_abandoned_guard`](Self::clear_abandoned_guard).
-    pub(crate) fn abandon_guard(&self, token: u64, ended_at: Instant) {
+    /// Holds the release back and fails the health check, until [`clear_failed_clean_up`](Self::clear_failed_clean_up).
+    pub(crate) fn set_clean_up_failed(&self, token: u64, ended_at: Instant) {
         let mut state = self.lock();
-        state.guards.is_abandoned = true;
+        state.guards.has_failed_clean_up = true;
         state.status.overrun = Some((token, ended_at));
     }
 
-    pub(crate) fn has_abandoned_guard(&self) -> bool {
-        self.lock().guards.is_abandoned
+    pub(crate) fn has_failed_clean_up(&self) -> bool {
+        self.lock().guards.has_failed_clean_up
     }
 
-    pub(crate) fn clear_abandoned_guard(&self) {
+    pub(crate) fn clear_failed_clean_up(&self) {
         let mut state = self.lock();
-        state.guards.is_abandoned = false;
+        state.guards.has_failed_clean_up = false;
         if state.guards.count == 0 && !state.is_working {
             state.status.overrun = None;
         }

@@ -274,7 +274,7 @@ impl Error {
     }
 
     pub(crate) fn run_abandoned() -> Self {
-        let message = "this instance has no leader work, because run() has panicked; call it again, or stop the elector";
+        let message = "this instance has no leader work, because run() has panicked or failed; call it again, or stop the elector";
         Self::new(ErrorKind::Panicked, message)
     }
 
@@ -323,10 +323,8 @@ impl Error {
 
     /// An awaited `on_demote` has panicked.
     pub(crate) fn clean_up_unfinished(token: u64) -> Self {
-        let message = format!(
-            "the job of the term with token {token} may still run, because on_demote has panicked; \
-             the lease is released at the end of the grace period, and this instance contends again after one wait"
-        );
+        let message =
+            format!("the job of the term with token {token} may still run, because on_demote has panicked");
         Self::new(ErrorKind::Overrun, message)
     }
 
@@ -351,11 +349,13 @@ impl Error {
         let message = match is_guarded {
             true => format!(
                 "a callback or release guard under token {token} has not finished {since:.1?} after its term ended; \
-                 this instance does not contend until it does",
+                 this instance does not contend until it does, and the job may run twice; \
+                 raise grace_period if the clean-up needs longer",
             ),
             false => format!(
                 "the leader work under token {token} still runs {since:.1?} after its term ended; \
-                 this instance does not contend until it returns",
+                 this instance does not contend until it returns, and the job may run twice; \
+                 raise grace_period if the clean-up needs longer",
             ),
         };
         Self::new(ErrorKind::Overrun, message)

@@ -49,8 +49,12 @@ impl Callbacks {
                 }
             }
             // Shards that end together get one report, with the time that covers them all.
-            if let Some(late) = caller.slowest.take_if(|_| !queue.has_demotion()) {
-                late.report();
+            let is_pending = caller.slowest.is_some() || HAS_WAITED_FOR_RELEASE.get();
+            if is_pending && !queue.has_demotion() {
+                HAS_WAITED_FOR_RELEASE.set(false);
+                if let Some(late) = caller.slowest.take() {
+                    late.report();
+                }
             }
         }
     }
@@ -89,13 +93,18 @@ impl LateCallbacks {
 impl Caller<'_> {
     fn promote(&mut self, term: &TermCall, guard: Option<ReleaseGuard>) {
         let TermCall { election, leadership, .. } = term;
-        // The job would start while another instance may already run it.
-        if self.queue.rules.starts_job() && !leadership.is_protected() {
+        let rules = self.queue.rules;
+        // Its term ended before the calls ahead of it had turned out to be slow.
+        let is_outdated = election.group.is_shard()
+            && !leadership.is_valid()
+            && term.queued_at.elapsed() > rules.slow_after();
+        // The job would start only to be stopped, or while another instance may already run it.
+        if rules.starts_job() && (is_outdated || !leadership.is_protected()) {
             return self.finish(term);
         }
         self.started.insert(term.place, guard);
         if let Some(on_promote) = &mut self.callbacks.on_promote {
-            leadership.with_heartbeat(|it| it.begin_start(self.queue.rules.timing.grace_period));
+            leadership.with_heartbeat(|it| it.begin_start(rules.timing.grace_period));
             match caught(|| on_promote(&election.shard, leadership.clone())) {
                 Ok(()) => leadership.set_started(),
                 Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
@@ -118,21 +127,22 @@ impl Caller<'_> {
             && let Err(panic) = caught(|| on_demote(&term.election.shard, demotion))
         {
             if self.queue.rules.wait == CallbackWait::GracePeriod {
-                term.election.shared.abandon_guard(clean_up.token, ended_at);
+                term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
+                // The rest of the grace period is not the job's time.
+                clean_up.take_turn_to_log();
             }
             let panic = format!("{panic}; if it was to stop a job, that may still run");
             term.election.warn(Error::panicked("on_demote", &panic));
         }
 
-        self.check_clean_up(term, clean_up, called_at.elapsed());
+        self.note_if_late(term, clean_up, called_at.elapsed());
         self.finish(term);
     }
 
     /// Notes a clean-up that has outlasted its lease. `in_on_demote` is the part of it that its own `on_demote` took.
-    fn check_clean_up(&mut self, term: &TermCall, clean_up: &CleanUp, in_on_demote: Duration) {
+    fn note_if_late(&mut self, term: &TermCall, clean_up: &CleanUp, in_on_demote: Duration) {
         let election = &term.election;
         let rules = self.queue.rules;
-        let has_waited_for_release = HAS_WAITED_FOR_RELEASE.take();
         let Some(took) = clean_up.late_after(&election.shared) else { return };
 
         let reaches_on_error = match rules.wait {
@@ -143,8 +153,10 @@ impl Caller<'_> {
             CallbackWait::GracePeriod => took < rules.timing.grace_period,
         };
         let in_queue = took.saturating_sub(in_on_demote);
-        let cleaner = if has_waited_for_release {
+        let cleaner = if HAS_WAITED_FOR_RELEASE.get() {
             Cleaner::ReleasingCallbacks
+        } else if rules.wait == CallbackWait::SafetyMargin && !reaches_on_error {
+            Cleaner::Notifications
         } else if election.group.is_shard() && in_queue > rules.slow_after().max(in_on_demote / 2) {
             Cleaner::QueuedCallbacks
         } else {

@@ -104,7 +104,7 @@ struct RunningCall {
     since: Instant,
     /// Once it has held up a clean-up for too long: the token of that term, and when it ended.
     overrun: Option<(u64, Instant)>,
-    /// Whether it was reported without being an overrun: it holds up promotions, or nothing that matters.
+    /// Whether it was reported as slow without being an overrun.
     is_reported: bool,
 }
 
@@ -148,7 +148,7 @@ impl CallQueue {
     pub(super) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
         let mut pending = locked(&self.pending);
         // The job would start only to be stopped, and the release would wait for all calls ahead of it.
-        let is_held_up = self.rules.starts_job() && pending.holds_up(term);
+        let is_held_up = self.rules.starts_job() && pending.holds_up(term, self.rules.slow_after());
         // A guarded election starts no further term, so it needs no limit.
         let is_full = self.rules.wait != CallbackWait::GracePeriod && pending.calls.len() > BACKLOG;
         if (is_held_up || is_full)
@@ -290,14 +290,12 @@ impl PendingCalls {
     }
 
     /// Whether the term's promotion would wait behind slow calls. Quick callbacks see even the shortest term.
-    fn holds_up(&self, term: &TermCall) -> bool {
+    fn holds_up(&self, term: &TermCall, slow_after: Duration) -> bool {
         let running = self.running.iter().map(|running| &running.term);
         let waiting = self.calls.range(..term.place).filter_map(|(_, call)| Some(call.term()?.0));
         // In the first case, the last release has already waited in vain for the call in progress.
         self.runs_for(&term.election)
-            || running
-                .chain(waiting)
-                .any(|ahead| ahead.queued_at.min(term.queued_at).elapsed() > SHORTEST_SLOW)
+            || running.chain(waiting).any(|ahead| ahead.queued_at.min(term.queued_at).elapsed() > slow_after)
     }
 
     /// Whether the call in progress belongs to this election.

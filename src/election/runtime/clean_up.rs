@@ -30,8 +30,10 @@ pub(super) struct CleanUp {
 #[derive(Clone, Copy)]
 pub(super) enum LeaseEnd {
     Released,
-    /// Redis no longer had it.
-    Vanished,
+    /// Redis no longer had it, though it was to last until this time.
+    Vanished {
+        until: Instant,
+    },
 }
 
 /// The code that has finished its clean-up.
@@ -40,6 +42,8 @@ pub(super) enum Cleaner {
     /// Leader work, or the holder of a guard.
     Work,
     Callbacks,
+    /// Callbacks that probably do not run the job.
+    Notifications,
     /// Callbacks that have mostly waited for those of other shards.
     QueuedCallbacks,
     /// Callbacks of which one has waited for the release.
@@ -68,7 +72,12 @@ impl CleanUp {
     pub(super) fn late_after(&self, shared: &SharedState) -> Option<Duration> {
         let took = self.began_at.elapsed();
         let is_slow = took > self.timing.callback_limit().max(SHORTEST_SLOW);
-        (is_slow && shared.lease_remaining(self.token).is_zero()).then_some(took)
+        let is_protected = match self.lease_end.get() {
+            // In strict mode, the others wait until the lease would have expired.
+            Some(LeaseEnd::Vanished { until }) => self.timing.strict.is_some() && Instant::now() < *until,
+            _ => !shared.lease_remaining(self.token).is_zero(),
+        };
+        (is_slow && !is_protected).then_some(took)
     }
 
     /// True only for the first caller, since a job can be late both in its callbacks and in its guards.
@@ -77,14 +86,13 @@ impl CleanUp {
     }
 
     pub(super) fn error(&self, cleaner: Cleaner, took: Duration) -> Error {
-        let what = match cleaner {
-            Cleaner::Work => "the job took",
-            _ => "the callbacks took",
-        };
+        let late = format!("took {took:.2?} to finish and outlasted the lease");
         let remedy = self.remedy(cleaner, took);
-        let message = format!(
-            "{what} {took:.2?} to stop and outlasted the lease, so the job may have run twice; {remedy}"
-        );
+        let message = match cleaner {
+            Cleaner::Work => format!("the clean-up {late}, so the job may have run twice; {remedy}"),
+            Cleaner::Notifications => format!("the callbacks {late}; {remedy}"),
+            _ => format!("the callbacks {late}, so the job may have run twice; {remedy}"),
+        };
         Error::new(ErrorKind::Overrun, message)
     }
 
@@ -95,8 +103,10 @@ impl CleanUp {
         let is_outage = matches!(self.reason, Reason::Expired | Reason::RenewError);
 
         match (self.lease_end.get(), cleaner) {
-            // In strict mode, the others still wait until the lease would have expired.
-            (Some(LeaseEnd::Vanished), _) if strict.is_none() => {
+            (_, Cleaner::Notifications) => {
+                "set wait_for_callbacks(false) if they only notify, or wait_for_callbacks(true) if the next leader must wait for them".to_owned()
+            }
+            (Some(LeaseEnd::Vanished { .. }), _) if strict.is_none() => {
                 "Redis had lost the lease, so turn on its persistence or use strict mode".to_owned()
             }
             (_, Cleaner::QueuedCallbacks) => {

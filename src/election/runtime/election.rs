@@ -296,7 +296,7 @@ impl Election {
         }
         self.shared.update_status(|status| status.overrun = None);
 
-        if !self.handle.has_our_work
+        if !self.handle.ignores_late_work
             && let Some(clean_up) = &self.clean_up
             && let Some(took) = clean_up.late_after(&self.shared)
             && clean_up.take_turn_to_log()
@@ -308,12 +308,13 @@ impl Election {
         }
     }
 
-    /// Notes that the lease no longer protects anything.
-    fn lease_ended(&self, end: LeaseEnd) {
-        if let Some(clean_up) = &self.clean_up
-            && !self.shared.lease_remaining(clean_up.token).is_zero()
-        {
-            clean_up.lease_ended(end);
+    /// Notes that the lease no longer protects anything. `end` gets the time until which it was to last.
+    fn lease_ended(&self, end: impl FnOnce(Instant) -> LeaseEnd) {
+        if let Some(clean_up) = &self.clean_up {
+            let remaining = self.shared.lease_remaining(clean_up.token);
+            if !remaining.is_zero() {
+                clean_up.lease_ended(end(Instant::now() + remaining));
+            }
         }
         self.shared.set_lease_until(None);
     }
@@ -347,7 +348,7 @@ impl Election {
             self.watch_job(now.at, max_silence);
         }
         if matches!(input, Input::CleanUpFailed) {
-            self.shared.clear_abandoned_guard();
+            self.shared.clear_failed_clean_up();
         }
         let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
         self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
@@ -358,7 +359,7 @@ impl Election {
             self.machine.is_leading()
         });
         if self.machine.is_in_use() != was_in_use {
-            self.shared.set_in_use(!was_in_use);
+            self.shared.set_cleaned_up_at(if was_in_use { now.at } else { Instant::NEVER });
         }
         if std::mem::replace(&mut self.is_guarded, is_guarded) != is_guarded {
             self.work_ended();
@@ -407,7 +408,7 @@ impl Election {
                             .set_lease_until(Some(sent_at + (self.timing.ttl - self.timing.safety_margin)));
                     }
                     Answer::Renewed { .. } => {}
-                    _ => self.lease_ended(LeaseEnd::Vanished),
+                    _ => self.lease_ended(|until| LeaseEnd::Vanished { until }),
                 }
                 self.shared.measure(|it| it.answered(now.saturating_duration_since(sent_at)));
                 return self.shared.update_status(|status| status.failing_since = None);
@@ -440,7 +441,7 @@ impl Election {
                     Action::Acquire { .. } => {
                         self.shared.update_status(|status| status.counters.attempts += 1);
                     }
-                    Action::Release { .. } => self.lease_ended(LeaseEnd::Released),
+                    Action::Release { .. } => self.lease_ended(|_| LeaseEnd::Released),
                     _ => {}
                 }
                 let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
@@ -478,7 +479,7 @@ impl Election {
                 let demotion = self.demoted(token, reason)?;
                 let clean_up = Arc::new(CleanUp::begin(token, reason, self.timing));
                 if reason == Reason::Lost {
-                    clean_up.lease_ended(LeaseEnd::Vanished);
+                    clean_up.lease_ended(LeaseEnd::Vanished { until: demotion.deadline });
                 }
                 self.clean_up = Some(Arc::clone(&clean_up));
                 // The release need not wait for callbacks that skip the term.
@@ -522,7 +523,7 @@ impl Election {
                 );
             }
             Effect::Resubscribe => orders.push(StoreOrder::Resubscribe),
-            Effect::WorkOverran { token, .. } if self.shared.has_abandoned_guard() => {
+            Effect::WorkOverran { token, .. } if self.shared.has_failed_clean_up() => {
                 self.warn(Error::clean_up_unfinished(token));
                 return Some(Input::CleanUpFailed);
             }

@@ -18,9 +18,9 @@ pub(crate) struct ElectionHandle {
     pub(crate) shared: Arc<SharedState>,
     pub(crate) commands: Commands,
     pub(crate) leader_work: LeaderWork,
-    /// Whether the leader work and the guards belong to the task runner or the command line. The runner fences its writes,
-    /// and a keeper stops its command in time, so a late clean-up is harmless.
-    pub(crate) has_our_work: bool,
+    /// Whether not to log leader work and guards that outlast their lease. That is harmless for the task runner, which fences
+    /// its writes, and for the command line, whose keepers stop a command in time.
+    pub(crate) ignores_late_work: bool,
     pub(crate) reports: Reports,
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct LeaderWork {
     has_on_promote: bool,
     /// Whether any work can run or have run. If not, nobody waits for it.
     is_used: AtomicBool,
-    /// Whether a panic has ended the last call of `run()`, so that nobody would do the work.
+    /// Whether a panic or an overrun has ended the last call of `run()`, so that nobody would do the work.
     is_abandoned: AtomicBool,
     /// The threads that run `work`, or have run it and are not joined yet.
     threads: Mutex<Vec<Thread>>,
@@ -61,6 +61,11 @@ impl LeaderWork {
     pub(crate) fn set_used(&self) {
         self.is_used.store(true, Ordering::Release);
         self.is_abandoned.store(false, Ordering::Release);
+    }
+
+    /// Notes that `run()` has returned while the election goes on. Its terms fail until it is called again.
+    pub(crate) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Release);
     }
 
     /// Starts the builder's work for a term, on a new thread. Returns false if the builder was given none.
@@ -114,7 +119,7 @@ impl LeaderWork {
         match self.owner.run_as(ThreadRole::LeaderWork, || catch_unwind(work)) {
             Ok(failure) => guard.failure = failure,
             Err(panic) => {
-                self.is_abandoned.store(true, Ordering::Release);
+                self.abandon();
                 guard.failure = Some(Error::panicked("the leader work", &message_of(&*panic)));
                 resume_unwind(panic);
             }

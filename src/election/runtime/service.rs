@@ -18,6 +18,7 @@ where
 {
     Arc::new(move |shard, leadership| {
         leadership.check()?;
+        leadership.with_heartbeat(|heartbeat| heartbeat.delegate());
         let service = match start(shard, leadership.clone()) {
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
@@ -66,7 +67,7 @@ impl ServiceError<NotSendable> for Box<dyn StdError> {
 /// What a service's stop returns.
 #[diagnostic::on_unimplemented(
     message = "the stop of a service must return `()` or `Result<(), E>`, not `{Self}`",
-    note = "to ignore the value, end the closure with a semicolon"
+    note = "the service must have stopped when the function returns, so block on a future"
 )]
 pub trait StopResult<Kind> {
     fn into_work_result(self, leadership: &Leadership) -> WorkResult;

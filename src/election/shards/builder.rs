@@ -228,10 +228,10 @@ impl ShardsBuilder {
         self
     }
 
-    /// Says that the guards are the command line's.
+    /// Does not log a guard that outlasts its lease.
     #[cfg(feature = "cli")]
-    pub(crate) fn with_our_work(mut self) -> Self {
-        self.settings.has_our_work = true;
+    pub(crate) fn ignore_late_work(mut self) -> Self {
+        self.settings.ignores_late_work = true;
         self
     }
 

@@ -4,8 +4,7 @@
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use std::io::{self, Write};
-use std::time::Duration;
+use std::{io, io::Write, time::Duration};
 use taskrunner::election::Elector;
 
 fn send_invoices() -> io::Result<()> {

@@ -118,7 +118,7 @@ impl Builder {
         let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting))
             .with_hooks(self.dispatch_hooks);
 
-        let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue).with_our_work();
+        let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue).ignore_late_work();
         let name = settings.host.clone().unwrap_or_else(machine_name);
         // Names that begin with `hold/` are reserved for parked leases.
         let is_usable =

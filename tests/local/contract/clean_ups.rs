@@ -132,12 +132,14 @@ fn a_slow_clean_up_within_its_lease_is_not_logged() {
     in_own_process(|| {
         let logged = warnings();
         for_both(&[Some(true)], |program| {
-            let slow = code(|_, leadership| {
+            let (started, starts) = unbounded();
+            let slow = code(move |_, leadership| {
+                started.send(()).ok();
                 leadership.lost().recv().ok();
                 thread::sleep(SAFE_TTL / 5);
             });
             let instance = Program { ttl: SAFE_TTL, lead: slow.clone(), on_demote: slow, ..program }.start();
-            instance.promoted();
+            starts.recv_timeout(CAP).expect("the work starts");
             instance.handle.stop().expect("a clean stop");
         });
         assert_eq!(logged.with(""), [""; 0]);

@@ -76,3 +76,25 @@ fn run_goes_on_with_the_next_term_after_a_panic_in_an_awaited_on_demote() {
     });
     assert_eq!((outcome.map_err(|error| error.to_string()), terms), (Ok(()), 2));
 }
+
+#[test]
+fn an_instance_whose_run_has_returned_an_overrun_keeps_no_lease_until_it_is_called_again() {
+    let builder = Elector::builder(MemoryStore::new(), "job").ttl(HOUR).wait(10 * MS).grace_period(10 * MS);
+    let elector = builder.start().expect("valid options");
+    let mut guard = None;
+    let outcome = elector.run(|leadership| {
+        guard = Some(leadership.hold_release()?);
+        leadership.step_down();
+        Ok(())
+    });
+    assert_eq!(outcome.expect_err("the guard overruns").kind(), ErrorKind::Overrun);
+    drop(guard);
+
+    wait_until(|| elector.status().counters.demotions > 1);
+    let mut has_worked = false;
+    let outcome = elector.run(|_| {
+        has_worked = true;
+        Ok(elector.stop()?)
+    });
+    assert!(has_worked, "{outcome:?}");
+}

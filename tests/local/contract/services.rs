@@ -155,6 +155,27 @@ fn a_heartbeat_notices_a_hung_start_and_a_silent_service_in_every_term() {
 }
 
 #[test]
+fn a_heartbeat_logs_nothing_about_a_service_whose_only_thread_sleeps() {
+    const HEARTBEAT: Duration = Duration::from_secs(2);
+    in_own_process(|| {
+        let logged = warnings();
+        for_both(&[None], |program| {
+            let start = |leadership: &Leadership| {
+                let leadership = leadership.clone();
+                thread::spawn(move || leadership.sleep(HOUR));
+                Ok(())
+            };
+            let instance =
+                Program { heartbeat: HEARTBEAT, service: recorded(start, succeeds).0, ..program }.start();
+            instance.promoted();
+            thread::sleep(2 * HEARTBEAT + 200 * MS);
+            instance.handle.stop().expect("a clean stop");
+        });
+        assert_eq!(logged.with(""), [""; 0]);
+    });
+}
+
+#[test]
 fn a_heartbeat_spares_a_service_that_starts_slowly_and_then_calls_alive() {
     const HEARTBEAT: Duration = Duration::from_secs(4);
     for_both(&[None], |program| {
