@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds a program against an earlier release from the git history, and prints the path of the executable.
 #
-#   tests/release.sh COMMIT PROGRAM.rs [release]
+#   tests/release.sh RELEASE PROGRAM.rs [release]
 #
-# The program is built as an example of that release, so it can use the release's dependencies. With `release`
-# it is optimized. The program `taskrunner` is the release's own command line.
+# RELEASE is a version or a commit. The program is built as an example of it, so it can use its dependencies. With
+# `release` it is optimized. The program `taskrunner` is the release's own command line.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -14,9 +14,8 @@ fail() {
     exit 2
 }
 
-[[ $# -ge 2 && (-f $2 || $2 = taskrunner) ]] || fail "expected a commit and a source file; see the head of this file"
-commit=$(git rev-parse --quiet --verify --short "$1^{commit}") ||
-    fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
+[[ $# -ge 2 && (-f $2 || $2 = taskrunner) ]] || fail "expected a release and a source file; see the head of this file"
+commit=$(tests/released/commit.sh "$1")
 name=$(basename "$2" .rs)-$commit
 target=${CARGO_TARGET_DIR:-$PWD/target}
 source=$target/releases/$commit

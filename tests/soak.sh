@@ -12,8 +12,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The last release, for `released`, `upgrade` and `cron`.
-release=aed8c8dc
+# The last release, and its data format.
+release=0.1.1 format=6
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -33,8 +33,8 @@ run         26  `taskrunner run` while its processes are killed, stopped and cut
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     12  each of four releases and this build in one group, rolled forward and back; needs the git history
-released     7  the tests of the last release, on this library and command line; needs the git history
+upgrade     15  each of five releases and this build in one group, rolled forward and back; needs the git history
+released    14  the tests of the last two releases, on this library and command line; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
@@ -98,13 +98,21 @@ run() {
         ;;
     upgrade)
         # Each skipped test is about a feature that only some of the releases lack.
-        upgrade_from "$release" 5 instance --skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement
+        local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
+        upgrade_from "$release" "$format" instance "${skip[@]}"
         ((!short)) || return 0
-        upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays::
-        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits
-        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing::
+        upgrade_from aed8c8dc 5 priorities "${skip[@]}" --skip dead_letters::
+        upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays:: --skip dead_letters::
+        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits --skip dead_letters::
+        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing:: --skip dead_letters::
         ;;
-    released) SOAK_FULL=0 tests/released/run.sh "$release" ;;
+    released)
+        local tested status=0
+        for tested in "$release" aed8c8dc; do
+            SOAK_FULL=0 tests/released/run.sh "$tested" || status=1
+        done
+        return "$status"
+        ;;
     versions)
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)

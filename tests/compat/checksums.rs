@@ -1,6 +1,6 @@
 //! Keeps the frozen programs frozen.
 //!
-//! To freeze those of a new release, run `sha1sum release_COMMIT/* >> SHA1SUMS` in this directory.
+//! To freeze those of a new release, run `sha1sum release_X_Y_Z/* >> SHA1SUMS` in this directory.
 
 use std::collections::BTreeSet;
 use std::fs;

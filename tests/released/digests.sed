@@ -1,4 +1,4 @@
-# The tests up to aed8c8dc expect scripts to arrive as EVAL. These edits make them count, forbid and hold EVALSHA as well.
+# The tests before 0.1.1 expect scripts to arrive as EVAL. These edits make them count, forbid and hold EVALSHA as well.
 
 /fn calls(&mut self, command: &str)/a\
 if command == "eval" {\

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs a release's own tests/local and tests/server, from the git history, on the current library and command line.
 #
-#   tests/released/run.sh COMMIT             all of them
-#   tests/released/run.sh COMMIT FILTER...   those whose path contains one of the filters
+#   tests/released/run.sh RELEASE             all of them
+#   tests/released/run.sh RELEASE FILTER...   those whose path contains one of the filters
 #
 # It passes if the failures are exactly those that exceptions.txt lists for this release.
 
@@ -14,17 +14,16 @@ fail() {
     exit 2
 }
 
-[ "$#" -ge 1 ] || fail "expected a commit; see the head of this file"
-commit=$(git rev-parse --quiet --verify "$1^{commit}") ||
-    fail "commit $1 is not in this repository; in a shallow clone, run: git fetch --unshallow"
-commit=${commit:0:8} filters=("${@:2}")
+[ "$#" -ge 1 ] || fail "expected a release; see the head of this file"
+release=$1 filters=("${@:2}")
+commit=$(tests/released/commit.sh "$release")
 exceptions=tests/released/exceptions.txt adaptations=tests/released/digests.sed
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
 
 # Prints this release's exceptions of one kind, `skip` or `fails`.
 entries() {
-    awk -v kind="$1" -v commit="$commit" '$1 == kind && ($2 == "all" || $2 ~ commit)' "$exceptions"
+    awk -v kind="$1" -v release="$release" '$1 == kind && ($2 == "all" || index("," $2 ",", "," release ","))' "$exceptions"
 }
 
 listed() { entries "$1" | awk '{ print $3 }' | sort; }
@@ -38,7 +37,7 @@ leave_out() {
             return
         fi
     done
-    fail "$exceptions skips $1, which $commit does not have"
+    fail "$exceptions skips $1, which $release does not have"
 }
 
 # The tests keep their release's guide, for its examples and ACL lines.
@@ -48,7 +47,9 @@ unpack_release() {
     mkdir -p "$package/release"
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
-    find "$package"/release/tests/{support,server} -name '*.rs' -exec sed -i -f "$adaptations" {} +
+    if grep -qx 'version = "0.1.0"' "$package/release/Cargo.toml"; then
+        find "$package"/release/tests/{support,server} -name '*.rs' -exec sed -i -f "$adaptations" {} +
+    fi
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }
@@ -85,6 +86,8 @@ complain() {
     status=1
 }
 
+awk '/^(skip|fails) / { print $2 }' "$exceptions" | tr , '\n' | grep -xF "$release" >/dev/null ||
+    fail "$exceptions has no entry for $release; name a release as it does"
 [ "$adaptations" -ot "$package/left-out" ] && cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)
@@ -97,9 +100,9 @@ touch "$results/failed"
 
 for program in local server; do
     run "$program" --list | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
-        fail "tests/$program of $commit does not compile; restore what it uses, or skip a private test in $exceptions"
+        fail "tests/$program of $release does not compile; restore what it uses, or skip a private test in $exceptions"
     if run "$program" | tee "$results/$program"; then continue; fi
-    [[ $(tail -n 2 "$results/$program") = 'test result: FAILED'* ]] || fail "tests/$program of $commit has crashed or hung"
+    [[ $(tail -n 2 "$results/$program") = 'test result: FAILED'* ]] || fail "tests/$program of $release has crashed or hung"
     # Only the last list counts, since a test can print the output of another test program.
     tac "$results/$program" | sed -n "1,/^failures:$/s/^    /$program::/p" >>"$results/failed"
 done
@@ -112,6 +115,6 @@ status=0
 complain "failed, but not listed in $exceptions" "$(comm -23 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but failed in another way" "$(other_failures)"
-printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped\n' "$(wc -l <"$results/all")" "$commit" \
+printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped\n' "$(wc -l <"$results/all")" "$release" \
     "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" "$(wc -l <"$package/left-out")"
 exit "$status"

@@ -75,11 +75,14 @@ pub(super) fn the_newest_version_of_each_key_runs_last(fixture: Fixture) {
     let batch = find(&runs, FINAL).1.finished_batch.as_ref().expect("a final task");
     assert_eq!((batch.succeeded, batch.cancelled), (1, 1));
 
-    assert_eq!(client.requeue(&DeadLetterFilter::all()).expect("a requeue").tasks, DEAD.len() as u64);
-    // A newer version of `recovered` has run, so its dead letter need not.
-    let expected = Vec::from_iter(DEAD.into_iter().filter(|label| key_of(label) != "recovered"));
+    // A newer version of `recovered` has run, so its dead letter need not. From format 6 on, the requeue skips it.
+    let (superseded, expected): (Vec<_>, Vec<_>) =
+        DEAD.into_iter().partition(|label| key_of(label) == "recovered");
+    let skipped = if fixture.format >= 6 { superseded } else { Vec::new() };
+    let requeued = client.requeue(&DeadLetterFilter::all()).expect("a requeue");
+    assert_eq!(requeued.tasks, (DEAD.len() - skipped.len()) as u64);
     check_versions(fixture, &finish(&redis, None), &expected);
-    Listing::expect(&client, &[]);
+    Listing::expect(&client, &skipped);
 }
 
 pub(super) fn a_dispatch_replaces_the_stored_task_of_its_key(fixture: Fixture) {
@@ -101,6 +104,24 @@ pub(super) fn a_dispatch_replaces_the_stored_task_of_its_key(fixture: Fixture) {
     assert!(replaced.is_empty(), "{replaced:?}");
     let batch = client.wait_for_batch(&redis.id("coalesced"), CAP).expect("an answer").expect("it finishes");
     assert_eq!((batch.succeeded, batch.cancelled), (0, 2));
+}
+
+pub(super) fn a_requeue_skips_the_dead_letter_that_a_success_has_superseded(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("prices");
+
+    // This success supersedes a second letter, but only if that letter's stored key and order are read.
+    let instance = Instance::start(&redis, "prices", [sync()], |builder, _| builder);
+    sync().dispatch(&client, "later 2").expect("a dispatch");
+    instance.expect_runs(&["sync later 2"]);
+    instance.stop();
+    let requeued = client.requeue(&DeadLetterFilter::all()).expect("a requeue");
+    assert_eq!((requeued.tasks, requeued.superseded.len()), (1, 2));
+
+    let instance = Instance::start(&redis, "prices", [sync()], |builder, _| builder);
+    instance.expect_runs(&["sync current 1 dead"]);
+    instance.stop();
+    Listing::expect(&client, &["sync outdated 1 dead", "sync later 1 dead"]);
 }
 
 pub(super) fn a_key_keeps_its_postponement_and_runs_after_its_last_run(fixture: Fixture) {

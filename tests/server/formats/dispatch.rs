@@ -2,10 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use serde_json::value::RawValue;
 use taskrunner::runner::{Completion, DeadLetterFilter, ErrorKind, Task};
 
 use super::instance::{Instance, Listing};
-use super::tasks::{hook, idempotent, invoice, quote, sync};
+use super::tasks::{PARCELS, hook, idempotent, invoice, quote, sync};
 use super::{Fixture, HOUR, sorted};
 
 pub(super) fn a_repeated_dispatch_adds_nothing_within_its_window(fixture: Fixture) {
@@ -51,6 +52,18 @@ pub(super) fn a_repeated_dispatch_adds_nothing_within_its_window(fixture: Fixtur
     labels.retain(|label| !label.ends_with("dead"));
     listing.check_runs(&instance.expect_runs(&labels));
     instance.stop();
+}
+
+pub(super) fn a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("shipments");
+    let ship = Task::<Box<RawValue>>::new("ship");
+    for parcel in PARCELS {
+        let payload = RawValue::from_string(parcel.to_owned()).expect("JSON");
+        let mut sent = ship.prepare(&client).idempotency_key("parcels", HOUR).send_many([payload]);
+        assert_eq!(sent.remove(0).expect("a dispatch").id(), redis.id("parcel"), "{parcel}");
+    }
+    assert_eq!(redis.server.command(&["XLEN", "shipments:queue"]).int(), 1);
 }
 
 pub(super) fn an_unstarted_task_expires_at_its_stored_time(fixture: Fixture) {

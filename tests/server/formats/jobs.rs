@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use taskrunner::election::{History, JobControl, RunOutcome, control_job, groups, history};
+use taskrunner::runner::{Monitor, ProblemKind};
 
 use super::fixture::Loaded;
 use super::tasks::{CRONTAB, renamed_job};
@@ -16,8 +17,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const UNNAMED: &str = "cron/sh-8913bf";
 
 pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
-    // A disagreement lasts 30 s, and the writer has spent 12 of them before its dump.
-    let redis = fixture.load_as_written_at(SystemTime::now() + Duration::from_secs(12));
+    // A disagreement lasts 30 s, and the writer has spent some of them before its dump.
+    let spent = Duration::from_secs(if fixture.format >= 6 { 20 } else { 12 });
+    let redis = fixture.load_as_written_at(SystemTime::now() + spent);
     let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
     assert!(text.contains("standby has another command than writer"), "{text}");
 
@@ -118,6 +120,24 @@ pub(super) fn a_renamed_job_keeps_its_record_through_another_rename(fixture: Fix
         let (runs, paused_since) = record("edits/third");
         runs.ends_with(&stored.0) && paused_since == stored.1
     });
+}
+
+pub(super) fn a_failing_machine_and_leftover_processes_are_still_problems(fixture: Fixture) {
+    // A machine's entry lasts 30 s, and the writer has spent 12 of them before its dump.
+    let redis = fixture.load_as_written_at(SystemTime::now() + Duration::from_secs(12));
+    let monitor = Monitor::new(redis.store());
+    let find = |group, kind| {
+        eventually(CAP, || {
+            let problems = eventually(CAP, || monitor.snapshot_of(group)).problems();
+            problems.iter().find(|it| it.kind == kind).cloned().ok_or(problems)
+        })
+    };
+
+    let machine = find("fleet", ProblemKind::FailingInstance);
+    assert!(machine.summary.contains("broken"), "{machine:?}");
+    assert_eq!(machine.error.as_deref(), Some("exit status 1"));
+    let leftovers = find("daemons/starter", ProblemKind::LeftoverProcesses);
+    assert!(leftovers.cause.contains("sleep"), "{leftovers:?}");
 }
 
 fn read(redis: &Loaded, group: &str) -> History {

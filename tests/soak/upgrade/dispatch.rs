@@ -28,8 +28,8 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
 
 /// `extend` registers more tasks, and `produce` dispatches some once in each period.
 pub(crate) fn main_with(
-    extend: fn(Builder) -> Builder,
-    produce: fn(&Client) -> Result<(), Error>,
+    extend: impl FnOnce(Builder) -> Builder,
+    produce: impl Fn(&Client) -> Result<(), Error>,
 ) -> Result<(), Box<dyn StdError>> {
     let mut last = Duration::ZERO;
     let register = |builder| extend(register(builder));

@@ -1,49 +1,55 @@
-//! The instance with all options of a dispatch, plus priorities and finished tasks.
+//! The instance with priorities, plus bulk dispatches of maps and dead letters that a success supersedes.
 //!
 //! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
 //! only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
-#[path = "dispatch.rs"]
-pub(crate) mod dispatch;
+#[path = "priorities.rs"]
+pub(crate) mod priorities;
 
+use std::collections::HashMap;
 use std::error::Error as StdError;
-use std::process;
 use std::time::Duration;
 
-use basic::{Payload, log, log_task, now};
-pub(crate) use dispatch::basic;
-use taskrunner::runner::{Builder, Client, Context, Error, FinalState, Retention, Retry, Task, TaskResult};
+use basic::{log_task, now};
+pub(crate) use priorities::{basic, dispatch};
+use taskrunner::runner::{Builder, Client, Context, Error, Retry, Task, TaskResult};
 
-/// Finishes once it has found the record of a finished task.
-pub(crate) const AUDIT: &str = "audit";
+pub(crate) const BULK: &str = "bulk";
+
+/// Every value is the start of the period. The order of the entries differs from one map to the next.
+type Periods = HashMap<char, Duration>;
 
 pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
-    dispatch::main_with(register, produce)
+    priorities::main_with(register, produce)
+}
+
+/// Its payload is its key, and whether it succeeds.
+pub(crate) fn correction() -> Task<(String, bool)> {
+    Task::new("correction").coalesce_by(|(key, _): &(String, bool)| key.clone())
 }
 
 fn register(builder: Builder) -> Builder {
-    builder
-        .queue(basic::queue().keep_finished(Retention::unlimited().max_age(Duration::from_secs(600))))
-        .election(|elector| basic::election(elector).priority((1 + process::id() % 3).into()))
-        .task(Task::new("kept"), |_, (): ()| TaskResult::Ok(()))
-        .task(Task::new(AUDIT), run_audit)
+    builder.task(Task::new(BULK), run_bulk).task(correction(), run_correction)
 }
 
+/// Every producer sends this same task, which must finish once.
 fn produce(client: &Client) -> Result<(), Error> {
-    let payload = (process::id(), now());
-    client.dispatch(AUDIT, &(payload, client.dispatch("kept", &())?))?;
-    log_task("dispatched", AUDIT, payload);
+    let period = dispatch::period_start(now());
+    let payload = Periods::from_iter(('a'..='f').map(|name| (name, period)));
+    let task = Task::<Periods>::new(BULK);
+    for sent in task.prepare(client).idempotency_key(BULK, Duration::from_secs(3600)).send_many([payload]) {
+        sent?;
+    }
+    log_task("dispatched", BULK, (0, period));
     Ok(())
 }
 
-fn run_audit(context: &Context, (payload, id): (Payload, String)) -> TaskResult {
-    match context.client().inspector().finished("queue", &id)? {
-        None => return Err(Retry::postpone(Duration::from_millis(100)).into()),
-        Some(task) if task.state == FinalState::Succeeded && task.task.as_deref() == Some("kept") => {
-            log_task("finished", AUDIT, payload);
-        }
-        Some(task) => log(format!("wrong record of a finished task: {task:?}")),
-    }
+fn run_bulk(_: &Context, periods: Periods) -> TaskResult {
+    log_task("finished", BULK, (0, periods[&'a']));
     Ok(())
+}
+
+fn run_correction(_: &Context, (_, succeeds): (String, bool)) -> TaskResult {
+    if succeeds { Ok(()) } else { Err(Retry::never("planned failure").into()) }
 }

@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
 mod coalescing;
+mod dead_letters;
 mod delays;
 mod fleet;
 mod instance;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use fleet::Fleet;
 use instance::basic::{self, GROUP};
 use instance::dispatch::{self, workflows};
+use instance::priorities;
 use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, Standby, group_status, resign_to};
 use taskrunner::runner::{Client, Task};
@@ -88,6 +90,7 @@ fn run_instance() -> Result<(), Box<dyn Error>> {
         2 => basic::main(),
         3 => workflows::main(),
         4 => dispatch::main(),
+        5 => priorities::main(),
         _ => instance::main(),
     })
 }
@@ -101,7 +104,9 @@ fn format() -> u32 {
 /// requeue dead letters.
 fn create_users(server: &Server, for_topology: &str) {
     let release = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
-    let git = run(Command::new("git").arg("show").arg(format!("{release}:src/guide/redis.md")));
+    let commit = run(Command::new("tests/released/commit.sh").arg(release)).stdout;
+    let page = format!("{}:src/guide/redis.md", String::from_utf8_lossy(&commit).trim_end());
+    let git = run(Command::new("git").arg("show").arg(page));
     let guide = String::from_utf8(git.stdout).expect("the guide is text");
     let (_, rest) = guide.split_once("ACL SETUSER tasks ").expect("the guide has a runner's ACL");
     let (rules, _) = rest.split_once("```").expect("the code block ends");
@@ -204,7 +209,10 @@ fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
         });
     }
     if format() >= 5 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[instance::AUDIT]));
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[priorities::AUDIT]));
+    }
+    if format() >= 6 {
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[instance::BULK]));
     }
 }
 

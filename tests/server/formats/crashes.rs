@@ -1,0 +1,32 @@
+//! Tasks that are suspected of crashes, and a group whose instance keeps restarting.
+
+use std::time::SystemTime;
+
+use taskrunner::runner::{Monitor, ProblemKind, Task, TaskQuery, TaskState};
+
+use super::instance::Instance;
+use super::tasks::SUSPECTS;
+use super::{CAP, Fixture, sorted};
+use crate::support::eventually;
+
+pub(super) fn suspects_run_once_and_leave_no_record(fixture: Fixture) {
+    let redis = fixture.load();
+    let client = redis.client("videos");
+    let count = |state| client.inspector().list("queue", &TaskQuery::new(state)).expect("a page").tasks.len();
+    assert_eq!([TaskState::Running, TaskState::Waiting].map(count), [2, 1]);
+    assert_eq!(redis.server.command(&["KEYS", "*:records:videos"]).list().len(), 1);
+
+    let runs = Instance::start(&redis, "videos", [Task::new("encode")], |builder, _| builder).drain(&redis);
+    assert_eq!(sorted(runs.iter().map(|run| run.label.clone())), SUSPECTS.map(|it| format!("encode {it}")));
+    // The two that were running have had a fourth crash.
+    assert_eq!(sorted(runs.iter().map(|run| run.attempt)), [4, 5, 5]);
+    redis.expect_no_keys("*:records:videos");
+}
+
+pub(super) fn a_restart_loop_is_still_a_problem(fixture: Fixture) {
+    // The problem lasts a minute, and the writer has spent half of that before its dump.
+    let redis = fixture.load_as_written_at(SystemTime::now() + CAP);
+    let monitor = Monitor::new(redis.store());
+    let problems = eventually(CAP, || monitor.snapshot_of("restarts")).problems();
+    assert!(problems.iter().any(|it| it.kind == ProblemKind::Failing), "{problems:#?}");
+}
