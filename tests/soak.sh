@@ -3,7 +3,8 @@
 #
 #   tests/soak.sh                   everything
 #   tests/soak.sh NAME...           some of it; each says how long it takes
-#   tests/soak.sh --short NAME...   a short slice, as CI runs it
+#   tests/soak.sh --short           a short slice of everything, which a release requires
+#   tests/soak.sh --short NAME...   some of those slices
 #   tests/soak.sh --list            the names
 #
 # A random search that fails prints its seed. To repeat the run, set SIMULATION_SEED, QUEUE_MODEL_SEED, or CHAOS_SEED
@@ -21,7 +22,7 @@ timing       8  deadlines, takeovers, handovers and stops, measured
 failover    22  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
-dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; needs sqlite3
+dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
 endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
@@ -43,6 +44,7 @@ mutants     60  changes to the pure code, each of which a test must notice; need
 tools        1  tests of the test tools
 loops       15  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
+benchmarks   8  builds every benchmark, and runs none
 '
 
 fail() {
@@ -68,15 +70,23 @@ upgrade_from() {
 run() {
     case $1 in
     failover)
-        # This still has each kind of server and each fault.
-        soak failover:: $( ((!short)) || echo --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped)
+        if ((short)); then
+            # This still has each kind of server and each fault. The tests mostly wait for their servers, so they run side by side.
+            cargo test --test soak -- --test-threads=4 --show-output failover:: \
+                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped
+        else
+            soak failover::
+        fi
         ;;
     queue-model)
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server tasks::model::
         ;;
     endings) cargo test --test server tasks::endings:: ;;
-    dispatch) soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers) ;;
+    dispatch)
+        type -P sqlite3 >/dev/null || tests/apt.sh sqlite3
+        soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers)
+        ;;
     fenced) soak fenced_writes:: ;;
     timing | tasks | limits | shards | problems) soak "$1::" ;;
     # The three set-ups run side by side.
@@ -116,7 +126,8 @@ run() {
     versions)
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)
-        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work:: formats:: scripts::the_server)
+        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work::
+            "formats::format_$format::" scripts::the_server)
         while IFS= read -r server <&3; do
             printf '== %s\n' "${server##*/}"
             skip=(--skip simulation:: --skip properties:: --skip promtool_)
@@ -149,6 +160,10 @@ run() {
     tools) cargo test --test tools ;;
     loops) RUST_TEST_THREADS=2 tests/run.sh ;;
     speed) cargo bench --bench runner -- --check $( ((!short)) || echo --quick) ;;
+    benchmarks)
+        cargo bench --no-run --bench '*'
+        cargo check --locked --manifest-path benches/peers/Cargo.toml --target-dir target/peers
+        ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac
 }
@@ -166,6 +181,8 @@ while [[ ${1:-} = --* ]]; do
     shift
 done
 export SOAK_FULL=$((!short))
+# Many tests panic on purpose, and a first backtrace can hold up their threads for seconds.
+export RUST_BACKTRACE=0
 # A short slice takes less time than an optimized build.
 profile=$( ((short)) && echo test || echo simulation)
 [ "$#" -gt 0 ] || set -- $(awk '{ print $1 }' <<<"$list")
