@@ -19,8 +19,8 @@ fn a_success_on_one_build_supersedes_a_dead_letter_of_the_other() -> TaskResult 
         for (build, succeeds, end) in [(failing, false, Some(TaskState::Dead)), (succeeding, true, None)] {
             fleet.add(build);
             let id = correction().dispatch(&client, &("price".to_owned(), succeeds))?;
-            fleet.wait(|_| match client.inspector().task("queue", &id) {
-                Ok(task) if task.as_ref().map(|it| it.state) == end => Ok(()),
+            fleet.wait(|_| match client.inspector().task("queue", &id).map(|task| task.map(|it| it.state)) {
+                Ok(state) if state == end => Ok(()),
                 other => Err(other),
             });
             fleet.stop_oldest();
