@@ -3,7 +3,8 @@
 #
 #   tests/soak.sh                   everything
 #   tests/soak.sh NAME...           some of it; each says how long it takes
-#   tests/soak.sh --short NAME...   a short slice, as CI runs it
+#   tests/soak.sh --short           a short slice of everything, which a release requires
+#   tests/soak.sh --short NAME...   some of those slices
 #   tests/soak.sh --list            the names
 #
 # A random search that fails prints its seed. To repeat the run, set SIMULATION_SEED, QUEUE_MODEL_SEED, or CHAOS_SEED
@@ -12,8 +13,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The last release, for `released`, `upgrade` and `cron`.
-release=aed8c8dc
+# The last release, and its data format.
+release=0.1.1 format=6
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -21,7 +22,7 @@ timing       8  deadlines, takeovers, handovers and stops, measured
 failover    22  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
-dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; needs sqlite3
+dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
 endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
@@ -33,8 +34,8 @@ run         26  `taskrunner run` while its processes are killed, stopped and cut
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     12  each of four releases and this build in one group, rolled forward and back; needs the git history
-released     7  the tests of the last release, on this library and command line; needs the git history
+upgrade     15  each of five releases and this build in one group, rolled forward and back; needs the git history
+released    14  the tests of the last two releases, on this library and command line; needs the git history
 versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
@@ -43,6 +44,7 @@ mutants     60  changes to the pure code, each of which a test must notice; need
 tools        1  tests of the test tools
 loops       15  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
+benchmarks   8  builds every benchmark, and runs none
 '
 
 fail() {
@@ -68,15 +70,23 @@ upgrade_from() {
 run() {
     case $1 in
     failover)
-        # This still has each kind of server and each fault.
-        soak failover:: $( ((!short)) || echo --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped)
+        if ((short)); then
+            # This still has each kind of server and each fault. The tests mostly wait for their servers, so they run side by side.
+            cargo test --test soak -- --test-threads=4 --show-output failover:: \
+                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped
+        else
+            soak failover::
+        fi
         ;;
     queue-model)
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server tasks::model::
         ;;
     endings) cargo test --test server tasks::endings:: ;;
-    dispatch) soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers) ;;
+    dispatch)
+        type -P sqlite3 >/dev/null || tests/apt.sh sqlite3
+        soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers)
+        ;;
     fenced) soak fenced_writes:: ;;
     timing | tasks | limits | shards | problems) soak "$1::" ;;
     # The three set-ups run side by side.
@@ -98,17 +108,26 @@ run() {
         ;;
     upgrade)
         # Each skipped test is about a feature that only some of the releases lack.
-        upgrade_from "$release" 5 instance --skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement
+        local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
+        upgrade_from "$release" "$format" instance "${skip[@]}"
         ((!short)) || return 0
-        upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays::
-        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits
-        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing::
+        upgrade_from aed8c8dc 5 priorities "${skip[@]}" --skip dead_letters::
+        upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays:: --skip dead_letters::
+        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits --skip dead_letters::
+        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing:: --skip dead_letters::
         ;;
-    released) SOAK_FULL=0 tests/released/run.sh "$release" ;;
+    released)
+        local tested status=0
+        for tested in "$release" aed8c8dc; do
+            SOAK_FULL=0 tests/released/run.sh "$tested" || status=1
+        done
+        return "$status"
+        ;;
     versions)
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)
-        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work:: formats:: scripts::the_server)
+        ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work::
+            "formats::format_$format::" scripts::the_server)
         while IFS= read -r server <&3; do
             printf '== %s\n' "${server##*/}"
             skip=(--skip simulation:: --skip properties:: --skip promtool_)
@@ -141,6 +160,10 @@ run() {
     tools) cargo test --test tools ;;
     loops) RUST_TEST_THREADS=2 tests/run.sh ;;
     speed) cargo bench --bench runner -- --check $( ((!short)) || echo --quick) ;;
+    benchmarks)
+        cargo bench --no-run --bench '*'
+        cargo check --locked --manifest-path benches/peers/Cargo.toml --target-dir target/peers
+        ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac
 }
@@ -158,6 +181,8 @@ while [[ ${1:-} = --* ]]; do
     shift
 done
 export SOAK_FULL=$((!short))
+# Many tests panic on purpose, and a first backtrace can hold up their threads for seconds.
+export RUST_BACKTRACE=0
 # A short slice takes less time than an optimized build.
 profile=$( ((short)) && echo test || echo simulation)
 [ "$#" -gt 0 ] || set -- $(awk '{ print $1 }' <<<"$list")
