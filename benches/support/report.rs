@@ -1,24 +1,20 @@
 //! Statistics and Markdown output, shared by all benchmarks.
 
-#![allow(dead_code, reason = "not every benchmark uses all of it")]
+#![allow(dead_code, unused_imports, reason = "not every benchmark uses all of it")]
+
+mod goal;
+mod options;
 
 use std::time::Duration;
-use std::{env, fs, process, thread};
+use std::{fs, thread};
+
+pub(crate) use goal::{Goal, mark, verdict};
+pub(crate) use options::{exit_with_usage, is_quick, own_arguments, refuse_own_arguments};
 
 use crate::server::Server;
 
 /// The limit for each stage of a benchmark.
 pub(crate) const STAGE_LIMIT: Duration = Duration::from_secs(300);
-
-/// Whether `--quick` was given. Exits on an unknown argument, rather than starting a run that takes minutes.
-pub(crate) fn is_quick() -> bool {
-    // `cargo bench` passes `--bench`.
-    if let Some(unknown) = env::args().skip(1).find(|arg| arg != "--quick" && arg != "--bench") {
-        eprintln!("unknown argument {unknown:?}; the only option is --quick");
-        process::exit(2);
-    }
-    env::args().any(|arg| arg == "--quick")
-}
 
 /// Prints the hardware and the server's version.
 pub(crate) fn setup(server: &Server) {
@@ -57,6 +53,13 @@ pub(crate) fn percentile(values: &[f64], percent: usize) -> f64 {
 
 pub(crate) fn median(values: &[f64]) -> f64 {
     percentile(values, 50)
+}
+
+/// The median of these ratios and their range, with a mark if the median misses the goal.
+pub(crate) fn ratio_cell(ratios: &[f64], goal: Option<Goal>) -> String {
+    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(ratios, percent));
+    let mark = goal.map(|goal| goal.mark(ratio)).unwrap_or_default();
+    format!("{ratio:.2} ({lowest:.2} to {highest:.2}){mark}")
 }
 
 /// At most three significant digits and two decimals, with thousands separators.
