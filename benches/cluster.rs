@@ -1,7 +1,7 @@
 //! How three queues load the three nodes of a cluster.
 //!
-//! `cargo bench --bench cluster` prints a table of src/guide/performance.md. It fails if a node's commands grow with the tasks
-//! of another node. `-- --quick` has a tenth of the tasks.
+//! `cargo bench --bench cluster` prints a table of src/guide/performance.md. Its goal is that a node's commands do not grow with
+//! the tasks of another node. `-- --quick` has a tenth of the tasks.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -14,18 +14,19 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use report::{STAGE_LIMIT, number};
+use report::{Goal, STAGE_LIMIT, number};
 use server::Server;
 use server::wait::eventually;
 use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
 
 const SLOTS_PER_NODE: i64 = 5462;
-/// Every trial lasts this long, so that each has as many periodic chores.
+/// A trial lasts this long, so that each has as many periodic chores. Only a slow machine needs longer for the tasks.
 const TRIAL: Duration = Duration::from_secs(10);
 /// By how many commands the chores of two trials may differ. One for each fetch of another node would be several times as many.
 const TOLERANCE: f64 = 100.0;
 
 fn main() -> ExitCode {
+    report::refuse_own_arguments();
     let unit = if report::is_quick() { 10_000 } else { 100_000 };
     let nodes = start_cluster();
     report::setup(&nodes[0]);
@@ -51,7 +52,7 @@ fn main() -> ExitCode {
             STAGE_LIMIT,
             || if runner.activity().done == done { Ok(()) } else { Err("tasks are left") },
         );
-        thread::sleep(TRIAL.checked_sub(began.elapsed()).expect("the tasks end within the trial"));
+        thread::sleep(TRIAL.saturating_sub(began.elapsed()));
         [0, 1, 2].map(|node| {
             let (after, before) = (usage(&nodes[node]), before[node]);
             (after.0 - before.0, after.1 - before.1)
@@ -61,18 +62,19 @@ fn main() -> ExitCode {
     let [_, at_rest] = [[1; 3], [0; 3]].map(trial);
     report::header(&["tasks of each node", "node 1", "node 2", "node 3"]);
     report::row("none", at_rest.map(|(_, commands)| format!("{commands} commands")));
-    let mut is_within = true;
     for tasks in [[1, 1, 1], [4, 0, 0], [0, 4, 0], [0, 0, 4]].map(|shares| shares.map(|share| share * unit)) {
         let used = trial(tasks);
         let cell = |node: usize| match tasks[node] {
-            0 => format!("{} commands", used[node].1),
+            0 => {
+                let goal = Goal::AtMost(at_rest[node].1 + TOLERANCE);
+                format!("{} commands{}", used[node].1, goal.mark(used[node].1))
+            }
             tasks => format!("{} µs a task", number(used[node].0 / tasks as f64)),
         };
         let label = tasks.map(|count| if count == 0 { "0".to_owned() } else { number(count as f64) });
         report::row(&label.join(" / "), (0..3).map(cell));
-        is_within &= (0..3).all(|node| tasks[node] > 0 || used[node].1 <= at_rest[node].1 + TOLERANCE);
     }
-    if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    report::verdict()
 }
 
 /// Three primaries without replicas.

@@ -1,6 +1,6 @@
 //! What `taskrunner cron` costs each machine while its jobs are idle.
 //!
-//! `cargo bench --features cli --bench cron` prints a table, and fails if a machine exceeds a limit. It takes about four
+//! `cargo bench --features cli --bench cron` prints a table, whose last row has the goals. It takes about four
 //! minutes. `-- --quick` watches each group for 15 s instead of a minute, so its CPU figures are rough.
 //!
 //! All options have their defaults. Processes, connections and memory are the highest of four samples a second.
@@ -17,14 +17,14 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
-use report::{STAGE_LIMIT, field, number};
+use report::{Goal, STAGE_LIMIT, field, number};
 use server::Server;
 use server::process::Process;
 use server::wait::eventually;
 use taskrunner::election::{RedisStore, inspect_shards};
 
 const GROUP: &str = "bench";
-const LIMITS: Usage = Usage { processes: 1, connections: 4, memory_mib: 32.0, cpu_percent: 2.0 };
+const GOALS: Usage = Usage { processes: 1, connections: 4, memory_mib: 32.0, cpu_percent: 2.0 };
 /// A machine reads the record of each job that it does not hold once a minute, so a shorter window can miss that.
 const WINDOW: Duration = Duration::from_secs(60);
 const QUICK_WINDOW: Duration = Duration::from_secs(15);
@@ -42,37 +42,31 @@ struct Usage {
 }
 
 impl Usage {
-    fn is_within(&self, limits: &Self) -> bool {
-        self.processes <= limits.processes
-            && self.connections <= limits.connections
-            && self.memory_mib <= limits.memory_mib
-            && self.cpu_percent <= limits.cpu_percent
-    }
-
     fn cells(&self) -> [String; 4] {
-        let Self { processes, connections, memory_mib, cpu_percent } = *self;
-        [processes.to_string(), connections.to_string(), number(memory_mib), number(cpu_percent)]
+        let count =
+            |count: usize, most: usize| format!("{count}{}", Goal::AtMost(most as f64).mark(count as f64));
+        [
+            count(self.processes, GOALS.processes),
+            count(self.connections, GOALS.connections),
+            Goal::AtMost(GOALS.memory_mib).cell(self.memory_mib),
+            Goal::AtMost(GOALS.cpu_percent).cell(self.cpu_percent),
+        ]
     }
 }
 
 fn main() -> ExitCode {
+    report::refuse_own_arguments();
     let window = if report::is_quick() { QUICK_WINDOW } else { WINDOW };
     report::setup(&Server::start());
     report::header(&["idle jobs", "processes", "connections", "resident memory, MiB", "CPU, % of a core"]);
-    let mut exceeded = Vec::new();
     for (jobs, machines) in [(100, 3), (1000, 3), (1000, 1)] {
         for (machine, usage) in (1..).zip(measure(jobs, machines, window)) {
             let label = format!("{}, machine {machine} of {machines}", number(jobs as f64));
             report::row(&label, usage.cells());
-            exceeded.extend((!usage.is_within(&LIMITS)).then_some(label));
         }
     }
-    report::row("limit", LIMITS.cells());
-    if exceeded.is_empty() {
-        return ExitCode::SUCCESS;
-    }
-    println!("\nover a limit: {}", exceeded.join("; "));
-    ExitCode::FAILURE
+    report::row("goal: at most", GOALS.cells());
+    report::verdict()
 }
 
 fn measure(jobs: usize, machines: usize, window: Duration) -> Vec<Usage> {

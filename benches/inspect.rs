@@ -1,7 +1,7 @@
 //! How long a lookup by id and one page of a list take among a million tasks in each state.
 //!
-//! `cargo bench --features runner --bench inspect` prints a table of src/guide/performance.md, and fails if a median
-//! exceeds 20 ms. `-- --quick` uses 20,000 tasks.
+//! `cargo bench --features runner --bench inspect` prints a table of src/guide/performance.md. The goal for each median
+//! is 20 ms. `-- --quick` uses 20,000 tasks.
 //!
 //! Clients and runners write the tasks, except for the dead letters: a runner writes those one at a time, so a script
 //! adds them, with the same fields and index entries.
@@ -13,20 +13,22 @@ mod report;
 #[path = "../tests/support/server.rs"]
 mod server;
 
+use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 use std::{iter, thread};
 
-use report::{median, number};
+use report::{Goal, median, number};
 use server::Server;
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{Client, Context, Retry, Stats, TaskQuery, TaskRunner, TaskState};
 
 use crate::report::STAGE_LIMIT;
 
-const LIMIT_MS: f64 = 20.0;
+const GOAL_MS: Goal = Goal::AtMost(20.0);
 const SAMPLES: usize = 50;
 
-fn main() {
+fn main() -> ExitCode {
+    report::refuse_own_arguments();
     let count = if report::is_quick() { 20_000 } else { 1_000_000 };
     let (mut plain, mut delayed) = (Backlog::new(), Backlog::new());
     report::setup(&plain.server);
@@ -38,24 +40,23 @@ fn main() {
         "ended id, first time",
     ]);
     plain.dispatch(count, None);
-    let mut slowest = vec![plain.measure("waiting", Waiting)];
+    plain.measure("waiting", Waiting);
     thread::scope(|scope| {
         // One due time for all is the hardest case for a lookup. They stay delayed until a runner starts.
         scope.spawn(|| delayed.dispatch(count, Some(SystemTime::now())));
         plain.run_until(|stats| stats.length == 0);
     });
-    slowest.extend([delayed.measure("delayed", Delayed), plain.measure("failing", Failing)]);
+    delayed.measure("delayed", Delayed);
+    plain.measure("failing", Failing);
     thread::scope(|scope| {
         scope.spawn(|| delayed.move_to_queue());
         plain.move_to_queue();
     });
-    slowest.extend([
-        delayed.measure("waiting after a delay", Waiting),
-        plain.measure("waiting after a retry", Waiting),
-    ]);
+    delayed.measure("waiting after a delay", Waiting);
+    plain.measure("waiting after a retry", Waiting);
     drop((plain, delayed));
-    slowest.push(Backlog::of_dead_letters(count).measure("dead", Dead));
-    assert!(slowest.iter().all(|ms| *ms < LIMIT_MS), "a median exceeds {LIMIT_MS} ms");
+    Backlog::of_dead_letters(count).measure("dead", Dead);
+    report::verdict()
 }
 
 struct Backlog {
@@ -126,8 +127,8 @@ impl Backlog {
         runner.stop(STAGE_LIMIT).expect("it stops");
     }
 
-    /// Prints a row, and returns its highest median.
-    fn measure(&self, label: &str, state: TaskState) -> f64 {
+    /// Prints a row.
+    fn measure(&self, label: &str, state: TaskState) {
         let inspector = self.client.inspector();
         let find = |id, expected| {
             time(|| {
@@ -146,9 +147,8 @@ impl Backlog {
             })
         });
         let misses = [(); SAMPLES].map(|()| find(&self.ended, None));
-        let medians = [median(&lookups), median(&pages), median(&misses)];
-        report::row(label, medians.into_iter().chain([misses[0]]).map(number));
-        medians.into_iter().fold(0.0, f64::max)
+        let medians = [lookups.as_slice(), &pages, &misses].map(|times| GOAL_MS.cell(median(times)));
+        report::row(label, medians.into_iter().chain([number(misses[0])]));
     }
 }
 

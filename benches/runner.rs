@@ -1,7 +1,7 @@
 //! The queue's throughput, as a fraction of what plain Redis commands reach.
 //!
 //! `cargo bench --features runner --bench runner` prints a table of src/guide/performance.md. `-- --quick` is shorter,
-//! `-- --check` fails if a ratio is below its minimum, and `-- --long N` checks that memory stays flat over N tasks.
+//! and `-- --long N` shows whether memory stays flat over N tasks.
 //!
 //! The ceiling is a loop of pipelined XREADGROUP, XACK and XDEL on one connection that ignores the payloads. A rate and
 //! its baseline are measured in turn, and the ratio is taken per pair, because the machine's speed varies.
@@ -18,9 +18,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
-use report::{median, number, percentile};
+use report::{Goal, median, number};
 use server::{Reply, Server};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
 
@@ -28,13 +28,15 @@ const GROUP: &str = "bench";
 const STREAM: &str = "bench:queue";
 /// A task as a client writes it.
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
-/// What the ratio to the ceiling must not be below, with a batch of 100.
-const LEAST_RATIO: f64 = 0.7;
-/// What part of the rate of no-op tasks the retries of failed ones must reach.
-const LEAST_RETRY_RATIO: f64 = 0.2;
-/// What part of the rate of a loop that sends the same bytes the dispatch in bulk must reach. Without unique ids it would
-/// be 0.8, and they may cost 40%, which `versions` checks.
-const LEAST_BULK_RATIO: f64 = 0.5;
+/// For the ratio to the ceiling, with a batch of 100.
+const DRAIN_GOAL: Goal = Goal::AtLeast(0.7);
+/// For the rate of retries, as a share of the rate of no-op tasks.
+const RETRY_GOAL: Goal = Goal::AtLeast(0.2);
+/// For bulk dispatch, as a share of the rate of a loop that sends the same bytes. Without unique ids it would be 0.8, and
+/// they may cost 40%.
+const BULK_GOAL: Goal = Goal::AtLeast(0.5);
+/// For the growth of memory in a long run, in kB.
+const GROWTH_GOAL: Goal = Goal::AtMost(5000.0);
 /// How many tasks are dispatched in bulk.
 const BULK: usize = 500_000;
 /// How many of them are sent together.
@@ -47,41 +49,41 @@ const WORKERS: u32 = 10;
 const RETRIES: u32 = 10;
 
 fn main() -> ExitCode {
-    let args: Vec<String> = env::args().skip(1).collect();
-    let has = |name: &str| args.iter().any(|arg| arg == name);
-    if let Some(at) = args.iter().position(|arg| arg == "--long") {
-        let tasks = args.get(at + 1).and_then(|tasks| tasks.parse().ok()).unwrap_or(10_000_000);
-        return long(tasks);
+    const USAGE: &str = "[--long [TASKS]]";
+    match &report::own_arguments()[..] {
+        [] => rates(),
+        [flag] if flag == "--long" => long(10_000_000),
+        [flag, tasks] if flag == "--long" => {
+            long(tasks.parse().unwrap_or_else(|_| report::exit_with_usage(USAGE)))
+        }
+        _ => report::exit_with_usage(USAGE),
     }
+    report::verdict()
+}
+
+fn rates() {
     let tasks = 200_000;
-    let batches = if has("--quick") { &[100][..] } else { &[100, 10, 1000] };
+    let batches = if report::is_quick() { &[100][..] } else { &[100, 10, 1000] };
     let server = Server::start();
     report::setup(&server);
     report::header(&["taskrunner", "baseline", "baseline, tasks/s", "ratio (lowest to highest)"]);
-    let mut least = f64::INFINITY;
     for &batch in batches {
-        let ratio =
-            compare(&format!("drain, `batch({batch})`"), "`XREADGROUP`, `XACK`, `XDEL`", ROUNDS, || {
-                (
-                    rate(tasks, || ceiling(&server, tasks, batch)),
-                    rate(tasks, || engine(&server, tasks, batch)),
-                )
-            });
-        if batch == 100 {
-            least = ratio;
-        }
+        let goal = (batch == 100).then_some(DRAIN_GOAL);
+        compare(&format!("drain, `batch({batch})`"), "`XREADGROUP`, `XACK`, `XDEL`", ROUNDS, goal, || {
+            (rate(tasks, || ceiling(&server, tasks, batch)), rate(tasks, || engine(&server, tasks, batch)))
+        });
     }
-    let bulk_ratio = compare("bulk dispatch", "`XADD` of prepared bytes", BULK_ROUNDS, || {
+    compare("bulk dispatch", "`XADD` of prepared bytes", BULK_ROUNDS, Some(BULK_GOAL), || {
         (rate(BULK, || send_bulk(&server)), rate(BULK, || dispatch_bulk(&server)))
     });
-    let failing = if has("--quick") { 2_000 } else { 10_000 };
+    let failing = if report::is_quick() { 2_000 } else { 10_000 };
     let count = failing * RETRIES as usize;
-    let retry_ratio = compare("retries without backoff", "tasks that succeed", ROUNDS, || {
+    compare("retries without backoff", "tasks that succeed", ROUNDS, Some(RETRY_GOAL), || {
         (rate(count, || engine(&server, count, 100)), rate(count, || retries(&server, failing)))
     });
     println!();
     for threads in [1, 10] {
-        let dispatched = if has("--quick") { 2_000 } else { 20_000 };
+        let dispatched = if report::is_quick() { 2_000 } else { 20_000 };
         println!(
             "dispatch from {threads} threads: {:.0} /s",
             rate(dispatched, || dispatch(&server, dispatched, threads))
@@ -90,29 +92,13 @@ fn main() -> ExitCode {
     let late = lateness(&server);
     let (half, worst) = (late[late.len() / 2], late[late.len() - 1]);
     println!("{} delayed tasks begin {half:.2} ms late (worst {worst:.2}), none early", late.len());
-    if has("--check") && bulk_ratio < LEAST_BULK_RATIO {
-        println!("the ratio of bulk dispatch is {bulk_ratio:.2}, and must be {LEAST_BULK_RATIO} at least");
-        return ExitCode::FAILURE;
-    }
-    if has("--check") && retry_ratio < LEAST_RETRY_RATIO {
-        println!("the ratio of retries is {retry_ratio:.2}, and must be {LEAST_RETRY_RATIO} at least");
-        return ExitCode::FAILURE;
-    }
-    if has("--check") && least < LEAST_RATIO {
-        println!("the ratio with a batch of 100 is {least:.2}, and must be {LEAST_RATIO} at least");
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
 }
 
-/// Prints a row and returns its median ratio. `pair` measures the baseline's rate, then ours.
-fn compare(label: &str, baseline: &str, rounds: usize, pair: impl Fn() -> (f64, f64)) -> f64 {
+/// Prints a row. `pair` measures the baseline's rate, then ours.
+fn compare(label: &str, baseline: &str, rounds: usize, goal: Option<Goal>, pair: impl Fn() -> (f64, f64)) {
     let (baselines, ratios): (Vec<_>, Vec<_>) =
         (0..rounds).map(|_| pair()).map(|(baseline, ours)| (baseline, ours / baseline)).unzip();
-    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(&ratios, percent));
-    let ratios = format!("{ratio:.2} ({lowest:.2} to {highest:.2})");
-    report::row(label, [baseline.to_owned(), number(median(&baselines)), ratios]);
-    ratio
+    report::row(label, [baseline.to_owned(), number(median(&baselines)), report::ratio_cell(&ratios, goal)]);
 }
 
 fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
@@ -335,7 +321,7 @@ struct Number {
 }
 
 /// Many tasks, and the memory of this process at each million.
-fn long(tasks: usize) -> ExitCode {
+fn long(tasks: usize) {
     const STEP: usize = 1_000_000;
     const KEPT: i64 = 100_000;
     let server = Server::start();
@@ -364,10 +350,8 @@ fn long(tasks: usize) -> ExitCode {
         "{:.0} tasks /s with those that add them; {first} kB at first, {last} kB at last",
         tasks as f64 / from.elapsed().as_secs_f64()
     );
-    match last.saturating_sub(first) {
-        0..=5_000 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    }
+    let growth = last.saturating_sub(first);
+    println!("growth: {growth} kB{}", GROWTH_GOAL.mark(growth as f64));
 }
 
 /// The memory that this process has made and holds, without what the kernel maps of its files.

@@ -1,8 +1,8 @@
 //! The longest script or command that each operation of the task queue runs, by the server's `SLOWLOG`.
 //!
-//! `cargo bench --features cli --bench slowlog` prints a table of src/guide/performance.md. It fails if a script exceeds
-//! its limit, or takes much longer with ten times the backlog. `REDIS_SERVER` chooses the server. `-- --quick` has a tenth
-//! of each backlog, and any other argument selects the states that contain it.
+//! `cargo bench --features cli --bench slowlog` prints a table of src/guide/performance.md. The goals are that a script
+//! keeps to its limit, and takes little longer with ten times the backlog. `REDIS_SERVER` chooses the server. `-- --quick`
+//! has a tenth of each backlog, and any other argument selects the states that contain it.
 //!
 //! `SLOWLOG` counts elapsed time, so give the server a high priority, and run the state `dead` by itself.
 
@@ -19,9 +19,9 @@ mod server;
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
-use report::{STAGE_LIMIT, number};
+use report::{Goal, STAGE_LIMIT, is_quick, number};
 use server::{Reply, Server};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
@@ -43,12 +43,14 @@ type Payload = (usize, String);
 
 fn main() -> ExitCode {
     let scale = if is_quick() { 10 } else { 1 };
-    let wanted =
-        |name: &str| env::args().skip(1).filter(|it| !it.starts_with("--")).all(|it| name.contains(&it));
+    let filters = report::own_arguments();
+    if filters.iter().any(|filter| filter.starts_with('-')) {
+        report::exit_with_usage("[PART OF A ROW'S NAME]");
+    }
+    let wanted = |name: &str| filters.iter().all(|filter| name.contains(filter));
     report::setup(&Server::start());
     let columns =
         [(100_000, 0), (1_000_000, 0), (1000, 1_000_000)].map(|(count, size)| (count / scale, size));
-    let mut is_within = true;
     report::header(&[
         "slowest command (ms)",
         &number(columns[0].0 as f64),
@@ -56,7 +58,7 @@ fn main() -> ExitCode {
         &format!("{} of 1 MB", columns[2].0),
     ]);
     for state in STATES.into_iter().filter(|state| wanted(state)) {
-        is_within &= print(state, &columns.map(|(count, size)| Trial::new().backlog(state, count, size)));
+        print(state, &columns.map(|(count, size)| Trial::new().backlog(state, count, size)));
     }
     let counts = [1000 / scale, 10_000 / scale];
     println!();
@@ -71,7 +73,7 @@ fn main() -> ExitCode {
         ("follow-ups", Trial::follow_ups),
     ];
     for (name, run) in many.into_iter().filter(|(name, _)| wanted(name)) {
-        is_within &= print(name, &counts.map(|count| run(Trial::new(), count)));
+        print(name, &counts.map(|count| run(Trial::new(), count)));
     }
     if wanted("behind tiny ones") {
         report::header(&[
@@ -84,18 +86,12 @@ fn main() -> ExitCode {
             // A fetch can have any mix of both kinds.
             let trials = [0, 25, 50, 75]
                 .map(|more| Trial::new().large_behind_tiny(100_000 + more, 1000 / scale, delay));
-            let worst @ [growth, ms, demoted] =
-                [0, 1, 2].map(|at| trials.iter().map(|it| it[at]).fold(0.0, f64::max));
-            report::row(name, worst.map(number));
-            is_within &= growth < GROWTH_MB && ms < EXCEPTION_MS && demoted == 0.0;
+            let worst = |at: usize| trials.iter().map(|it| it[at]).fold(0.0, f64::max);
+            let goals = [GROWTH_MB, EXCEPTION_MS, 0.0].map(Goal::AtMost);
+            report::row(name, (0..3).map(|at| goals[at].cell(worst(at))));
         }
     }
-    if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// The other benchmarks refuse any other argument.
-fn is_quick() -> bool {
-    env::args().any(|it| it == "--quick")
+    report::verdict()
 }
 
 /// Similar payloads of 1.5 kB, each with a key of its own.
@@ -110,31 +106,39 @@ fn key(payload: &Payload) -> String {
 /// By operation: the ms of its slowest command, and that command.
 type Slowest = BTreeMap<&'static str, (f64, String)>;
 
-/// Prints a row for the ordinary operations, and one for each exception. Returns whether all are within their bounds.
-fn print(name: &str, columns: &[Slowest]) -> bool {
-    let slowest = |matches: &dyn Fn(&str) -> bool| {
-        Vec::from_iter(columns.iter().map(|column| {
-            column.iter().filter(|(it, _)| matches(it)).map(|(_, (ms, _))| *ms).fold(0.0, f64::max)
-        }))
-    };
-    let ordinary = slowest(&|it| !it.starts_with('*'));
-    report::row(name, ordinary.iter().map(|ms| number(*ms)));
-    for operation in columns[0].keys().filter(|it| it.starts_with('*')) {
-        report::row(
-            &format!("{name}: {}", &operation[1..]),
-            slowest(&|it| it == *operation).into_iter().map(number),
-        );
+/// Prints a row for the ordinary operations, and one for each exception.
+fn print(name: &str, columns: &[Slowest]) {
+    let (exceptions, ordinary): (Vec<&str>, Vec<&str>) =
+        columns[0].keys().partition(|it| it.starts_with('*'));
+    report::row(name, (0..columns.len()).map(|column| cell(columns, column, &ordinary)));
+    for operation in exceptions {
+        let cells = (0..columns.len()).map(|column| cell(columns, column, &[operation]));
+        report::row(&format!("{name}: {}", &operation[1..]), cells);
     }
-    let mut is_within = true;
-    for (operation, (ms, command)) in columns.iter().flatten() {
-        // The slowest of ten times as many calls meets more noise.
-        let grows = *ms == columns[1][operation].0 && *ms > 2.0 * columns[0][operation].0 + LIMIT_MS / 2.0;
-        if *ms > EXCEPTION_MS || !operation.starts_with('*') && (*ms > LIMIT_MS || grows) {
-            eprintln!("out of bounds: {name}, {operation}: {ms} ms in {command}");
-            is_within = false;
+}
+
+/// The slowest of these operations, with a mark for each that misses its goal. Their commands go to standard error.
+fn cell(columns: &[Slowest], column: usize, operations: &[&str]) -> String {
+    let mut slowest = 0.0_f64;
+    let mut marks = String::new();
+    for operation in operations {
+        let (ms, command) = &columns[column][operation];
+        let most = match column {
+            _ if operation.starts_with('*') => EXCEPTION_MS,
+            // The slowest of ten times as many calls meets more noise.
+            1 => LIMIT_MS.min(2.0 * columns[0][operation].0 + LIMIT_MS / 2.0),
+            _ => LIMIT_MS,
+        };
+        if *ms > most {
+            eprintln!("{operation}: {ms} ms in {command}");
         }
+        marks += &report::mark(
+            *ms <= most,
+            format!("{} in {}", operation.trim_start_matches('*'), Goal::AtMost(most)),
+        );
+        slowest = slowest.max(*ms);
     }
-    is_within
+    number(slowest) + &marks
 }
 
 struct Trial {

@@ -1,7 +1,7 @@
 //! How long it takes from a dispatch to its result, and whether a batch's cost per task depends on its size.
 //!
-//! `cargo bench --features runner --bench workflows` prints two tables of src/guide/performance.md. It fails if the median
-//! wait exceeds 1 ms, or if the large batch costs over 1.5 times as much per task. `-- --quick` is small and checks neither.
+//! `cargo bench --features runner --bench workflows` prints two tables of src/guide/performance.md. The goals are a median
+//! wait of 1 ms, and that the large batch costs at most 1.5 times as much per task. `-- --quick` is small.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -10,10 +10,11 @@ mod report;
 #[path = "../tests/support/server.rs"]
 mod server;
 
+use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use report::{median, number, percentile};
+use report::{Goal, median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Client, Completion, Context, Task, TaskRunner};
 
@@ -21,13 +22,16 @@ use crate::report::STAGE_LIMIT;
 
 const GROUP: &str = "bench";
 
-fn main() -> Result<()> {
-    let is_quick = report::is_quick();
-    let (calls, sizes) = if is_quick { (100, [300, 3000]) } else { (5000, [100_000, 1_000_000]) };
+fn main() -> Result<ExitCode> {
+    report::refuse_own_arguments();
+    let (calls, sizes) = if report::is_quick() { (100, [300, 3000]) } else { (5000, [100_000, 1_000_000]) };
     report::setup(&Server::start());
     let waits = round_trips(calls)?;
     report::header(&["ms", "p50", "p99"]);
-    report::row("dispatch to result", [50, 99].map(|percent| number(percentile(&waits, percent))));
+    report::row(
+        "dispatch to result",
+        [Goal::AtMost(1.0).cell(median(&waits)), number(percentile(&waits, 99))],
+    );
 
     let mut costs = [Vec::new(), Vec::new()];
     for index in [0, 1].repeat(3) {
@@ -36,11 +40,9 @@ fn main() -> Result<()> {
     let costs = costs.map(|costs| median(&costs));
     report::header(&["tasks in the batch", "µs per task", "tasks/s"]);
     for (size, cost) in sizes.into_iter().zip(costs) {
-        report::row(&number(size.into()), [cost, 1e6 / cost].map(number));
+        report::row(&number(size.into()), [Goal::AtMost(1.5 * costs[0]).cell(cost), number(1e6 / cost)]);
     }
-    ensure!(is_quick || median(&waits) < 1.0, "the median wait for a result is over 1 ms");
-    ensure!(is_quick || costs[1] <= 1.5 * costs[0], "the large batch costs over 1.5 times as much per task");
-    Ok(())
+    Ok(report::verdict())
 }
 
 /// The ms from each dispatch until the caller has its result, one call at a time.

@@ -8,13 +8,13 @@ use std::{fs, thread};
 
 use crate::candidate::{Kind, TTL};
 use crate::group::Group;
-use crate::report::{self, field, number};
+use crate::report::{self, Goal, field, number};
 use crate::server::Server;
 
 /// By then, every instance has sent its scripts. It ends halfway between two renewals, so that none falls on an edge of the
 /// window.
 pub(crate) const WARM_UP: Duration = Duration::from_millis(TTL.as_millis() as u64 * 9 / 4);
-const MOST_BYTES_PER_SECOND: f64 = 3000.0;
+const BYTES_PER_SECOND: Goal = Goal::AtMost(3000.0);
 
 pub(crate) fn measure(quick: bool) {
     let window = if quick { TTL } else { TTL * 3 };
@@ -29,14 +29,16 @@ pub(crate) fn measure(quick: bool) {
     ]);
     thread::scope(|scope| {
         let running = [0, 10].map(|followers| {
-            Kind::ALL.map(|kind| (kind, followers, scope.spawn(move || observe(kind, followers, window))))
+            let start = |kind| (kind, followers, scope.spawn(move || observe(kind, followers, window)));
+            Vec::from_iter(Kind::all().into_iter().map(start))
         });
         for (kind, followers, thread) in running.into_iter().flatten() {
             let figures = thread.join().expect("the group can be observed");
+            let mut cells = figures.map(number);
             if kind == Kind::Elector {
-                crate::check_bound("bytes a second at rest", figures[0], MOST_BYTES_PER_SECOND);
+                cells[0] = BYTES_PER_SECOND.cell(figures[0]);
             }
-            report::row(kind.name(), [followers.to_string()].into_iter().chain(figures.map(number)));
+            report::row(kind.name(), [followers.to_string()].into_iter().chain(cells));
         }
     });
 }

@@ -13,36 +13,33 @@ use crate::group::{Group, TIMEOUT};
 use crate::report::{self, median, number};
 use crate::server::{Reply, Server};
 
-/// Of the last release's time.
-const HIGHEST_SHARE: f64 = 0.5;
 const ATTEMPTS: usize = 300;
 
 pub(crate) fn measure(quick: bool) {
-    let names = Kind::ALL.map(Kind::name);
-    report::header(&[&["Redis CPU per attempt, µs"][..], &names, &["share of the release's"]].concat());
+    let kinds = Kind::all();
+    let names = kinds.iter().map(|kind| kind.name());
+    report::header(&Vec::from_iter(["Redis CPU per attempt, µs"].into_iter().chain(names)));
     for followers in [1, 10, 100] {
-        let servers = Kind::ALL.map(|_| Server::start());
-        let _groups = [0, 1, 2].map(|at| Group::start(&servers[at], Kind::ALL[at], followers));
+        let servers = Vec::from_iter(kinds.iter().map(|_| Server::start()));
+        let _groups = Vec::from_iter(
+            servers.iter().zip(&kinds).map(|(server, kind)| Group::start(server, *kind, followers)),
+        );
         thread::sleep(WARM_UP);
         let attempts = thread::scope(|scope| {
-            let recording = servers.each_ref().map(|server| scope.spawn(move || record(server, followers)));
-            recording.map(|thread| thread.join().expect("every follower makes an attempt"))
+            let recording =
+                Vec::from_iter(servers.iter().map(|server| scope.spawn(move || record(server, followers))));
+            Vec::from_iter(
+                recording.into_iter().map(|thread| thread.join().expect("every follower makes an attempt")),
+            )
         });
-        let mut times: [Vec<f64>; 3] = Default::default();
+
+        let mut times = vec![Vec::new(); kinds.len()];
         for turn in 0..if quick { 3 } else { 101 } {
-            for at in [turn % 2, 1 - turn % 2, 2] {
+            for at in (0..kinds.len()).map(|at| (at + turn) % kinds.len()) {
                 times[at].push(replay(&servers[at], &attempts[at]));
             }
         }
-        let share =
-            median(&Vec::from_iter(times[0].iter().zip(&times[1]).map(|(ours, released)| ours / released)));
-        let label = format!("followers: {followers}");
-        report::row(&label, times.iter().map(|own| median(own)).chain([share]).map(number));
-        crate::check_bound(
-            &format!("an attempt's share of the release's time, {label}"),
-            share,
-            HIGHEST_SHARE,
-        );
+        report::row(&format!("followers: {followers}"), times.iter().map(|own| number(median(own))));
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::time::Duration;
 use std::{env, process};
 
@@ -21,34 +21,52 @@ pub(crate) const TTL: Duration = Duration::from_secs(5);
 const WAIT: Duration = Duration::from_secs(6);
 const JITTER: Duration = Duration::from_millis(5);
 
+static EARLIER: OnceLock<Build> = OnceLock::new();
+
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
     Elector,
-    /// The elector of the last release.
-    Released,
+    Earlier(&'static Build),
     Polling,
 }
 
+/// The elector of an earlier commit.
+#[derive(PartialEq)]
+pub(crate) struct Build {
+    commit: String,
+    program: PathBuf,
+}
+
 impl Kind {
-    pub(crate) const ALL: [Self; 3] = [Self::Elector, Self::Released, Self::Polling];
+    /// This build's elector, and then the earlier one if it was requested.
+    pub(crate) fn electors() -> Vec<Self> {
+        [Self::Elector].into_iter().chain(EARLIER.get().map(Self::Earlier)).collect()
+    }
+
+    pub(crate) fn all() -> Vec<Self> {
+        [Self::electors(), vec![Self::Polling]].concat()
+    }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Elector => "taskrunner",
-            Self::Released => release::LAST,
+            Self::Earlier(build) => &build.commit,
             Self::Polling => "polling",
         }
     }
 
     pub(crate) fn program(self) -> PathBuf {
-        static RELEASED: LazyLock<PathBuf> =
-            LazyLock::new(|| release::build(release::LAST, "benches/election/elector.rs"));
-        if self == Self::Released {
-            RELEASED.clone()
-        } else {
-            env::current_exe().expect("the benchmark has a path")
+        match self {
+            Self::Earlier(build) => build.program.clone(),
+            Self::Elector | Self::Polling => env::current_exe().expect("the benchmark has a path"),
         }
     }
+}
+
+/// Builds this commit's elector, and adds it to the kinds.
+pub(crate) fn add_earlier(commit: &str) {
+    let program = release::build(commit, "benches/election/elector.rs");
+    EARLIER.get_or_init(|| Build { commit: commit.to_owned(), program });
 }
 
 pub(crate) fn run(kind: &str, port: u16, group: &str) {

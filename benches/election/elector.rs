@@ -1,4 +1,4 @@
-//! A candidate that uses `Elector`. It is also built against the last release, so it uses no other file.
+//! A candidate that uses `Elector`. On request it is also built against an earlier commit, so it uses no other file.
 
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, SystemTime};

@@ -17,7 +17,7 @@ use crate::server::Server;
 const FULL: [(usize, u32, u32); 3] = [(1, 100, 1), (10, 25, 4), (100, 5, 20)];
 const QUICK: [(usize, u32, u32); 3] = [(1, 3, 1), (10, 2, 1), (100, 1, 2)];
 
-/// How many short handovers are measured. The release's jitter makes its median vary with fewer.
+/// How many short handovers are measured. With fewer, the median varies.
 const TURNS: usize = 300;
 
 /// Lets the followers that lost an election finish their attempts, and a new one subscribe.
@@ -34,28 +34,29 @@ pub(crate) fn measure_handovers(quick: bool) {
     for (followers, groups, rounds) in if quick { QUICK } else { FULL } {
         let server = Server::start();
         // These handovers are so short that they would distort each other, so the groups take turns.
-        let mut electors = [Kind::Elector, Kind::Released].map(|kind| Group::start(&server, kind, followers));
+        let kinds = Kind::electors();
+        let mut electors = Vec::from_iter(kinds.iter().map(|kind| Group::start(&server, *kind, followers)));
         let mut peer = etcd.as_ref().map(|_| EtcdGroup::start(followers));
-        let mut times: [Vec<f64>; 4] = Default::default();
+        let mut rows = Vec::from_iter(kinds.iter().map(|kind| (kind.name(), Vec::new())));
+        let mut peer_times = Vec::new();
         for turn in 0..if quick { 3 } else { TURNS } {
-            for at in [turn % 2, 1 - turn % 2] {
+            for at in (0..kinds.len()).map(|at| (at + turn) % kinds.len()) {
                 thread::sleep(PAUSE);
-                times[at].push(electors[at].stop_leader());
+                rows[at].1.push(electors[at].stop_leader());
                 electors[at].refill();
             }
             thread::sleep(PAUSE);
-            times[2].extend(peer.as_mut().map(EtcdGroup::replace_leader));
+            peer_times.extend(peer.as_mut().map(EtcdGroup::replace_leader));
         }
         drop((electors, peer));
-        times[3] = sample(&mut start(&server, Kind::Polling, followers, groups), rounds, Group::stop_leader);
-        let names = [
-            Kind::Elector.name(),
-            Kind::Released.name(),
-            etcd.as_deref().unwrap_or_default(),
-            Kind::Polling.name(),
-        ];
-        for (name, own) in names.into_iter().zip(&times).filter(|(_, own)| !own.is_empty()) {
-            report::row(name, [followers.to_string(), summary(own), number(median(&times[0]) / median(own))]);
+        rows.extend(etcd.as_deref().map(|name| (name, peer_times)));
+
+        let polling =
+            sample(&mut start(&server, Kind::Polling, followers, groups), rounds, Group::stop_leader);
+        rows.push((Kind::Polling.name(), polling));
+        let ours = median(&rows[0].1);
+        for (name, times) in rows {
+            report::row(name, [followers.to_string(), summary(&times), number(ours / median(&times))]);
         }
     }
 }
@@ -64,18 +65,20 @@ pub(crate) fn measure_takeovers(quick: bool) {
     report::header(&["takeover, p50 / p99, ms", "followers", "from the kill", "from the expiry"]);
     for (followers, groups, rounds) in if quick { QUICK } else { FULL } {
         let server = Server::start();
-        let mut all = Kind::ALL.map(|kind| start(&server, kind, followers, groups));
+        let mut all =
+            Vec::from_iter(Kind::all().into_iter().map(|kind| start(&server, kind, followers, groups)));
         let crash = |group: &mut Group<'_>| {
             // A crash can come at any point between two renewals. A new leader may renew once early, so that is waited out.
             thread::sleep(TTL / 10 + (TTL / 2).mul_f64(rand::random()));
             group.kill_leader()
         };
         let takeovers = thread::scope(|scope| {
-            all.each_mut()
-                .map(|groups| scope.spawn(move || sample(groups, rounds, crash)))
-                .map(|thread| thread.join().expect("every takeover succeeds"))
+            let running = Vec::from_iter(
+                all.iter_mut().map(|groups| scope.spawn(move || sample(groups, rounds, crash))),
+            );
+            Vec::from_iter(running.into_iter().map(|thread| thread.join().expect("every takeover succeeds")))
         });
-        for (kind, takeovers) in Kind::ALL.into_iter().zip(takeovers) {
+        for (kind, takeovers) in Kind::all().into_iter().zip(takeovers) {
             let (since_kill, since_expiry): (Vec<f64>, Vec<f64>) =
                 takeovers.iter().map(|it| (it.since_kill, it.since_expiry)).unzip();
             report::row(kind.name(), [followers.to_string(), summary(&since_kill), summary(&since_expiry)]);

@@ -1,9 +1,8 @@
-//! What an election costs and how fast it replaces a leader, beside the last release, etcd and a plain `SET NX PX`
-//! polling loop.
+//! What an election costs and how fast it replaces a leader, beside etcd and a plain `SET NX PX` polling loop.
 //!
-//! `cargo bench --bench election` prints the election tables of src/guide/performance.md, and fails if a part misses its bound.
-//! `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. Needs Linux, the git history, and
-//! Redis 7.0 or later.
+//! `cargo bench --bench election` prints the election tables of src/guide/performance.md. It needs Linux, and Redis 7.0 or
+//! later. `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. `-- --against COMMIT` also measures
+//! that commit's elector, which needs the git history.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -26,8 +25,7 @@ mod report;
 mod server;
 mod shards;
 
-use std::sync::Mutex;
-use std::{env, process};
+use std::process::ExitCode;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use server::{Admin, Reply, Server};
@@ -43,50 +41,32 @@ const PARTS: [(&str, Measure); 6] = [
     ("shards", shards::measure),
 ];
 
-static MISSES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-/// Makes a full run fail at its end if this figure is above its bound.
-fn check_bound(what: &str, figure: f64, bound: f64) {
-    if figure > bound {
-        MISSES
-            .lock()
-            .expect("no part has failed")
-            .push(format!("{what}: {figure:.3}, but the bound is {bound}"));
+fn main() -> ExitCode {
+    let args = report::own_arguments();
+    match Vec::from_iter(args.iter().map(String::as_str))[..] {
+        [candidate::FLAG, kind, port, group] => candidate::run(kind, port.parse().expect("a port"), group),
+        [shards::FLAG, mode, url, count] => shards::run_instance(mode, url, count.parse().expect("a count")),
+        ref args => return measure(args.to_vec()),
     }
+    ExitCode::SUCCESS
 }
 
-fn main() {
-    let args: Vec<_> = env::args().skip(1).collect();
-    let mut args: Vec<_> = args.iter().map(String::as_str).collect();
-    match args[..] {
-        [candidate::FLAG, kind, port, group] => {
-            return candidate::run(kind, port.parse().expect("a port"), group);
-        }
-        [shards::FLAG, mode, url, count] => {
-            return shards::run_instance(mode, url, count.parse().expect("a count"));
-        }
-        _ => {}
-    }
-    let quick = args.contains(&"--quick");
-    // `cargo bench` passes `--bench`.
-    args.retain(|arg| !["--quick", "--bench"].contains(arg));
+fn measure(mut args: Vec<&str>) -> ExitCode {
+    let against = args.windows(2).position(|pair| pair[0] == "--against");
+    let commit = against.and_then(|at| args.drain(at..at + 2).next_back());
     let names = PARTS.map(|(name, _)| name);
-    if let Some(unknown) = args.iter().find(|arg| !names.contains(arg)) {
-        eprintln!("unknown argument {unknown:?}; use --quick, or any of {}", names.join(", "));
-        process::exit(2);
+    if args.iter().any(|arg| !names.contains(arg)) {
+        report::exit_with_usage(&format!("[--against COMMIT] [{}]...", names.join(" | ")));
     }
     // One pipe per candidate exceeds the usual soft limit of 1,024 open files.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can be raised");
 
-    // The build must not run beside a measurement.
-    candidate::Kind::Released.program();
+    if let Some(commit) = commit {
+        candidate::add_earlier(commit);
+    }
     report::setup(&Server::start());
     let chosen = PARTS.into_iter().filter(|(name, _)| args.is_empty() || args.contains(name));
-    chosen.for_each(|(_, measure)| measure(quick));
-    let misses = MISSES.lock().expect("no part has failed");
-    if !quick && !misses.is_empty() {
-        eprintln!("out of bounds:\n{}", misses.join("\n"));
-        process::exit(1);
-    }
+    chosen.for_each(|(_, measure)| measure(report::is_quick()));
+    report::verdict()
 }

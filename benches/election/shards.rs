@@ -9,7 +9,7 @@ use taskrunner::election::Shards;
 
 use crate::at_rest::{cpu_us, memory_kb};
 use crate::candidate::TTL;
-use crate::report::{self, field, number};
+use crate::report::{self, Goal, field, number};
 use crate::server::Server;
 
 pub(crate) const FLAG: &str = "--shards-instance";
@@ -79,9 +79,6 @@ fn observe(count: u32, mode: &str, window: Duration) -> Vec<String> {
     let after = counters();
     let [cpu, redis_cpu, commands, bytes] =
         [0, 1, 2, 3].map(|at| (after[at] - before[at]) / window.as_secs_f64());
-    if count >= 1_000 {
-        crate::check_bound("bytes a second for each shard", bytes / f64::from(count), MOST_BYTES_PER_SHARD);
-    }
     let memory = memory_kb(pid) / 1024.0;
     // Neither the main thread nor the benchmark's own connection counts.
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs").count() - 1;
@@ -94,8 +91,9 @@ fn observe(count: u32, mode: &str, window: Duration) -> Vec<String> {
     assert!(child.wait().expect("it can be waited for").success());
     let stop = stopping.elapsed().as_secs_f64() * 1e3;
     let mut cells = vec![number(start.as_secs_f64() * 1e3), threads.to_string(), connections.to_string()];
-    cells.extend(
-        [memory, cpu / 1e4, cpu / f64::from(count), redis_cpu / 1e4, commands, bytes, stop].map(number),
-    );
+    cells.extend([memory, cpu / 1e4, cpu / f64::from(count), redis_cpu / 1e4, commands].map(number));
+    let goal = Goal::AtMost(MOST_BYTES_PER_SHARD * f64::from(count));
+    cells.push(if count >= 1_000 { goal.cell(bytes) } else { number(bytes) });
+    cells.push(number(stop));
     cells
 }

@@ -1,7 +1,7 @@
 //! One task at a time per key: beside GroupMQ, with a large backlog, and next to a very large key.
 //!
-//! `cargo bench --bench limits` prints a table of src/guide/performance.md, and fails if a figure is out of bounds. It
-//! needs Node.js, and installs GroupMQ with npm. `-- --quick` uses a tenth of the tasks.
+//! `cargo bench --bench limits` prints a table of src/guide/performance.md. It needs Node.js, and installs GroupMQ with
+//! npm. `-- --quick` uses a tenth of the tasks.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -11,11 +11,11 @@ mod report;
 mod server;
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use report::{median, number, percentile};
+use report::{Goal, median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Builder, Client, Context, Task, TaskRunner};
 
@@ -23,11 +23,15 @@ use crate::report::STAGE_LIMIT;
 
 const KEYS: u64 = 1000;
 
+/// A baseline, and the figure that is compared with it.
+type Pair = [f64; 2];
+
 fn per_key() -> Task<u64> {
     Task::new("nop").concurrency_by(1, |number: &u64| (number % KEYS).to_string())
 }
 
-fn main() {
+fn main() -> ExitCode {
+    report::refuse_own_arguments();
     let (unit, server) = (if report::is_quick() { 1000 } else { 10_000 }, Server::start());
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("groupmq");
     fs::create_dir_all(&folder).expect("a folder");
@@ -42,45 +46,45 @@ fn main() {
     let ours = || drain(emptied(&server), &per_key(), 4 * unit);
     report::setup(&server);
     report::header(&["figure", "baseline", "measured", "ratio (lowest to highest)"]);
-    let beside_peer = compare("tasks/s over 1,000 keys, against GroupMQ", 7, [&groupmq, &ours]);
-    let label = "tasks/s with 1 million held back, against 100,000";
+    let beside_peer = pairs(7, [&groupmq, &ours]);
+    row("tasks/s over 1,000 keys, against GroupMQ", &beside_peer, Some(Goal::AtLeast(2.5)));
+
     let large = Server::start();
     fill(emptied(&server), &per_key(), 10 * unit);
     fill(&large, &per_key(), 100 * unit);
-    let with_backlog =
-        compare(label, 5, [&|| drain(&server, &per_key(), unit), &|| drain(&large, &per_key(), unit)]);
+    let with_backlog = pairs(5, [&|| drain(&server, &per_key(), unit), &|| drain(&large, &per_key(), unit)]);
+    row("tasks/s with 1 million held back, against 100,000", &with_backlog, Some(Goal::AtLeast(0.5)));
     drop(large);
-    let label = "p99 wait in ms beside a key with 100,000 tasks, against none";
-    let waits = compare(label, 3, [&|| wait_beside(&server, 0), &|| wait_beside(&server, 10 * unit)]);
+
+    let waits = pairs(3, [&|| wait_beside(&server, 0), &|| wait_beside(&server, 10 * unit)]);
+    row("p99 wait in ms beside a key with 100,000 tasks, against none", &waits, None);
+    let added = median(&Vec::from_iter(waits.iter().map(|[alone, beside]| beside - alone)));
+    report::row("ms that this key adds", [String::new(), Goal::AtMost(20.0).cell(added), String::new()]);
+
     let metered = Task::new("nop").rate_limit(1_000_000, Duration::from_secs(1)).burst(1000);
     let [serial, metered] =
         [Task::new("nop").concurrency(1), metered].map(|task| number(drain(emptied(&server), &task, unit)));
     println!(
         "\nA single key runs {serial} tasks a second, and a rate limit allows {metered} starts a second."
     );
-
-    let of =
-        |pairs: &[[f64; 2]], figure: fn(&[f64; 2]) -> f64| median(&Vec::from_iter(pairs.iter().map(figure)));
-    assert!(of(&beside_peer, |[peer, ours]| ours / peer) >= 2.5, "less than 2.5 times GroupMQ");
-    assert!(
-        of(&with_backlog, |[small, large]| small / large) <= 2.0,
-        "a large backlog costs more than twice as much"
-    );
-    assert!(of(&waits, |[alone, beside]| beside - alone) < 20.0, "a large key adds 20 ms or more");
+    report::verdict()
 }
 
-/// Runs two trials, each going first in turn, and prints a row.
-fn compare(label: &str, rounds: usize, trials: [&dyn Fn() -> f64; 2]) -> Vec<[f64; 2]> {
-    let pairs = Vec::from_iter((0..rounds).map(|round| {
+/// Runs two trials, each going first in turn.
+fn pairs(rounds: usize, trials: [&dyn Fn() -> f64; 2]) -> Vec<Pair> {
+    let pair = |round: usize| {
         let mut pair = [round % 2, 1 - round % 2].map(|index| trials[index]());
         pair.rotate_left(round % 2);
         pair
-    }));
+    };
+    (0..rounds).map(pair).collect()
+}
+
+/// The goal is for the median ratio.
+fn row(label: &str, pairs: &[Pair], goal: Option<Goal>) {
     let of = |side: usize| number(median(&Vec::from_iter(pairs.iter().map(|pair| pair[side]))));
     let ratios = Vec::from_iter(pairs.iter().map(|[baseline, measured]| measured / baseline));
-    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(&ratios, percent));
-    report::row(label, [of(0), of(1), format!("{ratio:.2} ({lowest:.2} to {highest:.2})")]);
-    pairs
+    report::row(label, [of(0), of(1), report::ratio_cell(&ratios, goal)]);
 }
 
 fn emptied(server: &Server) -> &Server {

@@ -1,7 +1,7 @@
-//! This build's queue against an earlier commit's, and against itself with a larger backlog or more queues.
+//! The queue against itself with a larger backlog or more queues, and on request against an earlier commit's.
 //!
-//! `cargo bench --bench versions -- COMMIT` prints a table of src/guide/performance.md, and fails if a ratio is out of
-//! bounds. It needs the git history. With `--quick` it measures only the rates.
+//! `cargo bench --bench versions` prints figures of src/guide/performance.md. `-- COMMIT` also compares with that commit,
+//! which needs the git history. `-- --quick` has one pair of trials for each row, with a tenth of the tasks.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -16,20 +16,21 @@ mod report;
 mod server;
 mod trial;
 
-use std::ops::RangeBounds;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use proxy::Proxy;
+use report::Goal::{self, AtLeast, AtMost};
 use report::{median, number, percentile};
 use server::Server;
 use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
-/// The label, the kind of trial, its number of tasks, and the lowest ratio. Dispatches pay for a script that chooses ids.
+/// The label, the kind of trial, its number of tasks, and the lowest ratio to an earlier commit. Dispatches pay
+/// for a script that chooses ids.
 const RATES: [(&str, &str, u32, f64); 6] = [
     ("tasks/s under a limit of 1 for each of 100 keys", "limits", 20_000, 0.95),
     ("tasks/s in a batch, with results and follow-ups", "workflows", 40_000, 0.95),
@@ -46,84 +47,103 @@ type Trial<'a> = (&'a Path, &'a str, u32);
 type Figures = [f64; 4];
 
 fn main() -> ExitCode {
-    let commit = env::args()
-        .skip(1)
-        .find(|arg| arg != "--bench" && arg != "--quick")
-        .unwrap_or(release::LAST.to_owned());
-    if commit == "trial" {
-        trial::run(|kind, builder| match kind {
-            "queues" => three_queues(builder),
-            _ => builder,
-        });
-        return ExitCode::SUCCESS;
-    }
-    let old = release::build(&commit, "benches/versions/trial.rs");
-    let (new, server) = (env::current_exe().expect("its own path"), Server::start());
+    let old = match &report::own_arguments()[..] {
+        [first, ..] if first == "trial" => {
+            trial::run(|kind, builder| match kind {
+                "queues" => three_queues(builder),
+                _ => builder,
+            });
+            return ExitCode::SUCCESS;
+        }
+        [] => None,
+        [commit] if !commit.starts_with('-') => {
+            Some((commit.clone(), release::build(commit, "benches/versions/trial.rs")))
+        }
+        _ => report::exit_with_usage("[COMMIT]"),
+    };
+    let new = env::current_exe().expect("its own path");
+    let server = Server::start();
     report::setup(&server);
-    report::header(&["figure", "baseline", "this build", "ratio (lowest to highest)"]);
-    let drain = pairs(&server, PAIRS, [(&old, "drain", 200_000), (&new, "drain", 200_000)]);
-    let is_fast = row(&format!("no-op tasks/s, against {commit}"), &drain, 0, 0.95..);
-    let is_fast = RATES.into_iter().fold(is_fast, |is_fast, (label, kind, tasks, least)| {
-        row(label, &pairs(&server, PAIRS, [(&old, kind, tasks), (&new, kind, tasks)]), 0, least..) && is_fast
-    });
-    if env::args().any(|arg| arg == "--quick") {
-        return u8::from(!is_fast).into();
+    if let Some((commit, old)) = old {
+        report::header(&["figure", &commit, "this build", "ratio (lowest to highest)"]);
+        compare_builds(&server, &old, &new);
     }
-    let pickup = pairs(&server, PAIRS, [(&old, "pickup", 300), (&new, "pickup", 300)]);
-    let remote = pairs(&server, PAIRS, [(&old, "pickup-remote", 300), (&new, "pickup-remote", 300)]);
-    let retries = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "retries", 5000)]);
-    let backoff = pairs(&server, PAIRS, [(&old, "drain", 100_000), (&new, "backoff", 5000)]);
-    let backlog = pairs(&server, 3, [(&new, "drain", 100_000), (&new, "drain", 1_000_000)]);
-    let queues = pairs(&server, PAIRS, [(&new, "drain", 200_000), (&new, "queues", 200_000)]);
-    let results = [
-        is_fast,
-        // Ten times as large fetches take about 2.5 MB more at full speed.
-        row("peak heap and stacks meanwhile, kB", &drain, 3, ..=2.5),
-        row("the same with the program's code, kB", &drain, 1, ..),
-        row("pickup, µs", &pickup, 0, ..=1.1),
-        row("the same with 1 ms added to the round trip", &remote, 0, ..=1.1),
-        row(&format!("retries/s without backoff, against the no-op tasks/s of {commit}"), &retries, 0, 0.2..),
-        row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, 0.2..),
-        row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, 1.0 / 1.5..),
-        row("peak memory meanwhile, kB", &backlog, 1, ..=1.5),
-        row("Redis memory per waiting task, bytes", &backlog, 2, ..=1.5),
-        row("tasks/s from three queues, against one", &queues, 0, 0.9..),
-        urgent_behind_bulk(&server),
-    ];
-    if results.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    report::header(&["figure", "baseline", "measured", "ratio (lowest to highest)"]);
+    compare_loads(&server, &new);
+    urgent_behind_bulk(&server);
+    report::verdict()
+}
+
+fn compare_builds(server: &Server, old: &Path, new: &Path) {
+    let both = |kind, tasks| pairs(server, PAIRS, [(old, kind, tasks), (new, kind, tasks)]);
+    let drain = both("drain", 200_000);
+    row("no-op tasks/s", &drain, 0, Some(AtLeast(0.95)));
+    // Ten times as large fetches take about 2.5 MB more at full speed.
+    row("peak heap and stacks meanwhile, kB", &drain, 3, Some(AtMost(2.5)));
+    row("the same with the program's code, kB", &drain, 1, None);
+    for (label, kind, tasks, least) in RATES {
+        row(label, &both(kind, tasks), 0, Some(AtLeast(least)));
+    }
+    row("pickup, µs", &both("pickup", 300), 0, Some(AtMost(1.1)));
+    row("the same with 1 ms added to the round trip", &both("pickup-remote", 300), 0, Some(AtMost(1.1)));
+}
+
+fn compare_loads(server: &Server, program: &Path) {
+    let against_drain = |count, drained, kind, tasks| {
+        pairs(server, count, [(program, "drain", drained), (program, kind, tasks)])
+    };
+    let retries = against_drain(PAIRS, 100_000, "retries", 5000);
+    row("retries/s without backoff, against no-op tasks/s", &retries, 0, Some(AtLeast(0.2)));
+    let backoff = against_drain(PAIRS, 100_000, "backoff", 5000);
+    row("the same with a backoff of 1 ms, which goes through the leader", &backoff, 0, Some(AtLeast(0.2)));
+
+    let backlog = against_drain(3, 100_000, "drain", 1_000_000);
+    row("tasks/s with a backlog of 1 million, against 100,000", &backlog, 0, Some(AtLeast(1.0 / 1.5)));
+    row("peak memory meanwhile, kB", &backlog, 1, Some(AtMost(1.5)));
+    row("Redis memory per waiting task, bytes", &backlog, 2, Some(AtMost(1.5)));
+
+    let queues = against_drain(PAIRS, 200_000, "queues", 200_000);
+    row("tasks/s from three queues, against one", &queues, 0, Some(AtLeast(0.9)));
+}
+
+/// The number of tasks for this run.
+fn scaled(tasks: u32) -> u32 {
+    if report::is_quick() { tasks / 10 } else { tasks }
 }
 
 fn three_queues(builder: Builder) -> Builder {
     builder.add_queue(Queue::named("urgent").weight(6)).queue(Queue::default().weight(3)).add_queue("bulk")
 }
 
-/// Prints how soon an urgent task starts in strict priority. Returns whether the median is within 10 ms.
-fn urgent_behind_bulk(server: &Server) -> bool {
+/// Prints how soon an urgent task starts in strict priority.
+fn urgent_behind_bulk(server: &Server) {
     const LIMIT: Duration = Duration::from_secs(60);
     server.command(&["FLUSHALL"]);
-    fill(server, "bench:bulk", 1_300_000);
+    fill(server, "bench:bulk", scaled(1_300_000));
     let ((began, starts), urgent) = (crossbeam_channel::unbounded(), Task::new("urgent").queue("urgent"));
     let builder = three_queues(TaskRunner::builder(server.url(), "bench")).strict_priority();
     let builder = builder.task("nop", |_: &Context, _: serde::de::IgnoredAny| Ok::<(), String>(()));
     let runner = builder.task(&urgent, move |_, ()| began.send(Instant::now())).start().expect("it starts");
     let mut waits = Vec::new();
-    while runner.activity().done < 300_000 {
+    while runner.activity().done < scaled(300_000).into() {
         thread::sleep(Duration::from_millis(10));
         let from = Instant::now();
         urgent.dispatch(runner.client(), &()).expect("it is dispatched");
         waits.push((starts.recv_timeout(LIMIT).expect("it starts") - from).as_secs_f64() * 1e3);
     }
     let (half, worst) = (number(median(&waits)), number(percentile(&waits, 100)));
+    let mark = AtMost(10.0).mark(median(&waits));
     println!(
-        "\nIn strict priority, an urgent task behind 1 million bulk tasks starts after {half} ms (worst {worst} of {}).",
+        "\nIn strict priority, an urgent task behind 1 million bulk tasks starts after {half} ms{mark} (worst {worst} of {}).",
         waits.len()
     );
-    median(&waits) <= 10.0
 }
 
 fn fill(server: &Server, stream: &str, tasks: u32) {
-    let add = "for i = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'payload', ARGV[1]) end";
-    (0..tasks / 5000).for_each(|_| _ = server.command(&["EVAL", add, "1", stream, MESSAGE]));
+    let add = "for i = 1, ARGV[2] do redis.call('XADD', KEYS[1], '*', 'payload', ARGV[1]) end";
+    for added in (0..tasks).step_by(5000) {
+        server.command(&["EVAL", add, "1", stream, MESSAGE, &(tasks - added).min(5000).to_string()]);
+    }
 }
 
 /// Runs the baseline and the candidate, each going first in turn.
@@ -133,10 +153,12 @@ fn pairs(server: &Server, count: usize, trials: [Trial<'_>; 2]) -> Vec<[Figures;
         pair.rotate_left(round % 2);
         pair
     };
+    let count = if report::is_quick() { 1 } else { count };
     (0..count).map(pair).collect()
 }
 
 fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
+    let tasks = scaled(tasks);
     server.command(&["FLUSHALL"]);
     let used = || -> f64 {
         let info = server.command(&["INFO", "memory"]);
@@ -165,12 +187,9 @@ fn output(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// Prints one figure of the pairs. Returns whether its median ratio is within the bounds.
-fn row(label: &str, pairs: &[[Figures; 2]], figure: usize, bounds: impl RangeBounds<f64>) -> bool {
+/// Prints one figure of the pairs. The goal is for its median ratio.
+fn row(label: &str, pairs: &[[Figures; 2]], figure: usize, goal: Option<Goal>) {
     let of = |side: usize| number(median(&Vec::from_iter(pairs.iter().map(|pair| pair[side][figure]))));
     let ratios = Vec::from_iter(pairs.iter().map(|[baseline, new]| new[figure] / baseline[figure]));
-    let [lowest, ratio, highest] = [0, 50, 100].map(|percent| percentile(&ratios, percent));
-    let verdict = if bounds.contains(&ratio) { "" } else { ", out of bounds" };
-    report::row(label, [of(0), of(1), format!("{ratio:.2} ({lowest:.2} to {highest:.2}){verdict}")]);
-    verdict.is_empty()
+    report::row(label, [of(0), of(1), report::ratio_cell(&ratios, goal)]);
 }

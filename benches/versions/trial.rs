@@ -1,7 +1,7 @@
 //! One measurement in a process of its own: `trial KIND URL TASKS`. It prints its result and its peak memory in kB,
 //! with and without the mapped code.
 //!
-//! It is also built against earlier commits, so it may use only what the last release offers.
+//! On request it is also built against an earlier commit, so it may use only what the last release offers.
 
 use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};

@@ -1,12 +1,11 @@
 //! Compares taskrunner's queue with ChasquiMQ and BullMQ for Rust.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
-//! src/guide/performance.md, and fails if taskrunner misses a bound in
-//! `bounds.rs`, `work.rs`, `short.rs` or `rate_limit.rs`. `-- --quick` runs one tiny round. `REDIS_SERVER` must name
-//! Redis 8.6 or later, which ChasquiMQ needs.
+//! src/guide/performance.md. The goals are in `goals.rs`, `work.rs`, `short.rs` and `rate_limit.rs`. `-- --quick` runs one
+//! tiny round. `REDIS_SERVER` must name Redis 8.6 or later, which ChasquiMQ needs.
 
-mod bounds;
 mod cpu;
+mod goals;
 mod ledger;
 #[path = "../../support/proxy.rs"]
 mod proxy;
@@ -21,6 +20,7 @@ mod tables;
 mod trial;
 mod work;
 
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -28,7 +28,8 @@ use queues::CONTENDERS;
 use server::Server;
 use trial::{Scenario, Sizes};
 
-fn main() -> Result<()> {
+fn main() -> Result<ExitCode> {
+    report::refuse_own_arguments();
     let quick = report::is_quick();
     let server = Server::start();
     check_version(&server)?;
@@ -68,15 +69,10 @@ fn main() -> Result<()> {
         order.rotate_left(1);
     }
     tables::print(&results);
-    let misses = [
-        bounds::misses(&results),
-        work::measure(rounds, scale, near)?,
-        short::measure(rounds, scale, near)?,
-        rate_limit::measure(rounds, near)?,
-    ]
-    .concat();
-    ensure!(quick || misses.is_empty(), "out of bounds:\n{}", misses.join("\n"));
-    Ok(())
+    work::measure(rounds, scale, near)?;
+    short::measure(rounds, scale, near)?;
+    rate_limit::measure(rounds, near)?;
+    Ok(report::verdict())
 }
 
 fn check_version(server: &Server) -> Result<()> {

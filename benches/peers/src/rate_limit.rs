@@ -9,7 +9,7 @@ use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 use crate::ledger::Ledger;
 use crate::proxy::Proxy;
-use crate::report::{self, median, number, percentile};
+use crate::report::{self, Goal, median, percentile};
 use crate::server::Server;
 use crate::trial::wait_for;
 
@@ -19,22 +19,19 @@ const BURST: usize = 2000;
 const TASKS: usize = 60_000;
 const LEAST_SHARE: f64 = 0.95;
 
-/// Prints a table, and describes each bound that was missed.
-pub fn measure(rounds: usize, link_delay: Duration) -> Result<Vec<String>> {
-    let mut misses = Vec::new();
+/// Prints a table.
+pub fn measure(rounds: usize, link_delay: Duration) -> Result<()> {
     report::header(&["a limit of 20,000 a second", "starts/s after the burst", "most starts above the rate"]);
     for (name, link_delay) in [("loopback", None), ("1 ms round trip", Some(link_delay))] {
         let (rates, excesses): (Vec<_>, Vec<_>) =
             (0..rounds).map(|_| trial(link_delay)).collect::<Result<_>>()?;
         let (rate, excess) = (median(&rates), percentile(&excesses, 100));
-        report::row(name, [number(rate), format!("{excess:.0}")]);
-        if rate < LEAST_SHARE * f64::from(RATE) || excess > BURST as f64 {
-            misses.push(format!(
-                "{name}: the rate limit lets {rate:.0} tasks a second start, and {excess:.0} at once"
-            ));
-        }
+        let rate = Goal::AtLeast(LEAST_SHARE * f64::from(RATE)).cell(rate);
+        // A pause of the workers bunches up starts that were admitted in time, so an excess does not prove a fault.
+        let excess = format!("{excess:.0}{}", Goal::AtMost(BURST as f64).mark(excess));
+        report::row(name, [rate, excess]);
     }
-    Ok(misses)
+    Ok(())
 }
 
 /// Returns the rate, and the most starts by which any period exceeds the limit.

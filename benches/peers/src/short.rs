@@ -14,17 +14,16 @@ use anyhow::Result;
 use crate::cpu::{CpuMeter, cores};
 use crate::ledger::Work;
 use crate::queues::CONTENDERS;
-use crate::report::{self, median, number};
+use crate::report::{self, Goal, median, number};
 use crate::trial::{self, Scenario};
 use crate::work::{LEAST_SHARE, backlog};
 
 const WORK: Work = |_| Duration::from_millis(1);
-/// A row has a bound only if the machine has a core for this many workers. Each task takes up to 35 µs of CPU time in all.
+/// A row has a goal only if the machine has a core for this many workers. Each task takes up to 35 µs of CPU time in all.
 const WORKERS_PER_CORE: f64 = 25.0;
 
-/// Prints a table, and describes each bound that was missed.
-pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
-    let mut misses = Vec::new();
+/// Prints a table.
+pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<()> {
     report::header(&[
         "tasks of 1 ms",
         "tasks/s",
@@ -44,14 +43,13 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<St
         }
         let [rate, share, needed, redis, sleeping] =
             [0, 1, 2, 3, 4].map(|at| median(&Vec::from_iter(trials.iter().map(|it| it[at]))));
-        report::row(&scenario.to_string(), [rate, 100.0 * share, needed, redis, sleeping].map(number));
-        if share < LEAST_SHARE && workers as f64 <= WORKERS_PER_CORE * cores()? {
-            misses.push(format!(
-                "tasks of 1 ms, {scenario}: it reaches {share:.2} of the ideal rate, which needs {needed:.1} of {} cores", cores()?
-            ));
+        let mut cells = [rate, 100.0 * share, needed, redis, sleeping].map(number);
+        if workers as f64 <= WORKERS_PER_CORE * cores()? {
+            cells[1] = Goal::AtLeast(100.0 * LEAST_SHARE).cell(100.0 * share);
         }
+        report::row(&scenario.to_string(), cells);
     }
-    Ok(misses)
+    Ok(())
 }
 
 /// How many cores this many threads need to sleep again and again.

@@ -1,5 +1,9 @@
-//! The results as Markdown. Every cell is a median over trials, and the best of each row is bold.
+//! The results as Markdown. Every cell is a median over trials, and the best of each row is bold. A missed
+//! goal is marked in the row's label.
 
+use std::slice;
+
+use crate::goals;
 use crate::queues::CONTENDERS;
 use crate::report::{self, median, number, percentile};
 use crate::trial::{Figures, Scenario};
@@ -18,7 +22,7 @@ pub fn print(results: &[Results]) {
     let tasks: f64 = samples(results, |it| it.tasks as f64).concat().iter().sum();
     println!("About {} tasks were dispatched, and each ran exactly once.", number(tasks));
 
-    rate_table("drain, tasks/s", results, |it| it.drain_rate);
+    drain_table(results);
     header("dispatch, tasks/s");
     // No worker runs during dispatch, so scenarios that differ only in workers share a row.
     for alike in results.chunk_by(|a, b| a.scenario.name == b.scenario.name) {
@@ -26,14 +30,18 @@ pub fn print(results: &[Results]) {
         rate_row(&format!("{name}, one by one"), &samples(alike, |it| it.single_rate));
         rate_row(&format!("{name}, in bulk"), &samples(alike, |it| it.bulk_rate));
     }
-    latency_table("pickup, p50 / p99, ms", results, |it| &it.pickup_ms);
-    latency_table("lateness, p50 / p99, ms", results, |it| &it.lateness_ms);
+    latency_table("pickup, p50 / p99, ms", results, |it| &it.pickup_ms, |_| String::new());
+    latency_table("lateness, p50 / p99, ms", results, |it| &it.lateness_ms, goals::lateness);
 }
 
-fn rate_table(title: &str, results: &[Results], figure: fn(&Figures) -> f64) {
-    header(title);
-    for result in results.chunks(1) {
-        rate_row(&result[0].scenario.to_string(), &samples(result, figure));
+fn drain_table(results: &[Results]) {
+    header("drain, tasks/s");
+    for result in results {
+        let mut label = format!("{}{}", result.scenario, goals::drain(result));
+        if let Some(named_ms) = result.scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse().ok()) {
+            label += &goals::round_trip(result, named_ms);
+        }
+        rate_row(&label, &samples(slice::from_ref(result), |it| it.drain_rate));
     }
 }
 
@@ -55,13 +63,18 @@ fn rate_row(label: &str, samples: &[Vec<f64>]) {
     report::row(label, cells);
 }
 
-fn latency_table(title: &str, results: &[Results], times: fn(&Figures) -> &[f64]) {
+fn latency_table(
+    title: &str,
+    results: &[Results],
+    times: fn(&Figures) -> &[f64],
+    mark: fn(&Results) -> String,
+) {
     header(title);
     for result in results.chunks(1) {
         let [p50, p99] =
             [50, 99].map(|percent| medians(&samples(result, |it| percentile(times(it), percent)), f64::min));
         let cells = p50.iter().zip(p99).map(|(p50, p99)| format!("{p50} / {p99}"));
-        report::row(&result[0].scenario.to_string(), cells);
+        report::row(&format!("{}{}", result[0].scenario, mark(&result[0])), cells);
     }
 }
 

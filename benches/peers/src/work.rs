@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::bounds::{medians, slower_than_a_peer, wrong_round_trip};
+use crate::goals::{self, medians};
 use crate::ledger::Work;
 use crate::queues::CONTENDERS;
 use crate::report::{self, number};
@@ -26,8 +26,8 @@ const KINDS: [(&str, Work); 3] = [
     ("1% of 200 ms, the rest 2 ms", |id| Duration::from_millis(if id % 100 == 99 { 200 } else { 2 })),
 ];
 
-/// Prints the table, and describes each bound that was missed.
-pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<String>> {
+/// Prints the table.
+pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<()> {
     let mut results = Vec::new();
     for (name, work) in KINDS {
         for workers in [10, 100] {
@@ -47,7 +47,7 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<Vec<St
     }
     tables::header("tasks/s (share of the ideal, measured length)");
     results.iter().for_each(print_row);
-    Ok(results.iter().flat_map(misses).collect())
+    Ok(())
 }
 
 pub fn backlog(work: Work, workers: usize, scale: f64) -> Sizes {
@@ -61,21 +61,18 @@ fn print_row(result: &Results) {
     let lengths = medians(result, |it| it.task_ms).map(number);
     let cells =
         (0..CONTENDERS.len()).map(|at| format!("{} ({}%, {} ms)", rates[at], shares[at], lengths[at]));
-    report::row(&result.scenario.to_string(), cells);
+    report::row(&format!("{}{}", result.scenario, marks(result)), cells);
 }
 
-fn misses(result: &Results) -> Vec<String> {
-    let scenario = result.scenario;
-    let mut misses =
-        Vec::from_iter(wrong_round_trip(scenario, 1.0, medians(result, |it| it.round_trip_ms)[0]));
+fn marks(result: &Results) -> String {
     let [ours, peers @ ..] = medians(result, |it| it.task_ms);
-    if peers.iter().any(|peer| (peer / ours - 1.0).abs() > MOST_LENGTH_ERROR) {
-        misses.push(format!("{scenario}: the queues' tasks differ in length, so the row is invalid"));
-    }
+    let is_comparable = peers.iter().all(|peer| (peer / ours - 1.0).abs() <= MOST_LENGTH_ERROR);
     let [share, ..] = medians(result, |it| it.busy_share);
-    if share < LEAST_SHARE {
-        misses.push(format!("{scenario}: it reaches {share:.2} of the ideal rate"));
-    }
-    misses.extend(slower_than_a_peer(result));
-    misses
+    [
+        goals::round_trip(result, 1.0),
+        report::mark(is_comparable, "tasks of the same length in all queues"),
+        report::mark(share >= LEAST_SHARE, format!("{LEAST_SHARE} of the ideal rate")),
+        goals::drain(result),
+    ]
+    .concat()
 }

@@ -1,6 +1,6 @@
 //! Compares taskrunner's idempotency keys, coalescing and debouncing with BullMQ's deduplication.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin dedup` prints two tables. It fails unless
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin dedup` prints two tables. The goals are that
 //! taskrunner reaches the lowest ratio that `main` lists for each row, and frees each key's memory after its window.
 //! `-- --quick` runs one tiny round.
 //!
@@ -18,11 +18,12 @@ mod server;
 mod taskrunner;
 
 use std::ops::Range;
+use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use report::{median, number};
+use report::{Goal, median, number};
 use server::Server;
 
 /// Tasks per bulk call.
@@ -53,10 +54,10 @@ type Connect = fn(&str, Mode) -> Result<Box<dyn Producer>>;
 
 const ENGINES: [Connect; 2] = [taskrunner::connect, bullmq::connect];
 
-fn main() -> Result<()> {
-    let is_quick = report::is_quick();
-    let (rounds, single, bulk, window) = if is_quick { (1, 500, 2000, 2) } else { (5, 10_000, 50_000, 15) };
-    let mut too_slow = Vec::new();
+fn main() -> Result<ExitCode> {
+    report::refuse_own_arguments();
+    let (rounds, single, bulk, window) =
+        if report::is_quick() { (1, 500, 2000, 2) } else { (5, 10_000, 50_000, 15) };
     report::setup(&Server::start());
     report::header(&["dispatches/s", "taskrunner", "BullMQ", "ratio"]);
     // With the lowest ratios one by one, where a round trip dominates both sides, and in bulk.
@@ -65,16 +66,18 @@ fn main() -> Result<()> {
         ("coalescing", Mode::Coalesce, Some([0.5, 0.7])),
         ("debouncing", Mode::Debounce, None),
     ];
-    for (name, mode, bounds) in modes {
+    for (name, mode, lowest) in modes {
         for (how, is_bulk, tasks) in [("one by one", false, single), ("in bulk", true, bulk)] {
             let mut trials = [Vec::new(), Vec::new()];
             for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
                 trials[index].push(trial(ENGINES[index], mode, is_bulk, tasks)?);
             }
             let [ours, theirs] = trials.map(|rates| median(&rates));
-            report::row(&format!("{name}, {how}"), [ours, theirs, ours / theirs].map(number));
-            let missed = bounds.map(|it| it[usize::from(is_bulk)]).filter(|bound| ours / theirs < *bound);
-            too_slow.extend(missed.map(|bound| format!("{name}, {how}, is below a ratio of {bound}")));
+            let ratio = match lowest {
+                Some(lowest) => Goal::AtLeast(lowest[usize::from(is_bulk)]).cell(ours / theirs),
+                None => number(ours / theirs),
+            };
+            report::row(&format!("{name}, {how}"), [number(ours), number(theirs), ratio]);
         }
     }
     // A single `XADD`, which no dispatch with a key can beat.
@@ -86,11 +89,13 @@ fn main() -> Result<()> {
     let [ours, theirs] = ENGINES.map(|connect| memory(connect, bulk, Duration::from_secs(window)));
     let (ours, theirs) = (ours?, theirs?);
     report::header(&["bytes of Redis memory per key", "taskrunner", "BullMQ"]);
-    report::row("within the window", [ours.held, theirs.held].map(number));
-    report::row("after the window", [ours.left, theirs.left].map(number));
-    ensure!(is_quick || ours.is_freed(), "taskrunner keeps {:.1} bytes per key after the window", ours.left);
-    ensure!(is_quick || too_slow.is_empty(), "{}", too_slow.join("; "));
-    Ok(())
+    let held = [&ours, &theirs].map(|memory| {
+        number(memory.held) + &report::mark(memory.is_in_time, "measured before the first key expires")
+    });
+    report::row("within the window", held);
+    let left = number(ours.left) + &report::mark(ours.is_freed(), "under 5% of that");
+    report::row("after the window", [left, number(theirs.left)]);
+    Ok(report::verdict())
 }
 
 /// Returns the dispatches per second.
@@ -122,6 +127,8 @@ fn in_bulk(producer: &dyn Producer, numbers: Range<usize>) -> Result<()> {
 struct Memory {
     held: f64,
     left: f64,
+    /// Whether `held` was measured before any key had expired.
+    is_in_time: bool,
 }
 
 impl Memory {
@@ -151,12 +158,12 @@ fn memory(connect: Connect, keys: usize, window: Duration) -> Result<Memory> {
     let (before, began) = (used()?, Instant::now());
     fill(0..keys)?;
     let held = used()? - before;
-    ensure!(began.elapsed() < window, "the first keys expired before the last were measured");
+    let is_in_time = began.elapsed() < window;
     thread::sleep(window);
     // Nothing reads the keys, so the server has to find them by itself.
     loop {
         thread::sleep(Duration::from_secs(1));
-        let memory = Memory { held, left: (used()? - before).max(0.0) };
+        let memory = Memory { held, left: (used()? - before).max(0.0), is_in_time };
         if memory.is_freed() || began.elapsed() > 3 * window {
             return Ok(memory);
         }

@@ -1,7 +1,7 @@
 //! Compares taskrunner's chains and batches with BullMQ's flows.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin flows` prints a table of
-//! src/guide/performance.md, and fails unless taskrunner is three times as fast. `-- --quick` runs one tiny round.
+//! src/guide/performance.md. The goal is to be three times as fast. `-- --quick` runs one tiny round.
 //!
 //! A trial dispatches all workflows to a fresh server, and then starts the workers. It checks that every task ran once,
 //! and after those that it depends on.
@@ -16,17 +16,19 @@ mod server;
 mod taskrunner;
 
 use std::ops::Range;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use ledger::Ledger;
-use report::{median, number};
+use report::{Goal, median, number};
 use server::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-const MIN_RATIO: f64 = 3.0;
+/// For the ratio with dispatch.
+const GOAL: Goal = Goal::AtLeast(3.0);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Shape {
@@ -56,10 +58,10 @@ trait Engine {
     ) -> Result<StopWorkers>;
 }
 
-fn main() -> Result<()> {
-    let is_quick = report::is_quick();
-    let (rounds, tasks) = if is_quick { (1, 505) } else { (3, 25_250) };
-    let (engines, mut lowest): ([&dyn Engine; 2], _) = ([&taskrunner::Taskrunner, &bullmq::BullMq], f64::MAX);
+fn main() -> Result<ExitCode> {
+    report::refuse_own_arguments();
+    let (rounds, tasks) = if report::is_quick() { (1, 505) } else { (3, 25_250) };
+    let engines: [&dyn Engine; 2] = [&taskrunner::Taskrunner, &bullmq::BullMq];
     report::setup(&Server::start());
     report::header(&["tasks/s, with dispatch / drain alone", "taskrunner", "BullMQ", "ratio"]);
     for (name, shape) in [("chains of 5", Shape::Chain), ("batches of 100", Shape::Batch)] {
@@ -70,16 +72,12 @@ fn main() -> Result<()> {
             }
             let [ours, theirs] =
                 trials.map(|rates| [0, 1].map(|at| median(&Vec::from_iter(rates.iter().map(|it| it[at])))));
-            let ratios = [0, 1].map(|at| ours[at] / theirs[at]);
-            report::row(
-                &format!("{name}, {workers} workers"),
-                [ours, theirs, ratios].map(|it| it.map(number).join(" / ")),
-            );
-            lowest = lowest.min(ratios[0]);
+            let ratios = format!("{} / {}", GOAL.cell(ours[0] / theirs[0]), number(ours[1] / theirs[1]));
+            let [ours, theirs] = [ours, theirs].map(|rates| rates.map(number).join(" / "));
+            report::row(&format!("{name}, {workers} workers"), [ours, theirs, ratios]);
         }
     }
-    ensure!(is_quick || lowest >= MIN_RATIO, "taskrunner is only {lowest:.1} times as fast as BullMQ");
-    Ok(())
+    Ok(report::verdict())
 }
 
 /// Returns the tasks per second with and without the time for dispatching.
