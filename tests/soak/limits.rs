@@ -53,8 +53,9 @@ fn append(mut file: &fs::File, note: &Note) -> io::Result<()> {
     file.write_all((serde_json::to_string(note)? + "\n").as_bytes())
 }
 
-/// The `main` of a worker process. In an ordinary test run it does nothing.
+/// The `main` of a worker process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn serves_as_an_instance_if_asked_to() {
     let Ok(arguments) = env::var(VARIABLE) else { return };
     let (url, path) = arguments.split_once(' ').expect("two arguments");

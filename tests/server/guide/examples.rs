@@ -29,15 +29,12 @@ use crate::support::{CAP, Process, Server, eventually, test_command};
 
 /// Names the program that a process of this binary must run.
 const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";
+/// That process runs this test, which calls [`run_program`] when it finds the variable.
+const TEST: &str = "guide::examples::each_program_appears_verbatim_in_the_readme_or_the_guide";
 
 /// Starts a program in a process of its own.
 pub(crate) fn start(name: &str, url: &str) -> Process {
-    Process::capture(
-        test_command("guide::examples::run_one")
-            .env("REDIS_URL", url)
-            .env(VARIABLE, name)
-            .stdin(Stdio::null()),
-    )
+    Process::capture(test_command(TEST).env("REDIS_URL", url).env(VARIABLE, name).stdin(Stdio::null()))
 }
 
 /// Waits for a program to end successfully, and returns what it has printed.
@@ -56,29 +53,29 @@ pub(crate) fn run_until(name: &str, url: &str, texts: &[&str]) -> String {
     output_of(program)
 }
 
-/// Runs the program that the variable names. Without the variable, there is nothing to do.
-#[test]
-fn run_one() -> Result<(), Box<dyn Error>> {
-    match env::var(VARIABLE).as_deref() {
-        Ok("bulk") => programs::bulk::main(),
-        Ok("callbacks") => programs::callbacks::main(),
-        Ok("election") => programs::election::main(),
-        Ok("fenced_writes") => programs::fenced_writes::main(),
-        Ok("inspecting") => programs::inspecting::main(),
-        Ok("cancellation") => programs::cancellation::main(),
-        Ok("periodic") => programs::periodic::main(),
-        Ok("queues") => programs::queues::main(),
-        Ok("retries") => programs::retries::main(),
-        Ok("tasks") => programs::tasks::main(),
-        Ok("tasks_in_full") => programs::tasks_in_full::main(),
-        Ok("webhooks") => programs::webhooks::main(),
-        Ok(name) => panic!("there is no program {name:?}"),
-        Err(_) => Ok(()),
+fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
+    match name {
+        "bulk" => programs::bulk::main(),
+        "callbacks" => programs::callbacks::main(),
+        "election" => programs::election::main(),
+        "fenced_writes" => programs::fenced_writes::main(),
+        "inspecting" => programs::inspecting::main(),
+        "cancellation" => programs::cancellation::main(),
+        "periodic" => programs::periodic::main(),
+        "queues" => programs::queues::main(),
+        "retries" => programs::retries::main(),
+        "tasks" => programs::tasks::main(),
+        "tasks_in_full" => programs::tasks_in_full::main(),
+        "webhooks" => programs::webhooks::main(),
+        _ => panic!("there is no program {name:?}"),
     }
 }
 
 #[test]
 fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
+    if let Ok(name) = env::var(VARIABLE) {
+        return run_program(&name).expect("the program succeeds");
+    }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = |dir| {
         let entries = fs::read_dir(root.join(dir)).expect("a directory can be listed");

@@ -49,6 +49,9 @@ fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
 
 #[test]
 fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
+    if let Ok(arguments) = env::var(process::VARIABLE) {
+        return process::serve(&arguments);
+    }
     for_each_seed(|random, log| {
         let server = Server::start();
         let mut groups = GROUPS[random.random_range(0..GROUPS.len())].map(|name| Group::new(&server, name));

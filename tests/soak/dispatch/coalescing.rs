@@ -46,6 +46,7 @@ fn append(mut file: &fs::File, note: &Note) -> io::Result<()> {
 }
 
 #[test]
+#[ignore = "the entry point of a child process"]
 fn serves_as_a_worker_if_asked_to() {
     let Some((url, path)) = arguments() else { return };
     let handler = || {

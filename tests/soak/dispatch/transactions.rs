@@ -39,6 +39,7 @@ fn client(url: &str) -> Client {
 }
 
 #[test]
+#[ignore = "the entry point of a child process"]
 fn serves_as_a_producer_if_asked_to() {
     let Some((url, file)) = arguments() else { return };
     let (client, mut database) = (client(&url), Database::open(&file));
@@ -60,6 +61,7 @@ fn serves_as_a_producer_if_asked_to() {
 }
 
 #[test]
+#[ignore = "the entry point of a child process"]
 fn serves_as_a_relay_if_asked_to() {
     let Some((url, file)) = arguments() else { return };
     let (client, store) = (client(&url), RedisStore::open(&url).expect("a URL"));

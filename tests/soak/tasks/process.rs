@@ -91,6 +91,7 @@ impl Notes {
 
 /// No test, but in a process that was started to work.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn works_until_its_input_ends() {
     let Ok(told) = env::var(VARIABLE) else { return };
     let parts: Vec<&str> = told.splitn(5, ' ').collect();

@@ -99,7 +99,7 @@ impl Instance {
         let process = Process::spawn(
             Command::new(program)
                 // The released program ignores its arguments.
-                .args(["--exact", "upgrade::run_instance", "--nocapture"])
+                .args(["--exact", "upgrade::run_instance", "--ignored", "--nocapture"])
                 .env(IS_INSTANCE, "1")
                 .env("REDIS_URL", login("tasks"))
                 .env("OPERATOR_URL", login("operator"))

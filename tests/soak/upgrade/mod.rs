@@ -83,6 +83,7 @@ fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
 
 /// The entry point of the current build's instances. Does nothing in any other process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn run_instance() -> Result<(), Box<dyn Error>> {
     env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match format() {
         2 => basic::main(),

@@ -2,7 +2,6 @@
 //! when its input ends.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::sync::Mutex;
@@ -18,8 +17,9 @@ use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YE
 use super::expected::Event;
 use crate::support::{CAP, Process, test_command};
 
-const ENTRY_POINT: &str = "tasks::model::process::serves_as_an_instance_if_asked_to";
-const VARIABLE: &str = "TASKRUNNER_TEST_MODEL_INSTANCE";
+/// The process runs this test, which calls [`serve`] when it finds the variable.
+const TEST: &str = "tasks::model::random_operations_on_two_groups_follow_the_rules_of_the_queue";
+pub(super) const VARIABLE: &str = "TASKRUNNER_TEST_MODEL_INSTANCE";
 /// Sets the reports apart from what the test harness prints.
 const MARKER: &str = "report: ";
 
@@ -57,7 +57,7 @@ impl Instance {
         version: Version,
         reports: Sender<(usize, Report)>,
     ) -> Self {
-        let mut command = test_command(ENTRY_POINT);
+        let mut command = test_command(TEST);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.env(VARIABLE, json!([url, group, number, version]).to_string());
         let mut process = Process::spawn(&mut command);
@@ -92,12 +92,10 @@ impl Instance {
 /// Where the running tasks of this process get their orders.
 static RUNNING: Mutex<BTreeMap<usize, Sender<Order>>> = Mutex::new(BTreeMap::new());
 
-/// The `main` of such a process. In an ordinary test run it does nothing.
-#[test]
-fn serves_as_an_instance_if_asked_to() {
-    let Ok(arguments) = env::var(VARIABLE) else { return };
+/// The `main` of such a process.
+pub(super) fn serve(arguments: &str) {
     let (url, group, number, version): (String, String, usize, Version) =
-        serde_json::from_str(&arguments).expect("JSON");
+        serde_json::from_str(arguments).expect("JSON");
     log::set_logger(&PauseLog).expect("the only logger");
     log::set_max_level(log::LevelFilter::Info);
     let mut builder = TaskRunner::builder(url, group)

@@ -44,8 +44,9 @@ pub(super) fn start(url: &str, ledger: &Server) -> Process {
     Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()))
 }
 
-/// The `main` of such a process. In an ordinary test run it does nothing.
+/// The `main` of such a process.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn runs_workflows_if_asked_to() -> TaskResult {
     let Ok(arguments) = env::var(VARIABLE) else { return Ok(()) };
     let (url, port) = arguments.split_once(' ').expect("a URL and a port");
