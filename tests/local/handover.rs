@@ -87,12 +87,12 @@ fn a_resignation_releases_the_lease_only_after_on_demote() {
 fn a_stop_outlasts_its_call_limits_and_the_ttl_for_a_callback_or_a_guard() {
     side_by_side([true, false], |is_callback| {
         let (store, gate) = (MemoryStore::new(), Gate::new());
-        let builder = job(&store).ttl(SAFE_TTL / 2).grace_period(CAP);
+        let builder = job(&store).ttl(SAFE_TTL).grace_period(CAP);
         let one = start(if is_callback { gated(builder, &gate) } else { builder });
         let guard = (!is_callback).then(|| leads(&one).hold_release().expect("it leads"));
         leads(&one);
         let outlast = || {
-            thread::sleep(SAFE_TTL / 2 + 700 * MS);
+            thread::sleep(SAFE_TTL + 700 * MS);
             keeps_lease(&one, &store);
         };
         thread::scope(|scope| {

@@ -42,7 +42,7 @@ pub(crate) use replicas::Replicas;
 pub(crate) use rounds::rounds;
 pub(crate) use sentinels::Sentinels;
 pub(crate) use server::process::{self, Process, run, test_command};
-pub(crate) use server::wait::{CAP, eventually, wait_until};
+pub(crate) use server::wait::{BULK_CAP, CAP, eventually, wait_until};
 pub(crate) use server::{Admin, Reply, Server};
 pub(crate) use stalls::Stalls;
 pub(crate) use yardstick::Yardstick;

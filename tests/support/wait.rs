@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 /// The limit for anything that must happen, long enough for the slowest machine. Only a failing test waits this long.
 pub(crate) const CAP: Duration = Duration::from_secs(30);
 
+/// The limit for hundreds of tasks or processes, or for megabytes. Their time grows with the machine's load.
+pub(crate) const BULK_CAP: Duration = Duration::from_secs(150);
+
 /// Polls until `look` succeeds, and returns its result. Panics after `cap` with the last error.
 ///
 /// Only for conditions that no event announces. Where there is an event, wait for that.

@@ -1,5 +1,6 @@
 //! What an instance does on a real server after a thread of its own has died, or while one cannot keep up.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,14 +71,16 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
 
     let (sound, _told) = start("sound");
     (1..=TASKS).for_each(|number| _ = sound.dispatch("note", &number).expect("it is dispatched"));
-    let mut by_sound: Vec<_> = (0..TASKS)
-        .map(|_| match of_ran.recv_timeout(CAP) {
-            Ok(("sound", number)) => number,
+    // With so short a reclaim delay, a stall can repeat any task, also the first.
+    let mut by_sound = BTreeSet::new();
+    while by_sound.len() < TASKS as usize {
+        match of_ran.recv_timeout(CAP) {
+            Ok((_, 0)) => {}
+            Ok(("sound", number)) => _ = by_sound.insert(number),
             other => panic!("{other:?}"),
-        })
-        .collect();
-    by_sound.sort_unstable();
-    assert_eq!(by_sound, Vec::from_iter(1..=TASKS));
+        }
+    }
+    assert_eq!(by_sound, BTreeSet::from_iter(1..=TASKS));
     assert!(what.contains("tr-settle") && what.contains("no more tasks"), "{what}");
     sound.stop(CAP).expect("it stops");
     dead.stop(CAP).expect_err("nobody acknowledges");

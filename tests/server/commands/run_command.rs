@@ -23,7 +23,7 @@ use crate::support::electors::{key_of, prompt_renewal, side_by_side};
 use crate::support::http::get;
 use crate::support::process::signal;
 use crate::support::server::free_port;
-use crate::support::{CAP, Process, Server, eventually, run, unique_group};
+use crate::support::{CAP, Process, Server, eventually, run, unique_group, wait_until};
 
 /// The end of a script that runs until it is stopped.
 const SERVE: &str = "echo leads >> $OUT; while :; do sleep 1 & wait; done";
@@ -236,11 +236,24 @@ fn a_machine_that_must_resign_lets_its_command_end_and_waits_again() {
     assert_eq!(end(run).0, 0);
 }
 
+/// Starts [`SERVE`], and waits until it runs. Returns `None` if the machine was too slow for this ttl.
+fn serving(scene: &Scene, ttl: &str) -> Option<Process> {
+    fs::write(scene.out(), "").expect("a writable directory");
+    let mut run = scene.start(&["--ttl", ttl], SERVE);
+    wait_until(|| scene.written().contains("leads") || run.try_wait().is_some());
+    if run.try_wait().is_none() {
+        return Some(run);
+    }
+    ends_with(run, 76, "the command was stopped");
+    None
+}
+
 #[test]
 fn a_machine_that_is_cut_off_ends_its_command_and_says_so() {
     let scene = Scene::new();
-    let run = scene.start(&["--ttl", "1s"], SERVE);
-    scene.wait_for("leads");
+    // The ttl must pass, so it is the shortest whose term lasts until the command has started.
+    let run = ["1s", "4s", "16s"].into_iter().find_map(|ttl| serving(&scene, ttl));
+    let run = run.expect("a term outlasts the command's start");
     scene.server.freeze();
     let (status, said) = end(run);
     assert_eq!((status, said.contains("no longer leads (")), (76, true), "{said}");

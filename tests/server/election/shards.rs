@@ -6,7 +6,7 @@ use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, Shar
 
 use crate::election::following::{RELEASED, login};
 use crate::support::command_line::taskrunner;
-use crate::support::electors::{LONG, MS, key_of, leads, long_lease};
+use crate::support::electors::{LONG, MS, SAFE_TTL, key_of, leads, long_lease};
 use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};
 
 /// No periodic heartbeat is due within a test, so every move needs a notification.
@@ -78,9 +78,11 @@ fn many_shards_move_over_three_connections_under_the_released_acl_beside_an_elec
     let (proxy, url) = (Proxy::to(&server), login(&server, "leases", RELEASED));
     let elector = long_lease(&url, "feeds").start().expect("valid options");
     let leadership = leads(&elector);
-    let one = start(feeds(&url, 600));
+    // A stop that awaits callbacks may take the grace period for its 600 releases, and not only two call limits.
+    let patient = |url: &str| feeds(url, 600).grace_period(CAP).wait_for_callbacks(true).on_demote(|_, _| {});
+    let one = start(patient(&url));
     hold(&[&one], 600);
-    let two = start(feeds(&url.replace(&server.address().to_string(), &proxy.address().to_string()), 600));
+    let two = start(patient(&url.replace(&server.address().to_string(), &proxy.address().to_string())));
     eventually(CAP, || two.metrics().contains("shard_members{name=\"feeds\"} 2").then_some(()).ok_or(()));
     one.stop().expect("a clean stop");
     hold(&[&two], 600);
@@ -189,7 +191,7 @@ fn waiting_fails_at_once_with_a_wrong_password_or_a_missing_permission() {
 fn an_instance_whose_work_keeps_failing_is_reported_everywhere() {
     let (server, (errors, reported)) = (Server::start(), unbounded());
     let builder = || feeds(&server.url(), 8).ttl(500 * MS).wait(200 * MS);
-    let _healthy = start(builder());
+    let _healthy = start(builder().ttl(SAFE_TTL));
     let broken = builder().name("canary").lead(|_, _| Err("as planned".into()));
     let broken = start(broken.on_error(move |shard, error| _ = errors.send((shard.is_none(), error))));
     let of_group = std::iter::from_fn(|| reported.recv_timeout(CAP).ok()).take(1000);

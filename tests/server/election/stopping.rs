@@ -261,7 +261,9 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
             let key = key.text();
             assert!(key.starts_with("{taskrunner:leader:") && key.ends_with("}:term"), "{key}");
             let terms: i64 = admin.command(&["HGET", key, "terms"]).text().parse().expect("a number");
-            assert_eq!(admin.command(&["HLEN", key]).int(), 8 + terms.min(50), "{key}");
+            // A stall can end several terms in a row, which one more field counts.
+            let unstable = admin.command(&["HEXISTS", key, "unstable"]).int();
+            assert_eq!(admin.command(&["HLEN", key]).int(), 8 + terms.min(50) + unstable, "{key}");
         }
         sizes.push(keys.list().len());
     }

@@ -92,6 +92,7 @@ impl<'a> Limited<'a> {
     fn start(&self) -> TaskRunner {
         let told = Arc::clone(&self.told);
         TaskRunner::builder(self.url(), self.group.as_str())
+            .call_limit(CAP)
             .queue(queue())
             .measure_every(Duration::from_millis(20))
             .decide_every(Duration::from_millis(20))
@@ -116,7 +117,7 @@ impl<'a> Limited<'a> {
 
     /// Dispatches all there is, now and later, and cancels some; returns what went wrong.
     fn dispatch(&self) -> Vec<Error> {
-        let client = Client::builder(self.url(), self.group.as_str()).queue(queue());
+        let client = Client::builder(self.url(), self.group.as_str()).call_limit(CAP).queue(queue());
         let client =
             client.task("note").task(fails()).task(Task::<()>::new("one").unique(Duration::from_secs(60)));
         let client = client.connect().expect("a good description");
@@ -181,7 +182,7 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
     let refused = limited.dispatch();
     assert!(refused.is_empty(), "{refused:?}");
     limited.is_done();
-    let client = Client::builder(limited.url(), limited.group.as_str()).queue(queue());
+    let client = Client::builder(limited.url(), limited.group.as_str()).call_limit(CAP).queue(queue());
     let client = client.connect().expect("a good description");
     eventually(CAP, || {
         let schedules = client.schedules().expect("it may look");
@@ -329,6 +330,7 @@ fn costs_nothing_else(withheld: &str) {
     let builder = |url: String| {
         let (tried, of_go) = (tried.clone(), of_go.clone());
         TaskRunner::builder(url, limited.group.as_str())
+            .call_limit(CAP)
             .queue(queue().reclaim_delay(2 * CAP))
             .workers(2)
             .max_workers(5)

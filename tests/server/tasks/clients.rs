@@ -76,7 +76,11 @@ fn a_payload_arrives_and_is_shown_unchanged_in_every_state() {
         ran.send(payload).ok();
         Err("no luck")
     };
-    let _runner = TaskRunner::builder(server.url(), "shop").task(task, fails).start().expect("it starts");
+    let _runner = TaskRunner::builder(server.url(), "shop")
+        .call_limit(CAP)
+        .task(task, fails)
+        .start()
+        .expect("it starts");
     is_shown_by(&["failing"]);
     client.retry_now(None).expect("an answer");
     is_shown_by(&["dead", "list"]);

@@ -80,7 +80,7 @@ fn client(url: &str, group: &str) -> Client {
 fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_is_free() {
     let ((_nodes, url), group, (run, runs)) = (three_nodes(), unique_group("cancel"), unbounded());
     let task = || Task::new("waits").unique(CAP).backoff(|_| CAP);
-    let client = Client::builder(&url, group.as_str()).queue(queue()).task(task());
+    let client = Client::builder(&url, group.as_str()).call_limit(CAP).queue(queue()).task(task());
     let client = client.connect().expect("a good description");
     let cancels = |id: &str, expected| assert_eq!(client.cancel(id).expect("an answer"), expected);
     // Nobody runs it.
@@ -91,7 +91,7 @@ fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_
         run.send(context.attempt())?;
         if fails { Err("no luck".into()) } else { Ok(context.sleep(CAP)?) }
     };
-    let runner = TaskRunner::builder(&url, group.as_str()).queue(queue()).task(task(), work);
+    let runner = TaskRunner::builder(&url, group.as_str()).call_limit(CAP).queue(queue()).task(task(), work);
     let runner = runner.start().expect("it starts");
     let failed = client.dispatch("waits", &true).expect("the lock is free");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
@@ -291,6 +291,13 @@ impl Apart {
         format!("redis-cluster://{},{}", self.nodes[0].address(), self.nodes[1].address())
     }
 
+    /// Unlike the runners, it has no call that must time out.
+    fn client(&self) -> Client {
+        let client =
+            Client::builder(self.url(), self.group.as_str()).queue(self.queue.clone()).call_limit(CAP);
+        client.task("note").task(unique()).connect().expect("valid options")
+    }
+
     /// Keys of unique tasks whose locks are on the second node.
     fn locks_apart(&self) -> impl Iterator<Item = u32> {
         (0..).filter(|key| {
@@ -306,9 +313,10 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
     let it = Apart::new("refuses");
     let (note, noted) = unbounded::<u32>();
     let (tell, told) = unbounded();
+    let client = it.client();
     let runner = TaskRunner::builder(it.url(), it.group.as_str())
         .queue(it.queue.clone())
-        .call_limit(Duration::from_secs(1))
+        .call_limit(super::CALL_LIMIT)
         // Otherwise the first pruning can meet the fault too, and add its own errors.
         .dead_letter_retention(taskrunner::runner::Retention::unlimited())
         .task("note", move |_: &Context, number: u32| note.send(number))
@@ -327,7 +335,7 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
         it.nodes[0].command(&["ZADD", &it.delayed, "1", &format!("poison {round}")]);
         for number in 0..50_u32 {
             let delay = Duration::from_millis(10 * u64::from(number));
-            runner.dispatch_after("note", &(1000 * round + number), delay).expect("it is dispatched");
+            client.dispatch_after("note", &(1000 * round + number), delay).expect("it is dispatched");
         }
         let until = Instant::now() + CAP;
         while times.len() < 50 * usize::try_from(round).expect("a small number") {
@@ -368,19 +376,20 @@ fn while_the_node_of_a_lock_hangs_all_other_delayed_tasks_are_done_and_its_own_a
     let keys: Vec<u32> = it.locks_apart().take(3).collect();
     let (note, noted) = unbounded::<u32>();
     let (noting, uniquely) = (note.clone(), note);
+    let client = it.client();
     let runner = TaskRunner::builder(it.url(), it.group.as_str())
         .queue(it.queue.clone())
-        .call_limit(Duration::from_secs(1))
+        .call_limit(super::CALL_LIMIT)
         .task("note", move |_: &Context, number: u32| noting.send(number))
         .task(unique(), move |_: &Context, number: u32| uniquely.send(number))
         .start()
         .expect("it starts");
     it.nodes[1].command(&["CLIENT", "PAUSE", "100000", "WRITE"]);
     for key in &keys {
-        runner.dispatch_after("one", key, Duration::ZERO).expect("it is dispatched");
+        client.dispatch_after("one", key, Duration::ZERO).expect("it is dispatched");
     }
     for number in 1000..1050 {
-        runner.dispatch_after("note", &number, Duration::from_millis(20)).expect("it is dispatched");
+        client.dispatch_after("note", &number, Duration::from_millis(20)).expect("it is dispatched");
     }
     all_come(&noted, 1000..1050);
     it.nodes[1].command(&["CLIENT", "UNPAUSE"]);
@@ -562,8 +571,12 @@ fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
     let mut groups = ["older", "newer"].map(|group| {
         let (work, runs) = noting::<String>();
         let queue = Queue::new("older", "queue").delete_on_ack(false);
-        let runner =
-            TaskRunner::builder(&url, group).queue(queue).task("note", work).start().expect("it starts");
+        let runner = TaskRunner::builder(&url, group)
+            .call_limit(CAP)
+            .queue(queue)
+            .task("note", work)
+            .start()
+            .expect("it starts");
         eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
         (group, runner, runs)
     });

@@ -41,8 +41,11 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
             TaskResult::Ok(if number == 4 { kill_process(getpid(), Signal::KILL) } else { Ok(()) }?)
         };
         let queue = Queue::new("tests", "queue").reclaim_delay(5 * RECLAIM);
-        let runner =
-            TaskRunner::builder(url, group).queue(queue).task(Task::new("note").retries(0), work).start()?;
+        let runner = TaskRunner::builder(url, group)
+            .call_limit(CAP)
+            .queue(queue)
+            .task(Task::new("note").retries(0), work)
+            .start()?;
         wait_until(|| runner.client().stats().is_ok_and(|stats| stats.length == 0));
         return Ok(runner.stop(CAP)?);
     }

@@ -221,7 +221,8 @@ fn tasks_that_die_again_while_all_are_requeued_are_not_requeued_again() {
 fn in_a_queue_of_several_groups_a_task_runs_again_only_in_the_one_that_has_given_it_up() {
     let bench = Bench::new("groups");
     let queue = || Queue::new("tests", "queue").delete_on_ack(false);
-    let of_group = |group: &str| TaskRunner::builder(bench.server.url(), group).queue(queue());
+    let of_group =
+        |group: &str| TaskRunner::builder(bench.server.url(), group).call_limit(CAP).queue(queue());
     let (note, noted) = noting::<u32>();
     let other = of_group("other").task("note", note).start().expect("it starts");
     let (ran, runs) = unbounded();

@@ -9,7 +9,7 @@ use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
 use super::{Bench, STREAM, field, leave_all, noting};
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually};
+use crate::support::{BULK_CAP, CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -170,7 +170,7 @@ fn stalled(bench: &Bench) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Send
         ran.send(number)
     });
     let runner = builder.start().expect("it starts");
-    hold.send_timeout((), CAP).expect("the slow task begins");
+    hold.send_timeout((), BULK_CAP).expect("the slow task begins");
     (runner, numbers, hold)
 }
 
@@ -203,7 +203,11 @@ fn groups_that_delete_each_others_tasks_both_warn() {
     in_own_process(|| {
         let (warnings, bench) = (warnings(), Bench::new("shared"));
         let start = |group| {
-            TaskRunner::builder(bench.server.url(), group).queue(bench.queue()).start().expect("it starts")
+            TaskRunner::builder(bench.server.url(), group)
+                .call_limit(CAP)
+                .queue(bench.queue())
+                .start()
+                .expect("it starts")
         };
         let _runners = ["staging", "prod"].map(start);
         for group in ["staging", "prod"] {

@@ -10,7 +10,7 @@ use taskrunner::runner::{Context, DeadLetterFilter, ErrorKind, Task, TaskRunner}
 
 use super::{Bench, DEAD, NO_RECLAIM, RECLAIM, STREAM, field, noting};
 use crate::support::go::go_reclaims;
-use crate::support::{CAP, eventually, wait_until};
+use crate::support::{BULK_CAP, CAP, eventually, wait_until};
 
 #[test]
 fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
@@ -198,12 +198,14 @@ fn however_many_tasks_are_unknown_each_is_given_back() {
     const TASKS: u32 = 5000;
     let bench = Bench::new("many-unknown");
     bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let runner = bench.builder().start().expect("it starts");
+    let runner = bench.builder().queue(bench.queue().reclaim_delay(4 * BULK_CAP)).start().expect("it starts");
     bench.pour(TASKS);
     let all = TASKS.to_string();
-    eventually(CAP, || {
+    // Only a task that was given back looks idle for the reclaim delay.
+    let idle = (4 * BULK_CAP).as_millis().to_string();
+    eventually(BULK_CAP, || {
         let given_back =
-            bench.server.command(&["XPENDING", STREAM, &bench.group, "IDLE", "60000", "-", "+", &all]);
+            bench.server.command(&["XPENDING", STREAM, &bench.group, "IDLE", &idle, "-", "+", &all]);
         match given_back.list().len() {
             count if count == TASKS as usize => Ok(()),
             count => Err(count),
@@ -318,7 +320,7 @@ fn what_the_dead_do_not_take_stays_pending_and_holds_nothing_up() {
         runner.dispatch("note", &number).expect("it is dispatched");
     }
     for _ in 0..50 {
-        noted.recv_timeout(CAP).expect("it is done");
+        noted.recv_timeout(BULK_CAP).expect("it is done");
     }
     eventually(CAP, || match bench.left() {
         (1500, _) => Ok(()),

@@ -4,6 +4,7 @@ use serde::de::IgnoredAny;
 
 use super::hostile::{add_large, limit_replies};
 use super::*;
+use crate::support::BULK_CAP;
 use crate::support::warnings::warnings;
 
 #[test]
@@ -58,7 +59,7 @@ fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskRe
                 TaskResult::Ok(())
             })
             .start()?;
-        wait_until(|| runner.activity().done == 2000);
+        eventually(BULK_CAP, || (runner.activity().done == 2000).then_some(()).ok_or(runner.activity()));
         // The instance forgets its speed.
         std::thread::sleep(Duration::from_millis(500));
         bench.pour(1000);

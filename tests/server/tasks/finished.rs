@@ -25,8 +25,10 @@ fn instance(url: &str, retention: Retention) -> Builder {
         "failing" => Err(Retry::after(HOUR, "no route")),
         _ => Ok(()),
     };
-    let builder =
-        TaskRunner::builder(url, "shop").host("web 7").queue(Queue::default().keep_finished(retention));
+    let builder = TaskRunner::builder(url, "shop")
+        .call_limit(CAP)
+        .host("web 7")
+        .queue(Queue::default().keep_finished(retention));
     builder.task("mail", handle).task(sync(), handle)
 }
 
@@ -49,14 +51,15 @@ fn keeps_every_ending(url: &str) -> TaskResult {
     runner.stop(CAP)?;
 
     // This client learns the option from the server.
-    let client = Client::builder(url, "shop").task("mail").connect()?;
+    let client = Client::builder(url, "shop").call_limit(CAP).task("mail").connect()?;
     let delayed = client.prepare("mail").delay(HOUR).send("delayed")?.id().to_owned();
     let purged = client.dispatch("mail", "purged")?;
     client.cancel(&failing).and(client.cancel(&delayed))?;
     client.inspector().purge("queue", &[TaskState::Waiting], drop)?;
     let late = client.prepare("mail").expires_at(UNIX_EPOCH + HOUR).send("late")?.id().to_owned();
     // Without the task's definition, only a worker can find that it is outdated.
-    let unaware = Client::builder(url, "shop").task("sync").connect()?.dispatch("sync", "oldest")?;
+    let unaware =
+        Client::builder(url, "shop").call_limit(CAP).task("sync").connect()?.dispatch("sync", "oldest")?;
     let (old, new) = (sync().dispatch(&client, "old")?, sync().dispatch(&client, "new")?);
     let _runner = instance(url, Retention::unlimited()).workers(1).start()?;
     for (id, state, payload, attempts) in [
@@ -92,7 +95,7 @@ fn every_ending_is_kept_on_a_cluster() -> TaskResult {
 #[test]
 fn without_the_option_replaced_tasks_are_only_counted() -> TaskResult {
     let server = Server::start();
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     for _ in 0..3 {
         assert!(sync().dispatch_many(&client, ["a", "b"].map(str::to_owned)).iter().all(Result::is_ok));
     }
@@ -128,7 +131,7 @@ fn the_newest_tasks_are_kept_within_the_retention_also_after_it_is_lowered() -> 
 fn tasks_end_although_they_cannot_be_kept() -> TaskResult {
     for fault in [&["CONFIG", "SET", "maxmemory", "1"][..], &["SET", KEYS[0], "not a hash"]] {
         let server = Server::start();
-        let client = Client::builder(server.url(), "shop").task("mail").connect()?;
+        let client = Client::builder(server.url(), "shop").call_limit(CAP).task("mail").connect()?;
         let id = client.dispatch("mail", "a")?;
         server.command(&["XGROUP", "CREATE", "shop:queue", "shop", "0"]);
         server.command(fault);

@@ -8,7 +8,7 @@ use taskrunner::runner::{
     Task, TaskResult, TaskRunner, TaskState,
 };
 
-use crate::support::{CAP, Server, eventually};
+use crate::support::{BULK_CAP, CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -54,7 +54,7 @@ fn an_idle_instance_reports_it_on_a_server_and_on_a_cluster() -> TaskResult {
 #[test]
 fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResult {
     let (server, large) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     let (small, fan_out) = (Task::<()>::new("small").returning::<u32>(HOUR), Task::<()>::new("fan out"));
     let ids = large.dispatch_many(&client, [(); 40]).into_iter().collect::<Result<Vec<_>, _>>()?;
     let last = fan_out.dispatch(&client, &()).and(small.dispatch(&client, &()))?;
@@ -88,7 +88,7 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
 #[test]
 fn no_schedule_adds_a_task_and_no_batch_opens_until_there_is_room() -> TaskResult {
     let (server, tick) = (Server::start(), Task::<()>::new("tick"));
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     client.inspector().pause("queue")?;
     set_limit(&server, "1");
     let (instance, reports) = reporting(&server.url());
@@ -112,7 +112,7 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
         .task(&job, fail)
         .periodic(&job, &true, Schedule::every(1000 * HOUR))
         .start()?;
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     let failing = job.dispatch(&client, &true)?;
     assert!(job.dispatch_many(&client, [true, false, false]).iter().all(Result::is_ok));
     wait_for(&client, |stats| (stats.failing, stats.dead_letters) == (2, 2));
@@ -124,7 +124,7 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
     batch.add(&job, &true).and(batch.seal())?;
 
     set_limit(&server, "1");
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     let (inspector, name) = (client.inspector(), client.schedules()?.remove(0).name);
     assert!(inspector.pause("queue")? && inspector.resume("queue")?);
     client.pause_schedule(&name)?;
@@ -150,7 +150,7 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
 #[test]
 fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("chain").returning::<u32>(HOUR));
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     let [cancelled, kept] = [task.dispatch(&client, &())?, task.dispatch(&client, &())?];
     set_limit(&server, "1");
     // Each step would leave a result behind.
@@ -171,12 +171,12 @@ fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt(
 #[test]
 fn an_instance_stops_fetching_while_too_much_waits_and_any_of_that_can_be_cancelled() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
-    let client = Client::builder(server.url(), "shop").connect()?;
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     let ids = task.dispatch_many(&client, [(); 200]).into_iter().collect::<Result<Vec<_>, _>>()?;
     set_limit(&server, "1");
     let run = |context: &Context, ()| context.sleep(Duration::from_millis(5)).map(|()| "x".repeat(1_000_000));
     let runner = reporting(&server.url()).0.workers(1).batch(1).task_with_result(&task, run).start()?;
-    eventually(CAP, || (runner.activity().done >= 17).then_some(()).ok_or(()));
+    eventually(BULK_CAP, || (runner.activity().done >= 17).then_some(()).ok_or(()));
     // Each takes a round of the backoff, in which the worker could have run many more.
     for id in [&ids[16], &ids[8]] {
         assert_eq!(client.cancel(id)?, Cancellation::Requested);

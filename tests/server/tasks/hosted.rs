@@ -10,7 +10,7 @@ use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
 use super::{Bench, STREAM, noting};
-use crate::support::{CAP, Server, cluster, eventually};
+use crate::support::{BULK_CAP, CAP, Server, cluster, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -79,7 +79,7 @@ fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
         },
     );
     let _runner = builder.workers(1000).batch(1000).start().expect("it starts");
-    eventually(CAP, || (bench.failing() == 4000).then_some(()).ok_or(bench.failing()));
+    eventually(BULK_CAP, || (bench.failing() == 4000).then_some(()).ok_or(bench.failing()));
     // The log has 31 arguments, and then "... (N more arguments)".
     let log = bench.server.command(&["SLOWLOG", "GET", "100000"]);
     let more = log.list().iter().filter_map(|entry| {
@@ -95,6 +95,7 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
     let url = format!("redis-cluster://{}", nodes[0].address());
     let (began, attempts) = unbounded();
     let runner = TaskRunner::builder(url, "shop")
+        .call_limit(CAP)
         .queue(Queue::new("tests", "queue").reclaim_delay(Duration::from_secs(3)));
     let task = Task::new("note").reservation_timeout(Duration::from_millis(50));
     let runner = runner.task(task, move |context: &Context, (): ()| {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
 use super::{Bench, CALL_LIMIT, RECLAIM, STREAM, field, leave_all, noting};
-use crate::support::{CAP, Proxy, eventually, rounds};
+use crate::support::{BULK_CAP, CAP, Proxy, eventually, rounds};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
@@ -203,6 +203,7 @@ fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_serve
     let fails = |_: &Context, text: String| Err(format!("no luck with {text}"));
     let _runner = bench.builder().task(Task::new("note").retries(0), fails).start().expect("it starts");
     add_large(&bench, 1, LENGTH);
+    eventually(BULK_CAP, || (bench.left() == (0, 0)).then_some(()).ok_or("it is still there"));
     bench.is_emptied();
     let dead = bench.dead();
     assert!(dead.len() == 1 && field(&dead[0], "payload").len() > LENGTH);

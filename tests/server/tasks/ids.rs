@@ -92,7 +92,7 @@ fn follow_ups_and_final_tasks_get_such_ids_too() -> TaskResult {
     Task::<()>::new("first").dispatch(&client, &())?;
     let follow =
         move |context: &Context, ()| context.then(&next, &()).and(context.then(next.clone().queue("b"), &()));
-    let _runner = TaskRunner::builder(server.url(), "shop").task("first", follow).start()?;
+    let _runner = TaskRunner::builder(server.url(), "shop").call_limit(CAP).task("first", follow).start()?;
     for (queue, state, count) in [("queue", TaskState::Unhandled, 2), ("b", TaskState::Waiting, 1)] {
         let tasks = eventually(CAP, || {
             let tasks = client.inspector().list(queue, &TaskQuery::new(state)).expect("a page").tasks;
@@ -138,7 +138,7 @@ fn a_producer_that_may_not_run_scripts_or_read_the_clock_dispatches_in_order() -
 fn a_wait_gets_its_own_result_by_the_receipt_and_never_that_of_another_queue() -> TaskResult {
     let server = Server::start();
     let (client, echo) = (connect(&server.url()), Task::<u32>::new("echo").queue("a").returning::<u32>(HOUR));
-    let runner = TaskRunner::builder(server.url(), "shop").add_queue("a").add_queue("b");
+    let runner = TaskRunner::builder(server.url(), "shop").call_limit(CAP).add_queue("a").add_queue("b");
     let _runner = runner.task_with_result(&echo, |_: &Context, number| Ok::<_, String>(number)).start()?;
     let send = |number: u32| echo.prepare(&client).queue(["a", "b"][number as usize % 2]).send(&number);
     let sent = (0..200).map(send).collect::<Result<Vec<_>, _>>()?;

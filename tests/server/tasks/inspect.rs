@@ -13,7 +13,7 @@ use taskrunner::runner::{
 };
 
 use super::hosted::nodes;
-use crate::support::{CAP, Server, eventually};
+use crate::support::{BULK_CAP, CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -99,7 +99,7 @@ impl Shop {
     /// Waits for these numbers of stream entries, failing tasks and dead letters.
     #[track_caller]
     fn settles_at(&self, expected: [u64; 3]) {
-        eventually(CAP, || {
+        eventually(BULK_CAP, || {
             let stats = self.client.stats().expect("the server answers");
             let found = [stats.length, stats.failing, stats.dead_letters];
             (found == expected).then_some(()).ok_or(found)

@@ -307,7 +307,9 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
                 stopped.send(outcome).ok();
             }
         };
-        let builder = TaskRunner::builder(bench.server.url(), bench.group.as_str()).queue(bench.queue());
+        let builder = TaskRunner::builder(bench.server.url(), bench.group.as_str())
+            .call_limit(CAP)
+            .queue(bench.queue());
         let builder =
             builder.measure_every(Duration::from_millis(20)).decide_every(Duration::from_millis(20));
         let builder = builder.task("fails", |_: &Context, (): ()| Err(std::io::Error::other("no luck")));

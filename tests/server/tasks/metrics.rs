@@ -212,7 +212,9 @@ pub(crate) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
 fn promtool_accepts_a_runners_page_alone_and_joined_with_others() {
     let bench = Bench::new("metrics-promtool");
     let runners = ["shop", r#"a "b" \ ü"#].map(|name| {
-        let builder = TaskRunner::builder(bench.server.url(), name).add_queue(Queue::named(name).weight(0));
+        let builder = TaskRunner::builder(bench.server.url(), name)
+            .call_limit(CAP)
+            .add_queue(Queue::named(name).weight(0));
         let runner = builder.task(name, act).start().expect("it starts");
         runner.dispatch(name, "succeed").expect("it is dispatched");
         runner

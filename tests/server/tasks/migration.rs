@@ -219,7 +219,10 @@ fn a_runner_on_the_old_stream_keeps_its_retries_until_it_stops_and_they_keep_the
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &[]);
         shop.add(1, 5);
-        let old = TaskRunner::builder(&shop.url, "shop").queue(Queue::new("default", "queue")).host("old");
+        let old = TaskRunner::builder(&shop.url, "shop")
+            .call_limit(CAP)
+            .queue(Queue::new("default", "queue"))
+            .host("old");
         let old = old.task(Task::new("note").backoff(|_| HOUR), |_: &Context, _: u32| Err("no luck"));
         let old = old.start().expect("it starts");
         eventually(CAP, || {

@@ -20,7 +20,7 @@ fn monitor(url: &str) -> Monitor {
 }
 
 fn client(server: &Server) -> Client {
-    Client::builder(server.url(), "shop").task("job").connect().expect("valid options")
+    Client::builder(server.url(), "shop").call_limit(CAP).task("job").connect().expect("valid options")
 }
 
 fn runner(url: &str, group: &str) -> TaskRunner {
@@ -29,7 +29,7 @@ fn runner(url: &str, group: &str) -> TaskRunner {
         "fail" => Err(Retry::never(format!("no order {}", context.id()))),
         _ => Ok(()),
     };
-    TaskRunner::builder(url, group).workers(2).task("job", job).start().expect("it starts")
+    TaskRunner::builder(url, group).call_limit(CAP).workers(2).task("job", job).start().expect("it starts")
 }
 
 #[track_caller]
@@ -60,7 +60,8 @@ fn causes(client: &Client, summary: &mut DeadLetterSummary) -> Vec<String> {
 fn the_history_has_each_run_once_and_the_depth_of_an_unserved_queue() {
     let (server, cluster) = (Server::start(), Cluster::start());
     let check = |url: String| {
-        let client = Client::builder(&url, "shop").task("job").connect().expect("valid options");
+        let client =
+            Client::builder(&url, "shop").call_limit(CAP).task("job").connect().expect("valid options");
         let unserved = client.for_queue("unserved").expect("a valid name");
         for what in ["ok", "ok", "ok", "fail", "later"] {
             client.dispatch("job", what).and(unserved.dispatch("job", what)).expect("an id");
@@ -384,6 +385,7 @@ fn each_queue_predicts_its_wait_from_its_own_average() {
     quick.dispatch("job", &()).and(slow.dispatch("job", &())).expect("an id");
     let job = |context: &Context, (): ()| context.sleep(Duration::from_millis(20));
     let runner = TaskRunner::builder(server.url(), "shop")
+        .call_limit(CAP)
         .add_queue("slow")
         .task("job", job)
         .start()

@@ -27,7 +27,7 @@ impl Shop {
     }
 
     fn instance(&self) -> Builder {
-        TaskRunner::builder(self.0.url(), "shop").add_queue("urgent")
+        TaskRunner::builder(self.0.url(), "shop").call_limit(CAP).add_queue("urgent")
     }
 
     fn shell(&self, script: &str) -> Running {

@@ -94,8 +94,10 @@ fn an_instance_serves_only_its_queues_and_retries_stay_in_theirs() {
     let server = Server::start();
     NAMES.iter().for_each(|queue| fill(&server.url(), queue, 1));
     let (ran, runs) = unbounded();
-    let builder =
-        TaskRunner::builder(server.url(), "shop").queue(Queue::default().weight(0)).add_queue("bulk");
+    let builder = TaskRunner::builder(server.url(), "shop")
+        .call_limit(CAP)
+        .queue(Queue::default().weight(0))
+        .add_queue("bulk");
     let builder =
         builder.task(Task::new("note").retries(1).backoff(|_| Duration::ZERO), move |_, queue: String| {
             ran.send(queue).ok();

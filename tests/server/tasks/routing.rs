@@ -56,9 +56,10 @@ fn length(client: &Client, queue: &str) -> u64 {
 #[test]
 fn every_kind_of_dispatch_reaches_a_queue_that_nobody_serves() {
     on_a_server_and_a_cluster(|url| {
-        let (_leader, runs) = lead(TaskRunner::builder(url, "shop"));
+        let (_leader, runs) = lead(TaskRunner::builder(url, "shop").call_limit(CAP));
         let task = note().queue("bulk");
-        let client = Client::builder(url, "shop").task(&task).connect().expect("valid options");
+        let client =
+            Client::builder(url, "shop").call_limit(CAP).task(&task).connect().expect("valid options");
         task.dispatch(&client, &1).and(client.dispatch("note", &2)).expect("dispatched");
         task.dispatch_after(&client, &3, Duration::ZERO)
             .and(client.dispatch_at("note", &4, UNIX_EPOCH))
@@ -78,7 +79,7 @@ fn headers_survive_a_delay_a_retry_and_a_requeue() {
         let task =
             Task::<u32>::new("fail").unique_by(HOUR, u32::to_string).retries(1).backoff(|_| Duration::ZERO);
         let (ran, runs) = unbounded();
-        let (runner, _) = lead(TaskRunner::builder(url, "shop").add_queue("bulk").task(
+        let (runner, _) = lead(TaskRunner::builder(url, "shop").call_limit(CAP).add_queue("bulk").task(
             &task,
             move |context: &Context, _| {
                 ran.send(context.header("retry").map(str::to_owned)).ok();
@@ -142,8 +143,11 @@ fn cancelling_never_guesses_the_queue() {
 fn a_delayed_task_is_unique_in_its_queue_even_if_the_leader_does_not_know_it() {
     on_a_server_and_a_cluster(|url| {
         let (told, errors) = unbounded();
-        let _leader =
-            lead(TaskRunner::builder(url, "shop").on_error(move |error| _ = told.send(error.kind())));
+        let _leader = lead(
+            TaskRunner::builder(url, "shop")
+                .call_limit(CAP)
+                .on_error(move |error| _ = told.send(error.kind())),
+        );
         let (client, task) =
             (connect(url, "shop"), Task::<u32>::new("report").unique_by(HOUR, u32::to_string));
         task.prepare(&client).queue("other").send(&1).expect("dispatched");
@@ -176,12 +180,15 @@ fn runners_with_different_main_queues_each_get_their_delayed_and_periodic_tasks(
     on_a_server_and_a_cluster(|url| {
         let [a, b] = ["a", "b"].map(|name| Queue::new("app", name));
         // Before any runner has registered, this task goes to the shared set.
-        let early = Client::builder(url, "shop").queue(b.clone()).connect().expect("valid options");
+        let early =
+            Client::builder(url, "shop").call_limit(CAP).queue(b.clone()).connect().expect("valid options");
         note().dispatch_at(&early, &1, UNIX_EPOCH).expect("dispatched");
-        let (first, first_runs) = lead(TaskRunner::builder(url, "shop").queue(a));
+        let (first, first_runs) = lead(TaskRunner::builder(url, "shop").call_limit(CAP).queue(a));
         let (tick, ticks) = unbounded();
-        let second =
-            TaskRunner::builder(url, "shop").queue(b).task("tick", move |_: &Context, (): ()| tick.send(()));
+        let second = TaskRunner::builder(url, "shop")
+            .call_limit(CAP)
+            .queue(b)
+            .task("tick", move |_: &Context, (): ()| tick.send(()));
         let (second, second_runs) =
             start(second.periodic("tick", &(), Schedule::every(Duration::from_secs(1))));
         assert_eq!((second_runs.recv_timeout(CAP), ticks.recv_timeout(CAP)), (Ok(1), Ok(())));
@@ -250,7 +257,8 @@ fn a_delayed_task_of_an_older_producer_goes_to_the_main_queue_under_a_specialize
     ] {
         let server = Server::start();
         server.command(trace);
-        let _leader = lead(TaskRunner::builder(server.url(), "shop").queue(main).add_queue("urgent"));
+        let _leader =
+            lead(TaskRunner::builder(server.url(), "shop").call_limit(CAP).queue(main).add_queue("urgent"));
         becomes(1, || server.command(&["HEXISTS", REGISTRY, "urgent"]).int());
         server.command(&[
             "ZADD",
@@ -268,6 +276,7 @@ fn a_leader_moves_the_retries_of_other_queues_and_prunes_each_by_its_own_retenti
     let server = Server::start();
     let keeping = |count| {
         TaskRunner::builder(server.url(), "shop")
+            .call_limit(CAP)
             .dead_letter_retention(Retention::unlimited().max_count(count))
     };
     let task = Task::<u32>::new("fail").backoff(|_| HOUR);
@@ -348,7 +357,7 @@ fn the_registry_survives_a_flush_and_forgets_only_empty_queues() {
     };
     let (client, task) = (connect(&server.url(), "shop"), note().queue("unserved"));
     task.dispatch_at(&client, &1, UNIX_EPOCH).expect("dispatched");
-    let _leader = lead(TaskRunner::builder(server.url(), "shop").add_queue("served"));
+    let _leader = lead(TaskRunner::builder(server.url(), "shop").call_limit(CAP).add_queue("served"));
     becomes(("full queue served unserved".to_owned(), 1), || (names(), length(&client, "unserved")));
     server.command(&["FLUSHALL"]);
     becomes("queue served unserved".to_owned(), names);

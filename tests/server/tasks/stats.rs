@@ -63,8 +63,11 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
     let later = runner.dispatch_after("holds", &(), Duration::from_secs(3600)).expect("it is dispatched");
     let soon = runner.dispatch_after("holds", &(), Duration::from_secs(1800)).expect("it is dispatched");
 
+    // The two failures may be reported one at a time.
+    let has_both_timings =
+        |found: &taskrunner::runner::Stats| found.timings.get("fails").is_some_and(|it| it.count >= 2);
     let found = eventually(CAP, || match runner.stats().expect("it is answered") {
-        found if found.leader.is_some() && found.instances == 1 && !found.timings.is_empty() => Ok(found),
+        found if found.leader.is_some() && found.instances == 1 && has_both_timings(&found) => Ok(found),
         found => Err(format!("{found:?}")),
     });
     assert_eq!((found.length, found.delayed, found.dead_letters, found.workers), (5, 2, 2, 3));
@@ -115,7 +118,7 @@ fn to_count_a_long_queue_that_keeps_its_entries_little_of_it_is_read() {
     }
     admin.command(&["XGROUP", "CREATE", STREAM, &bench.group, "500-0"]);
     admin.command(&["XDEL", STREAM, "700-0"]);
-    let client = Client::builder(bench.server.url(), bench.group.as_str());
+    let client = Client::builder(bench.server.url(), bench.group.as_str()).call_limit(CAP);
     let client = client.queue(bench.queue().delete_on_ack(false)).connect().expect("a good description");
     let found = client.stats().expect("it is answered");
     // What a script has read stays in its memory for a while.
@@ -183,6 +186,7 @@ fn on_a_cluster_the_same_is_told_of_keys_on_different_nodes() {
     let cluster = Cluster::start();
     let group = unique_group("stats-cluster");
     let runner = TaskRunner::builder(cluster.url(), group.as_str())
+        .call_limit(CAP)
         .workers(4)
         .declare("later")
         .start()
@@ -255,7 +259,11 @@ fn the_length_is_right_after_a_failover() {
 fn the_predicted_wait_is_at_least_the_delay_that_tasks_are_seeing() {
     let bench = Bench::new("stats-stuck");
     let (server, group) = (&bench.server, &*bench.group);
-    let client = Client::builder(server.url(), group).queue(bench.queue()).connect().expect("valid options");
+    let client = Client::builder(server.url(), group)
+        .call_limit(CAP)
+        .queue(bench.queue())
+        .connect()
+        .expect("valid options");
     let now = || server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds") * 1000;
     let ids = [3, 2].map(|hours| format!("{}-0", now() - hours * 3_600_000));
     ids.iter().for_each(|id| _ = server.command(&["XADD", STREAM, id, "payload", "{}"]));
@@ -301,7 +309,8 @@ fn an_unreadable_payload_does_not_count_as_a_run() {
     bench.pour(1);
     bench.tells(ErrorKind::Payload, "could not read");
     runner.stop(CAP).expect("it stops");
-    let client = Client::builder(bench.server.url(), &*bench.group).connect().expect("valid options");
+    let client =
+        Client::builder(bench.server.url(), &*bench.group).call_limit(CAP).connect().expect("valid options");
     assert_eq!(client.stats().expect("a reply").timings.get("note"), None);
 }
 

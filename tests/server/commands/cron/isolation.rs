@@ -3,6 +3,7 @@
 use taskrunner::election::RunOutcome::{Interrupted, Succeeded};
 
 use super::*;
+use crate::support::BULK_CAP;
 use crate::support::Proxy;
 
 const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a ticks\n";
@@ -60,7 +61,9 @@ fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
     job.fleet.write("crontab", &(job.fleet.read("crontab") + &busy));
     let proxy = Proxy::to(&job.fleet.server);
     let _machine = job.lead(&["--redis", &proxy.url(), "--ttl", "1h"]);
-    job.fleet.wait_for_lines("out", 60);
+    eventually(BULK_CAP, || {
+        Some(job.fleet.read("out").lines().count()).filter(|count| *count >= 60).ok_or("too few runs")
+    });
     // A start takes several calls, and each would wait 42 s behind all the polls.
     proxy.delay_replies(Duration::from_millis(700));
     job.control("run");

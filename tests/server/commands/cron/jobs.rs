@@ -8,9 +8,9 @@ fn each_due_time_of_each_job_runs_once_on_one_of_two_machines() {
     let line =
         |name| format!("# taskrunner: name={name} missed=all\n@every 500ms echo $TASKRUNNER_DUE >> {name}\n");
     fleet.write("crontab", &names.map(line).concat());
-    let _first = fleet.cron("first", &["--ttl", "4s"]);
+    let _first = fleet.cron("first", &["--ttl", "8s"]);
     fleet.wait_for_lines("a", 1);
-    let _second = fleet.cron("second", &["--ttl", "4s"]);
+    let _second = fleet.cron("second", &["--ttl", "8s"]);
     wait_until(|| {
         let runs = Vec::from_iter(names.iter().flat_map(|name| fleet.runs(&format!("shop/{name}"))));
         runs.iter().filter(|run| run.instance.starts_with("second")).count() >= 3

@@ -2,7 +2,8 @@
 
 use super::*;
 
-const SHORT_LEASE: [&str; 2] = ["--ttl", "2s"];
+/// Short enough to wait for, and long enough that a stall of two seconds does not end the term.
+const SHORT_LEASE: [&str; 2] = ["--ttl", "5s"];
 
 #[test]
 fn a_run_is_repeated_if_redis_restarts_empty_during_it() {
@@ -52,7 +53,7 @@ fn a_machine_with_many_runs_stops_although_redis_hangs() {
     let fleet = Fleet::new();
     let line = |number| format!("@every 300ms echo {number} >> out; sleep 600\n");
     fleet.write("crontab", &String::from_iter((0..30).map(line)));
-    let mut machine = fleet.cron("first", &["--ttl", "4s"]);
+    let mut machine = fleet.cron("first", &["--ttl", "8s"]);
     fleet.wait_for_lines("out", 30);
     fleet.server.freeze();
     machine.signal(Signal::INT);

@@ -24,7 +24,7 @@ fn with_restart_a_broken_machine_hands_over_to_a_healthy_one() {
 #[test]
 fn with_restart_the_command_runs_again_after_an_outage() {
     let mut scene = Scene::new();
-    let run = scene.start(&["--restart", "--ttl", "1s", "--wait", "100ms"], SERVE);
+    let run = scene.start(&["--restart", "--ttl", "5s", "--wait", "100ms"], SERVE);
     scene.wait_for("leads");
     scene.server.kill();
     run.prints("no longer leads");

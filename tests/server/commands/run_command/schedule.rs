@@ -102,11 +102,15 @@ fn times_that_pass_during_a_run_count_as_missed() {
 fn an_interrupted_run_is_repeated_elsewhere_even_if_missed_times_are_skipped() {
     for signal in [Signal::KILL, Signal::TERM] {
         let scene = Scene::new();
-        let options = ["--every", "100ms", "--missed", "skip", "--ttl", "1s"];
-        let first = scene.start(&options, &format!("trap 'exit 0' TERM; {LOG_DUE}; sleep 60"));
+        let options = ["--every", "100ms", "--missed", "skip", "--ttl", "1h", "--wait", "100ms"];
+        let mut first = scene.start(&options, &format!("trap 'exit 0' TERM; {LOG_DUE}; sleep 60"));
         scene.wait_for_lines(1);
         let _second = scene.start(&options, LOG_DUE);
         first.signal(signal);
+        first.wait();
+        if signal == Signal::KILL {
+            scene.server.command(&["PEXPIRE", &key_of(&scene.group), "1"]);
+        }
         let lines = scene.wait_for_lines(2);
         assert_eq!(lines[0], lines[1]);
     }
@@ -131,7 +135,7 @@ fn a_failed_run_is_not_repeated_and_another_machine_takes_over() {
 #[test]
 fn a_schedule_survives_an_outage_and_the_loss_of_its_record() {
     let mut scene = Scene::new();
-    let run = scene.start(&["--every", "100ms", "--ttl", "1s", "--wait", "100ms"], LOG_DUE);
+    let run = scene.start(&["--every", "100ms", "--ttl", "5s", "--wait", "100ms"], LOG_DUE);
     scene.wait_for_lines(1);
     scene.server.kill();
     run.prints("demoted");

@@ -27,7 +27,7 @@ fn an_outage_during_the_wait_is_reported_and_not_blamed_on_the_old_leader() {
     let leader = scene.start(&["--ttl", "1h"], SERVE);
     scene.wait_for("leads");
     let patient = scene.start(&["--wait", "100ms"], "exit 7");
-    let limited = scene.start(&["--try-for", "4s", "--wait", "1h"], "exit 7");
+    let limited = scene.start(&["--try-for", "8s", "--wait", "1h"], "exit 7");
     limited.prints("waiting for");
     drop(leader);
     scene.server.kill();

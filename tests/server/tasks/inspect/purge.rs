@@ -78,7 +78,9 @@ fn a_purge_keeps_the_tasks_and_dead_letters_of_a_group_that_shares_the_stream() 
     shop.server.command(&["XADD", "shop:queue", "*", "payload", "{}", "retry", "2-0 1 audit"]);
     assert_eq!(shop.inspector.purge("queue", &[Waiting, Dead], drop).expect("a purge"), 4);
     assert_eq!([&*ids[0], "1-0", "2-0"].map(|id| shop.state(id)), [None; 3]);
-    let of_group = |group| Client::builder(&*shop.url, group).connect().expect("valid options").inspector();
+    let of_group = |group| {
+        Client::builder(&*shop.url, group).call_limit(CAP).connect().expect("valid options").inspector()
+    };
     let error = of_group("typo").purge("shop:queue", &[Waiting], drop).expect_err("it is not a reader");
     assert!(error.to_string().contains("never read"), "{error}");
     let count =
@@ -115,8 +117,10 @@ fn a_purge_deletes_or_keeps_entries_as_the_runners_would() {
     shop.reaches("queue", &shop.dispatch("job", "die", 1)[0], Dead);
     runner.stop(CAP).expect("it stops");
     shop.server.command(&["XGROUP", "CREATE", "shop:queue", "forgotten", "0"]);
-    let kept =
-        Client::builder(&*shop.url, "shop").queue(Queue::named("log").delete_on_ack(false)).task("job");
+    let kept = Client::builder(&*shop.url, "shop")
+        .call_limit(CAP)
+        .queue(Queue::named("log").delete_on_ack(false))
+        .task("job");
     for (client, left) in [(&shop.client, 0), (&kept.connect().expect("valid options"), 1)] {
         client.dispatch("job", "wait").expect("it is added");
         assert_eq!(client.inspector().purge(client.queue_name(), &[Waiting], drop).expect("a purge"), 1);

@@ -236,7 +236,9 @@ fn limits_need_only_the_documented_permissions() {
         assert_eq!(bench.server.command(&Vec::from_iter(rule.split_whitespace())).text(), "OK");
         bench.server.url().replace("://", &format!("://{user}:password@"))
     };
-    let client = |url| Client::builder(url, &*bench.group).queue(bench.queue()).connect().expect("a client");
+    let client = |url| {
+        Client::builder(url, &*bench.group).call_limit(CAP).queue(bench.queue()).connect().expect("a client")
+    };
     let producer = rights("only dispatches tasks needs `");
     let error = task.dispatch(&client(url("old", producer)), "a0").expect_err("too few permissions");
     assert_eq!(error.kind(), taskrunner::runner::ErrorKind::Permanent);
@@ -245,7 +247,8 @@ fn limits_need_only_the_documented_permissions() {
     ["a1", "a2"].into_iter().for_each(|payload| _ = task.dispatch(&client, payload).expect("dispatched"));
     // The repair is needed, too.
     bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
-    let worker = TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*bench.group);
+    let worker =
+        TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*bench.group).call_limit(CAP);
     let _runner = fleet.start_with(worker, &task);
     fleet.next().fail(Retry::postpone(Duration::from_millis(1)));
     fleet.starts(["a2"]);

@@ -59,6 +59,7 @@ impl Group {
         let runs = self.runs.0.clone();
         let note = move |context: &Context, payload| runs.send((payload, ms(context.due().expect("a time"))));
         TaskRunner::builder(&self.url, "shop")
+            .call_limit(CAP)
             .queue(Queue::new("tests", "queue"))
             .workers(1)
             .task("tick", note)

@@ -51,7 +51,10 @@ fn a_purge_needs_a_named_queue_and_a_confirmation() {
 #[test]
 fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
     let shop = Shop::new();
-    let client = taskrunner::runner::Client::builder(shop.0.url(), "shop").connect().expect("a client");
+    let client = taskrunner::runner::Client::builder(shop.0.url(), "shop")
+        .call_limit(CAP)
+        .connect()
+        .expect("a client");
     let task = Task::<u32>::new("mail").concurrency(1);
     for task in [task.clone(), task.queue("urgent")] {
         assert!(task.dispatch_many(&client, 1..=3).iter().all(Result::is_ok));

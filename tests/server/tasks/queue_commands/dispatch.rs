@@ -80,7 +80,7 @@ fn a_command_with_an_idempotency_key_can_be_repeated() {
 fn a_debounced_task_is_shown_with_its_key_and_its_times() {
     let (shop, hour) = (Shop::new(), Duration::from_secs(3600));
     let task = Task::<u32>::new("sync").coalesce_by(|it| format!("page-{it}")).debounce(hour, 2 * hour);
-    let client = Client::builder(shop.0.url(), "shop").connect().expect("valid options");
+    let client = Client::builder(shop.0.url(), "shop").call_limit(CAP).connect().expect("valid options");
     let show = format!("show {}", task.dispatch(&client, &7).expect("an id"));
     assert_has(
         &shop.text(&show),

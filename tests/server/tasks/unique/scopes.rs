@@ -101,6 +101,7 @@ fn delayed_and_periodic_tasks_run_while_another_group_holds_their_locks() {
         let prod = connect(&url, "prod");
         report().dispatch_after(&prod, "delayed", Duration::ZERO).expect("it is dispatched");
         let _runner = TaskRunner::builder(&url, "prod")
+            .call_limit(CAP)
             .task(report(), move |context: &Context, key: String| {
                 ran.send((is_duplicate(&prod, &key), key)).ok();
                 context.sleep(HOUR)
@@ -123,7 +124,9 @@ fn a_requeued_task_takes_whichever_key_is_free_by_then() {
         let [staging, prod] = ["staging", "prod"].map(|group| connect(&url, group));
         let requeue = || prod.requeue(&DeadLetterFilter::all()).expect("an answer").tasks;
         let fail = || {
-            let builder = TaskRunner::builder(&url, "prod").task(report(), |_: &Context, _| Err("no luck"));
+            let builder = TaskRunner::builder(&url, "prod")
+                .call_limit(CAP)
+                .task(report(), |_: &Context, _| Err("no luck"));
             let runner = builder.start().expect("it starts");
             eventually(CAP, || {
                 (server.command(&["XLEN", "prod:queue"]).int() == 0).then_some(()).ok_or("it waits")

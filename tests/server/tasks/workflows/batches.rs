@@ -150,7 +150,7 @@ fn a_batch_whose_dispatcher_died_expires_and_is_reported() -> TaskResult {
 fn another_group_on_the_stream_does_not_count_towards_a_batch() -> TaskResult {
     let (shop, (note, notes)) = (Shop::new(), unbounded());
     let queue = || Queue::new("shop", "queue").delete_on_ack(false);
-    let audit = TaskRunner::builder(shop.server.url(), "audit").queue(queue());
+    let audit = TaskRunner::builder(shop.server.url(), "audit").call_limit(CAP).queue(queue());
     let audit = audit.task(step(), move |_: &Context, _| note.send(())).start()?;
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(step(), "ok").and(batch.seal())?;
@@ -175,6 +175,7 @@ fn another_groups_follow_ups_do_not_join_a_batch_and_only_its_own_group_runs_the
             _ => act(context, script),
         };
         TaskRunner::builder(shop.server.url(), group)
+            .call_limit(CAP)
             .queue(queue)
             .task(step(), work)
             .task(last(), run_last)

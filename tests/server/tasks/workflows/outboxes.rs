@@ -43,9 +43,9 @@ fn they_are_reported_counted_and_purged() -> TaskResult {
 fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited() -> TaskResult {
     let (shop, unique) = (Shop::new(), Task::<u32>::new("next").unique_by(HOUR, u32::to_string).queue("b"));
     let fan_out = move |context: &Context, ()| (0..600).try_for_each(|number| context.then(&unique, &number));
-    let (proxy, limit) = (Proxy::to(&shop.server), Duration::from_secs(1));
-    // So that forwarding takes many call limits.
-    proxy.delay(Duration::from_millis(1));
+    let (proxy, limit) = (Proxy::to(&shop.server), Duration::from_secs(2));
+    // So that forwarding takes longer than a call limit, and with the wait longer than the 4 s for which a purge waits.
+    proxy.delay(Duration::from_millis(3));
     let runner =
         TaskRunner::builder(shop.url_by(&proxy), "shop").call_limit(limit).task("first", fan_out).start()?;
     Task::<()>::new("first").dispatch(&shop.client, &())?;
@@ -57,7 +57,7 @@ fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited()
     // As if its holder had died.
     let now: u64 = shop.server.command(&["TIME"]).list()[0].text().parse()?;
     shop.server.command(&["HSET", RECORDS, "forwarder", "1"]);
-    shop.server.command(&["ZADD", EXPIRIES, &((now + 3) * 1000).to_string(), "forwarder"]);
+    shop.server.command(&["ZADD", EXPIRIES, &((now + 2) * 1000).to_string(), "forwarder"]);
     let client = Client::builder(shop.url_by(&proxy), "shop").call_limit(limit).connect()?;
     assert_eq!(client.inspector().purge("b", TaskState::QUEUED, drop)?, 600);
     Ok(())
