@@ -410,7 +410,8 @@ fn a_leadership_for_tests_lasts_until_it_steps_down_and_then_wakes_its_work() {
 #[test]
 fn work_that_has_started_keeps_its_term_while_an_earlier_on_demote_is_stuck() {
     let (unblock, blocked) = bounded::<()>(0);
-    let builder = steady(&MemoryStore::new()).ttl(SAFE_TTL).grace_period(8000 * MS);
+    // The first release waits for the safety margin, and the second term must begin within the grace period.
+    let builder = steady(&MemoryStore::new()).safety_margin(1200 * MS).grace_period(8000 * MS);
     let builder = builder.on_demote(move |_| _ = blocked.recv()).lead(|it| Ok(_ = it.lost().recv()));
     let elector = builder.start().expect("good options");
     let first = leads(&elector);

@@ -316,7 +316,7 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
     let client = it.client();
     let runner = TaskRunner::builder(it.url(), it.group.as_str())
         .queue(it.queue.clone())
-        .call_limit(super::CALL_LIMIT)
+        .call_limit(Duration::from_secs(1))
         // Otherwise the first pruning can meet the fault too, and add its own errors.
         .dead_letter_retention(taskrunner::runner::Retention::unlimited())
         .task("note", move |_: &Context, number: u32| note.send(number))
@@ -379,7 +379,7 @@ fn while_the_node_of_a_lock_hangs_all_other_delayed_tasks_are_done_and_its_own_a
     let client = it.client();
     let runner = TaskRunner::builder(it.url(), it.group.as_str())
         .queue(it.queue.clone())
-        .call_limit(super::CALL_LIMIT)
+        .call_limit(Duration::from_secs(1))
         .task("note", move |_: &Context, number: u32| noting.send(number))
         .task(unique(), move |_: &Context, number: u32| uniquely.send(number))
         .start()

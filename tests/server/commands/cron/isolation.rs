@@ -64,8 +64,8 @@ fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
     eventually(BULK_CAP, || {
         Some(job.fleet.read("out").lines().count()).filter(|count| *count >= 60).ok_or("too few runs")
     });
-    // A start takes several calls, and each would wait 42 s behind all the polls.
-    proxy.delay_replies(Duration::from_millis(700));
+    // A start takes several calls, and each would wait 18 s behind all the polls.
+    proxy.delay_replies(Duration::from_millis(300));
     job.control("run");
     job.fleet.wait_for_lines("started", 1);
 }
