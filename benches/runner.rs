@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         [] => rates(),
         [flag] if flag == "--long" => long(10_000_000),
         [flag, tasks] if flag == "--long" => {
-            long(tasks.parse().unwrap_or_else(|_| report::exit_with_usage(USAGE)))
+            long(tasks.parse().unwrap_or_else(|_| report::exit_with_usage(USAGE)));
         }
         _ => report::exit_with_usage(USAGE),
     }
