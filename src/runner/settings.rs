@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::error::Error;
-use super::model::Retention;
+use super::model::{DEFAULT_HUNG_AFTER, Retention};
 use crate::election::model::names::warn_if_odd;
 
 /// A queue: the stream that has its tasks, and how it is used. All instances that serve it need the same reclaim delay
@@ -244,7 +244,7 @@ impl Default for Settings {
             wait_for_replicas: 0,
             max_connections: 8,
             interrupt_after: Duration::ZERO,
-            hung_after: Duration::from_secs(10 * 60),
+            hung_after: DEFAULT_HUNG_AFTER,
             failed_task_tries: 5,
             retention: Retention::DEFAULT,
             long_queue: None,

@@ -83,10 +83,16 @@ pub(crate) fn instance_name(id: &str) -> &str {
 /// An argument for a shell, in quotes if it needs them.
 pub(crate) fn shell_word(argument: &str) -> Cow<'_, str> {
     let is_plain = |character: char| character.is_alphanumeric() || "-_.:/@".contains(character);
-    match !argument.is_empty() && argument.chars().all(is_plain) {
-        true => argument.into(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")).into(),
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        return argument.into();
     }
+    // Copying these from a terminal or a page would change them.
+    let is_unprintable =
+        |character: char| character.is_control() || character.is_whitespace() && character != ' ';
+    if !argument.contains(is_unprintable) {
+        return format!("'{}'", argument.replace('\'', r"'\''")).into();
+    }
+    format!("$'{}'", argument.as_bytes().escape_ascii()).into()
 }
 
 /// An option and its value. After a space, a value that starts with a hyphen would pass for another option.
@@ -122,5 +128,6 @@ mod tests {
     #[test]
     fn a_name_stays_one_word_for_a_shell() {
         assert_eq!(queue_options("a b:-it's; $(x)"), r"--prefix 'a b' --queue='-it'\''s; $(x)'");
+        assert_eq!(shell_word("it's\\\u{85}\r"), r"$'it\'s\\\xc2\x85\r'");
     }
 }

@@ -3,9 +3,9 @@
 use super::monitor::Monitor;
 use crate::election::{self, GroupKind};
 use crate::records;
-use crate::runner::diagnosis::GroupSnapshot;
+use crate::runner::diagnosis::{GroupSnapshot, QueueAction};
 use crate::runner::error::Error;
-use crate::runner::text::{counted, queue_options, shell_option};
+use crate::runner::text::counted;
 
 impl Monitor {
     /// For the command line: deletes the records of a group or of a crontab's job, and lists them in words.
@@ -61,13 +61,9 @@ impl Monitor {
                     .for_queue(&stats.queue)?
                     .with_store(|store, connection| store.return_orphans(connection))?;
             }
-            let purge = format!(
-                "taskrunner queue purge {} {}",
-                shell_option("group", name),
-                queue_options(&stats.queue)
-            );
-            commands.extend((queue.unfinished() > 0).then(|| format!("`{purge}`")));
-            commands.extend((stats.dead_letters > 0).then(|| format!("`{purge} --state dead`")));
+            let purge = |action: QueueAction<'_>| format!("`{}`", action.command(name, &stats.queue));
+            commands.extend((queue.unfinished() > 0).then(|| purge(QueueAction::PurgeQueued)));
+            commands.extend((stats.dead_letters > 0).then(|| purge(QueueAction::PurgeDeadLetters)));
         }
         Ok(if commands.is_empty() {
             String::new()

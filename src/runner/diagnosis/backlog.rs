@@ -1,9 +1,11 @@
 //! Why a queue's tasks wait for a worker.
 
+use super::action::QueueAction;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::runs::{is_expected, is_surely_stuck, with_advice};
+use super::runs::{Pace, pace, with_advice};
 use super::snapshot::HANDOVER;
+use crate::runner::model::LimitInfo;
 use crate::runner::text::{counted, duration, number, task_name};
 
 /// The most fundamental reason only.
@@ -21,7 +23,7 @@ fn paused(queue: &QueueView<'_>) -> Option<Problem> {
             .since(queue.stats.paused_since)
             .cause(format!("{}. Nothing starts until it is resumed.", waiting(queue)))
             .advice("Resume it:")
-            .command(queue.command("resume", None))
+            .command(queue.command(QueueAction::Resume))
     })
 }
 
@@ -56,23 +58,24 @@ fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
     let (stats, runs) = (queue.stats, &queue.details.runs);
     let time = stats.stalled.filter(|_| stats.waiting > 0 && stats.is_stalled())?;
     // The queue's average says little about a kind of task that is always slow.
-    if !runs.is_empty() && runs.iter().all(|run| is_expected(queue, run)) {
+    if !runs.is_empty() && runs.iter().all(|run| pace(queue, run) == Pace::Expected) {
         return None;
     }
     let problem = Problem::warning(ProblemKind::Stalled, format!("{} is stalled", queue.subject))
         .since(queue.ago(time));
     let cause =
         format!("{}, and every worker has been on the same task for {}.", waiting(queue), duration(time));
-    Some(match runs.iter().find(|run| !is_expected(queue, run)) {
+    Some(match runs.iter().find(|run| pace(queue, run) != Pace::Expected) {
         Some(run) => {
             let cause = format!("{cause} One is {} on {}.", task_name(Some(&run.report.task)), run.host);
-            with_advice(queue, run, problem.cause(cause).critical_if(runs.iter().any(is_surely_stuck)))
+            let is_stuck = runs.iter().any(|run| pace(queue, run) == Pace::Stuck);
+            with_advice(queue, run, problem.cause(cause).critical_if(is_stuck))
         }
         None => problem
             .critical_if(true)
             .cause(cause)
             .advice("Add workers, or cancel a task. See what they are running:")
-            .command(queue.command("workers", None)),
+            .command(queue.command(QueueAction::ListWorkers)),
     })
 }
 
@@ -90,11 +93,26 @@ fn growing(queue: &QueueView<'_>) -> Option<Problem> {
         Problem::warning(ProblemKind::Growing, format!("{} is growing", queue.subject)).since(start.start);
     let growth = format!("{}, up from {}", waiting(queue), number(depth));
     Some(match stats.limits.iter().max_by_key(|limit| limit.limited) {
-        Some(limit) if limit.limited > stats.waiting => problem
-            .cause(format!("{growth}. Task {} is limited to {limit}.", task_name(Some(&limit.task))))
-            .advice("Raise that limit, or dispatch fewer of these tasks."),
+        Some(limit) if limit.limited > stats.waiting => held_back(queue, problem, limit, &growth),
         _ => too_few_workers(queue, problem, &growth),
     })
+}
+
+fn held_back(queue: &QueueView<'_>, problem: Problem, limit: &LimitInfo, state: &str) -> Problem {
+    let task = &limit.task;
+    let problem = problem.cause(format!("{state}. Task {} is limited to {limit}.", task_name(Some(task))));
+    let is_serial = limit.period.is_none() && limit.count == 1;
+    let has_failed = queue.details.failing.iter().any(|failing| failing.task.as_ref() == Some(task));
+    if is_serial && has_failed {
+        problem
+            .advice("Its failed tasks keep their turns. Fix the cause, and then retry them:")
+            .command(queue.command(QueueAction::RetryAll { task }))
+    } else if is_serial {
+        // A higher limit would give up their order.
+        problem.advice("Make these tasks quicker, or dispatch fewer of them.")
+    } else {
+        problem.advice("Raise that limit, or dispatch fewer of these tasks.")
+    }
 }
 
 fn too_few_workers(queue: &QueueView<'_>, problem: Problem, state: &str) -> Problem {
@@ -106,7 +124,7 @@ fn too_few_workers(queue: &QueueView<'_>, problem: Problem, state: &str) -> Prob
     problem
         .cause(format!("{state}. That is too much for {}.", counted(queue.stats.queue_workers, "worker")))
         .advice("Add workers or instances. See what they are running:")
-        .command(queue.command("workers", None))
+        .command(queue.command(QueueAction::ListWorkers))
 }
 
 fn waiting(queue: &QueueView<'_>) -> String {

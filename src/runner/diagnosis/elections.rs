@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::action::GroupAction;
 use super::jobs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
@@ -42,7 +43,7 @@ fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let summary = format!("The leader work of group {} keeps failing", group.name());
     let problem = check.problem(ProblemKind::Failing, summary, &check.failing_terms(terms)?, "term");
     let advice = "Fix the cause. A term that lasts clears this. See where it failed:";
-    Some(problem.advice(advice).command(jobs::command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
 /// The election's scripts decide what is unstable, so this is reported when priorities yield. A job is judged by its runs.
@@ -59,7 +60,7 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let advice = "Look for instances that exit and are restarted; a program that is meant to be short should use once_per. \
          A term that lasts clears this. See who has led:";
     let problem = Problem::warning(ProblemKind::Failing, summary).since(terms.first).cause(cause);
-    Some(problem.advice(advice).command(jobs::command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

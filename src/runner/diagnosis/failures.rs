@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
-use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, shell_option, task_name};
+use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
@@ -35,15 +36,21 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
     let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
     let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
     let (example, advice, command) = match (retry, letter) {
-        (Some(task), _) => (&task.error, "retry the tasks without waiting for their backoff", "retry"),
-        (_, Some(letter)) => {
-            (&letter.error, "run the last hour's dead letters again", "dead requeue --newer-than 1h")
-        }
+        (Some(task), _) => (
+            &task.error,
+            "retry the tasks without waiting for their backoff",
+            QueueAction::RetryAll { task: name },
+        ),
+        (_, Some(letter)) => (
+            &letter.error,
+            "run the last hour's dead letters again",
+            QueueAction::Requeue { task: Some(name), newer_than: NEW_DEAD_LETTER },
+        ),
         _ => return Some(problem.advice("Fix the cause. The next success clears this.")),
     };
     // Older releases do not count their errors.
     let error = example.as_deref().filter(|_| streak.error.is_empty()).map_or(&*streak.error, cause);
-    let command = queue.command(&format!("{command} {}", shell_option("task", name)), None);
+    let command = queue.command(command);
     Some(problem.error(error).advice(format!("Fix the cause, and then {advice}:")).command(command))
 }
 
@@ -101,8 +108,8 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
             "Task {} ({name}) has been delivered {deliveries} times. Each earlier instance crashed, froze or was cut off.",
             task.id
         ))
-        .advice("Read the end of their logs. If this task is the cause, cancel it:");
-    Some(problem.command(queue.command("cancel", Some(&task.id))))
+        .advice("Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it becomes a dead letter. See the task:");
+    Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
 }
 
 fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
@@ -157,8 +164,8 @@ fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
                 task_name(task.task.as_deref())
             ))
             .error(task.error.as_deref()?)
-            .advice("Deploy a handler that can read it, or fix its producer and cancel it:");
-    Some(problem.command(queue.command("cancel", Some(&task.id))))
+            .advice("Deploy a handler that can read it, or fix its producer and end it with queue cancel. See its payload:");
+    Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
 }
 
 fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
@@ -170,7 +177,7 @@ fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
             .cause(format!("{total} failed for good. The latest is {name}."))
             .error(cause(letter.error.as_deref().unwrap_or_default()))
             .advice("Fix the cause, and then run those of the last hour again:");
-    Some(problem.command(queue.command("dead requeue --newer-than 1h", None)))
+    Some(problem.command(queue.command(QueueAction::Requeue { task: None, newer_than: NEW_DEAD_LETTER })))
 }
 
 /// During a deploy, tasks may wait a moment for the first new instance.
@@ -181,5 +188,5 @@ fn unhandled(queue: &QueueView<'_>) -> Option<Problem> {
         .since(queue.too_late(task.since)?)
         .cause(format!("No instance can run tasks such as {}.", task_name(task.task.as_deref())))
         .advice("Deploy an instance that registers them, or delete them:");
-    Some(problem.command(queue.command("purge --state unhandled", None)))
+    Some(problem.command(queue.command(QueueAction::PurgeUnhandled)))
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use super::action::GroupAction;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::GroupSnapshot;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::runner::model::{Streak, commonest_error};
-use crate::runner::text::{instance_name, relative, shell_option};
+use crate::runner::text::{instance_name, relative};
 
 /// Leaves time for a takeover with the default ttl of `taskrunner run`.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
@@ -49,7 +50,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let advice = format!(
         "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
     );
-    Some(problem.advice(advice).command(command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
@@ -61,19 +62,18 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
     (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
-        let (advice, action) = match status.schedule {
-            Some(_) => ("If it hangs, give it a timeout. To stop this run:", "job abort"),
-            None => (
-                "If it hangs, add --timeout to its taskrunner run. To stop this run and start it again:",
-                "resign",
-            ),
+        let advice = match status.schedule {
+            Some(_) => "If it hangs, stop this run with taskrunner job abort, and give the job a timeout.",
+            None => {
+                "If it hangs, start it again with taskrunner resign, and add --timeout to its taskrunner run."
+            }
         };
         let problem = if status.job.is_hung { Problem::critical } else { Problem::warning };
         problem(ProblemKind::LongRun, summary)
             .since(run.started_at)
             .cause("No later run can start until it ends.")
-            .advice(advice)
-            .command(command(action, group))
+            .advice(format!("{advice} See how long its runs take:"))
+            .command(GroupAction::ShowHistory.command(group.name()))
     })
 }
 
@@ -114,7 +114,7 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
         Some(leader) => problem
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice("Read that instance's log, or let another one take over:")
-            .command(command("resign", group)),
+            .command(GroupAction::Resign.command(group.name())),
         None => problem
             .cause(format!("It has no leader to start it. {success}"))
             .advice("Start its taskrunner run or taskrunner cron on at least one machine."),
@@ -136,7 +136,7 @@ pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
             .cause("Its due times are skipped.")
             .advice("If that is no longer intended, resume it:"),
     };
-    Some(problem.since(since).command(command("job resume", group)))
+    Some(problem.since(since).command(GroupAction::ResumeJob.command(name)))
 }
 
 /// The machines disagree for a moment in every deploy that changes the job.
@@ -151,10 +151,6 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
         }
     };
     Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
-}
-
-pub(super) fn command(name: &str, group: &GroupSnapshot) -> String {
-    format!("taskrunner {name} {}", shell_option("group", group.name()))
 }
 
 fn running(status: &GroupStatus) -> Option<&RunRecord> {

@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O or reads a clock: the store and the client fill a [`Snapshot`], and every rule is a function of it.
 
+mod action;
 mod backlog;
 mod crontabs;
 mod elections;
@@ -21,6 +22,7 @@ use std::time::Duration;
 pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
+pub(crate) use action::QueueAction;
 pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER};
 pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
 

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::action::{GroupAction, QueueAction};
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::{IdleBatch, STUCK_AFTER};
 use crate::runner::model::{Missed, ScheduleInfo};
-use crate::runner::text::{counted, excerpt, instance_name, number, shell_option, task_name};
+use crate::runner::text::{counted, excerpt, instance_name, number, task_name};
 
 /// How long a dispatcher may take to seal its batch.
 const UNSEALED_FOR: Duration = Duration::from_secs(10 * 60);
@@ -58,7 +59,7 @@ fn stranded(queue: &QueueView<'_>) -> Option<Problem> {
         .since(since)
         .cause(format!("Only {left} are left, which cannot see these: {}.", parts.join(", ")))
         .advice("Start an instance of this version, or hand the tasks over:");
-    Some(problem.command(format!("taskrunner queue hand-over {}", shell_option("group", queue.group))))
+    Some(problem.command(GroupAction::HandOver.command(queue.group)))
 }
 
 /// Instances that have a task declare its limits every second.
@@ -70,8 +71,8 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
         Problem::critical(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
             .since(limit.declared_at)
             .cause(format!("No worker can see the held-back tasks of {}.", task_name(Some(&limit.task))))
-            .advice("Deploy a worker that has this task, or let the tasks past their limits:")
-            .command(queue.command("admit --all", None))
+            .advice("Deploy a worker that has this task, or let the tasks past their limits with queue admit --all. See them:")
+            .command(queue.command(QueueAction::ListLimited { task: &limit.task }))
     })
 }
 
@@ -81,7 +82,7 @@ fn overdue(queue: &QueueView<'_>, what: &str, due: SystemTime) -> Problem {
     let Some(leader) = queue.leader else {
         return problem.cause("There is no leader to move them to the queue.").advice("Start an instance.");
     };
-    let (name, group) = (instance_name(&leader.id), shell_option("group", queue.group));
+    let name = instance_name(&leader.id);
     if queue.is_server_full {
         problem.cause("Redis is full.").advice("Raise maxmemory, or free some memory.")
     } else if queue.is_led_by_go() {
@@ -94,12 +95,12 @@ fn overdue(queue: &QueueView<'_>, what: &str, due: SystemTime) -> Problem {
                 "The leader, {name}, has not moved them. If it is of release 9215a0f, it cannot see them."
             ))
             .advice("Check its version and its log, or move them yourself:")
-            .command(format!("taskrunner queue hand-over {group}"))
+            .command(GroupAction::HandOver.command(queue.group))
     } else {
         problem
             .cause(format!("The leader, {name}, has not moved them to the queue."))
             .advice("Read its log, or let another instance take over:")
-            .command(format!("taskrunner resign {group}"))
+            .command(GroupAction::Resign.command(queue.group))
     }
 }
 
@@ -146,40 +147,46 @@ fn paused_schedule(queue: &QueueView<'_>) -> Option<Problem> {
     let problem = Problem::warning(ProblemKind::PausedSchedule, summary)
         .cause(format!("Schedule {} adds no tasks until it is resumed.", excerpt(&first.name, 200)))
         .advice("Resume it:");
-    Some(problem.command(queue.command("schedules resume", Some(&first.name))))
+    Some(problem.command(queue.command(QueueAction::ResumeSchedule { name: &first.name })))
 }
 
 fn stuck_batch(queue: &QueueView<'_>) -> Option<Problem> {
-    let details = queue.details;
-    let why = |IdleBatch { info, changed_at }: &IdleBatch| {
-        let (idle, ended) = (queue.age(*changed_at), info.succeeded + info.dead + info.cancelled);
-        let left = tasks(info.total.unwrap_or(0).saturating_sub(ended));
-        match info.total {
-            None => (idle >= UNSEALED_FOR && !info.is_cancelled).then(|| {
-                let cause = "was never sealed: its dispatcher may have crashed. Its final task will not run"
-                    .to_owned();
-                (false, cause, "Cancel it, and dispatch it again:")
-            }),
-            Some(_) if details.is_group_idle => (idle >= queue.stuck_after).then(|| {
-                let cause = format!(
-                    "waits for {left} that no queue has: deleted, or ended by Go or an older release"
-                );
-                (true, cause, "Cancel it, which counts them as cancelled and runs its final task:")
-            }),
-            Some(_) => (idle >= IDLE_FOR && details.workflow_delayed.count == 0).then(|| {
-                let cause = format!("waits for {left}, and none has ended for an hour");
-                (false, cause, "Find them with queue list --batch, or cancel them and run its final task:")
-            }),
-        }
+    let mut stuck = queue.details.batches.iter().filter_map(|batch| idle_batch(queue, batch));
+    let mut problem = stuck.next()?;
+    if stuck.next().is_some() {
+        problem.summary = format!("{} has stuck batches", queue.subject);
+    }
+    Some(problem)
+}
+
+fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch) -> Option<Problem> {
+    let id = &*info.id;
+    let idle = queue.age(*changed_at);
+    let summary = format!("{} has a stuck batch", queue.subject);
+    let problem = Problem::warning(ProblemKind::StuckBatch, summary).since(*changed_at);
+
+    let Some(total) = info.total else {
+        return (idle >= UNSEALED_FOR && !info.is_cancelled).then(|| {
+            problem
+                .cause(format!("The batch {id} was never sealed: its dispatcher may have crashed. Its final task will not run."))
+                .advice("If its dispatcher is gone, end it with queue cancel, and dispatch it again. See the batch:")
+                .command(queue.command(QueueAction::Show { id }))
+        });
     };
-    let stuck = Vec::from_iter(details.batches.iter().filter_map(|batch| Some((batch, why(batch)?))));
-    let (batch, (is_critical, cause, advice)) = stuck.first()?;
-    let summary =
-        format!("{} has {}", queue.subject, if stuck.len() == 1 { "a stuck batch" } else { "stuck batches" });
-    let problem = Problem::warning(ProblemKind::StuckBatch, summary)
-        .critical_if(*is_critical)
-        .since(batch.changed_at)
-        .cause(format!("The batch {} {cause}.", batch.info.id))
-        .advice(*advice);
-    Some(problem.command(queue.command("cancel", Some(&batch.info.id))))
+    let left = tasks(total.saturating_sub(info.succeeded + info.dead + info.cancelled));
+    if queue.details.is_group_idle {
+        return (idle >= queue.stuck_after).then(|| {
+            problem
+                .critical_if(true)
+                .cause(format!("The batch {id} waits for {left} that no queue has: deleted, or ended by Go or an older release."))
+                .advice("Cancel it, which counts them as cancelled and runs its final task:")
+                .command(queue.command(QueueAction::CancelLostBatch { id }))
+        });
+    }
+    (idle >= IDLE_FOR && queue.details.workflow_delayed.count == 0).then(|| {
+        problem
+            .cause(format!("The batch {id} waits for {left}, and none has ended for an hour."))
+            .advice("Find them with queue list --batch. To give them up and run its final task, use queue cancel. See the batch:")
+            .command(queue.command(QueueAction::Show { id }))
+    })
 }

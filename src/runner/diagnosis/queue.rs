@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::action::QueueAction;
 use super::outcomes::Check;
 use super::snapshot::QueueDetails;
 use crate::election::Leader;
 use crate::runner::model::Stats;
-use crate::runner::text::{counted, number, queue_options, shell_option, shell_word};
+use crate::runner::text::{counted, number};
 
 pub(super) struct QueueView<'a> {
     pub(super) group: &'a str,
@@ -57,16 +58,8 @@ impl QueueView<'_> {
         self.details.lacks_recent_instance && (self.is_led_by_go() || self.stats.instances > 0)
     }
 
-    /// A command for this queue, perhaps with the id or name of what it acts on.
-    pub(super) fn command(&self, words: &str, argument: Option<&str>) -> String {
-        let (group, queue) = (shell_option("group", self.group), queue_options(&self.stats.queue));
-        match argument {
-            Some(word) if word.starts_with('-') => {
-                format!("taskrunner queue {words} {group} {queue} -- {}", shell_word(word))
-            }
-            Some(word) => format!("taskrunner queue {words} {} {group} {queue}", shell_word(word)),
-            None => format!("taskrunner queue {words} {group} {queue}"),
-        }
+    pub(super) fn command(&self, action: QueueAction<'_>) -> String {
+        action.command(self.group, &self.stats.queue)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::action::GroupAction;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, Snapshot};
-use crate::runner::text::{counted, instance_name, number, relative, shell_option};
+use crate::runner::text::{counted, instance_name, number, relative};
 
 /// An instance is in no list while it pauses after a failed term. This is twice the longest pause with the default `wait`.
 const FAILURE_PAUSE: Duration = Duration::from_secs(120);
@@ -27,7 +28,7 @@ impl Snapshot {
         if !(is_leftover && group.status.exists && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }
-        let command = format!("taskrunner forget {}", shell_option("group", name));
+        let command = GroupAction::Forget.command(name);
         if problem.command.is_some() {
             // The last sentence introduces that other command.
             let at = problem.advice.rfind(". ").map_or(0, |end| end + 2);

@@ -4,6 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+/// The default of [`Builder::hung_after`](crate::runner::Builder::hung_after).
+pub(crate) const DEFAULT_HUNG_AFTER: Duration = Duration::from_secs(10 * 60);
+
 /// How many of the latest samples show a trend.
 const TREND_SAMPLES: usize = 6;
 /// A smaller increase in depth is noise.
@@ -71,6 +74,8 @@ pub(crate) struct LongRun {
     pub(crate) report: RunReport,
     pub(crate) host: String,
     pub(crate) started: SystemTime,
+    /// When it last reported progress or saved a checkpoint. Only a snapshot reads that.
+    pub(crate) progressed_at: Option<SystemTime>,
     /// The last runs of its task, however long ago, if one of them has succeeded.
     pub(crate) usual: Option<TaskHistory>,
 }

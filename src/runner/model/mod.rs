@@ -47,7 +47,7 @@ pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};
 pub(crate) use error_pattern::error_pattern;
 pub(crate) use fields::{Field, Fields};
-pub(crate) use history::{LongRun, RunReport};
+pub(crate) use history::{DEFAULT_HUNG_AFTER, LongRun, RunReport};
 pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{

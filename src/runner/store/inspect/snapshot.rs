@@ -134,7 +134,7 @@ impl QueueStore {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
         }
-        Ok(())
+        self.add_progress_times(connection, &mut details.runs)
     }
 
     /// Reads one task for each kind of failure.

@@ -163,6 +163,7 @@ impl StoredHistory {
             Some(Vec::from_iter(reports.into_iter().map(|report| LongRun {
                 host: host.to_owned(),
                 started: from_unix_ms(at.saturating_sub(report.age_ms)).unwrap_or(SystemTime::UNIX_EPOCH),
+                progressed_at: None,
                 usual: self.runs_of(&report.task, 0).filter(|runs| runs.succeeded > 0),
                 report,
             })))

@@ -1,15 +1,20 @@
 //! The progress, the checkpoint and the crash record of a task that has not ended.
 
-use redis::{Value, cmd};
+use std::time::Duration;
+
+use redis::{FromRedisValue, Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
-use crate::runner::model::{CrashRecord, Entry, Progress, SavedRun};
+use crate::runner::model::{CrashRecord, Entry, LongRun, Progress, SavedRun, due_time};
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore, Script, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
+
+/// How long `save_run.lua` keeps a record after each write.
+const RUN_RECORD_LASTS: Duration = Duration::from_secs(30 * 86400);
 
 pub(crate) enum RunUpdate {
     /// Only makes sure that the record exists.
@@ -68,6 +73,26 @@ impl QueueStore {
         let reply = reply.map_err(|error| Error::call(format!("read the crashes of task {id}"), error))?;
         let mut numbers = text(&reply).unwrap_or_default().split(' ').flat_map(str::parse);
         Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
+    }
+
+    /// Says when each run last saved anything, which the expiry of its record tells.
+    pub(in crate::runner::store) fn add_progress_times(
+        &self,
+        connection: &mut BoundedConnection,
+        runs: &mut [LongRun],
+    ) -> Result<(), Error> {
+        let key = self.keys.expiries();
+        for runs in runs.chunks_mut(MAX_IDS) {
+            let names = runs.iter().map(|run| RecordName::Run(&run.report.id).to_string());
+            let replies =
+                connection.send_all(&key, names.map(|name| cmd("ZSCORE").arg(&key).arg(name).take()));
+            for (run, reply) in runs.iter_mut().zip(replies) {
+                let reply = reply.map_err(|error| Error::call(format!("read {key:?}"), error))?;
+                let expiry = f64::from_redis_value(reply).ok().and_then(|ms| due_time(ms / 1000.0));
+                run.progressed_at = expiry.and_then(|at| at.checked_sub(RUN_RECORD_LASTS));
+            }
+        }
+        Ok(())
     }
 
     /// Whether a run of this task has saved anything.

@@ -1,0 +1,146 @@
+//! Every command that a problem can suggest, and its command line.
+//!
+//! People paste these without reading the text. So a command touches only what its problem describes, and loses work only
+//! if a fact condemns that work. Where the cause is a guess, the command shows the evidence, and the text offers the choice.
+
+use std::time::Duration;
+
+use crate::runner::text::{queue_options, shell_option, shell_word};
+
+/// What to do about a group.
+#[derive(Clone, Copy)]
+pub(super) enum GroupAction {
+    // These lose nothing.
+    ShowHistory,
+    ResumeJob,
+    Resign,
+    HandOver,
+
+    /// Deletes the history and the schedules. It refuses a group that has an instance or a task.
+    Forget,
+}
+
+/// What to do about one of a group's queues.
+#[derive(Clone, Copy)]
+pub(crate) enum QueueAction<'a> {
+    // These only show the evidence.
+    /// A task or a batch.
+    Show {
+        id: &'a str,
+    },
+    ListWorkers,
+    ListLimited {
+        task: &'a str,
+    },
+
+    // These let work go on.
+    Resume,
+    ResumeSchedule {
+        name: &'a str,
+    },
+    Retry {
+        id: &'a str,
+    },
+    RetryAll {
+        task: &'a str,
+    },
+    Requeue {
+        task: Option<&'a str>,
+        newer_than: Duration,
+    },
+
+    // These lose work, each for the reason that it states.
+    /// The task has outlasted a `hung_after` that the user has set, and makes no progress.
+    CancelHungTask {
+        id: &'a str,
+    },
+    /// The batch is sealed, and no queue has any of its members. Its final task still runs.
+    CancelLostBatch {
+        id: &'a str,
+    },
+    /// No instance has their handler. Like every purge, it shows what it would delete, and asks for the queue's name.
+    PurgeUnhandled,
+    /// The user has asked to forget the group.
+    PurgeQueued,
+    /// The same.
+    PurgeDeadLetters,
+}
+
+impl GroupAction {
+    pub(super) fn command(self, group: &str) -> String {
+        let words = match self {
+            Self::ShowHistory => "history",
+            Self::ResumeJob => "job resume",
+            Self::Resign => "resign",
+            Self::HandOver => "queue hand-over",
+            Self::Forget => "forget",
+        };
+        format!("taskrunner {words} {}", shell_option("group", group))
+    }
+}
+
+impl QueueAction<'_> {
+    pub(crate) fn command(self, group: &str, queue: &str) -> String {
+        let line = match self {
+            Self::Show { id } => QueueCommand::new("show").argument(id),
+            Self::ListWorkers => QueueCommand::new("workers"),
+            Self::ListLimited { task } => QueueCommand::new("list --state limited").option("task", task),
+            Self::Resume => QueueCommand::new("resume"),
+            Self::ResumeSchedule { name } => QueueCommand::new("schedules resume").argument(name),
+            Self::Retry { id } => QueueCommand::new("retry").argument(id),
+            Self::RetryAll { task } => QueueCommand::new("retry").option("task", task),
+            Self::Requeue { task, newer_than } => {
+                let line = QueueCommand::new("dead requeue").option("newer-than", &age(newer_than));
+                match task {
+                    Some(task) => line.option("task", task),
+                    None => line,
+                }
+            }
+            Self::CancelHungTask { id } | Self::CancelLostBatch { id } => {
+                QueueCommand::new("cancel").argument(id)
+            }
+            Self::PurgeUnhandled => QueueCommand::new("purge --state unhandled"),
+            Self::PurgeQueued => QueueCommand::new("purge"),
+            Self::PurgeDeadLetters => QueueCommand::new("purge --state dead"),
+        };
+        line.for_queue(group, queue)
+    }
+}
+
+/// A `taskrunner queue` command. It quotes all text that comes from users.
+struct QueueCommand<'a> {
+    words: String,
+    argument: Option<&'a str>,
+}
+
+impl<'a> QueueCommand<'a> {
+    fn new(words: &'static str) -> Self {
+        Self { words: format!("taskrunner queue {words}"), argument: None }
+    }
+
+    fn option(self, name: &'static str, value: &str) -> Self {
+        Self { words: format!("{} {}", self.words, shell_option(name, value)), ..self }
+    }
+
+    fn argument(self, argument: &'a str) -> Self {
+        Self { argument: Some(argument), ..self }
+    }
+
+    fn for_queue(self, group: &str, queue: &str) -> String {
+        let Self { words, argument } = self;
+        let target = format!("{} {}", shell_option("group", group), queue_options(queue));
+        match argument {
+            // It would pass for an option.
+            Some(word) if word.starts_with('-') => format!("{words} {target} -- {}", shell_word(word)),
+            Some(word) => format!("{words} {} {target}", shell_word(word)),
+            None => format!("{words} {target}"),
+        }
+    }
+}
+
+/// At least a second, as the command line reads it: `1h` or `5h30m`.
+fn age(age: Duration) -> String {
+    let seconds = age.as_secs().max(1);
+    let parts = [(seconds / 3600, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
+    parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect()
+}
