@@ -63,6 +63,17 @@ impl Client {
         self.with_store(|store, connection| store.count_dead_letters(connection, filter))
     }
 
+    /// For the command line: like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a
+    /// requeue would skip as superseded.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    #[doc(hidden)]
+    pub fn preview_requeue(&self, filter: &DeadLetterFilter) -> Result<(BTreeMap<String, u64>, u64), Error> {
+        self.with_store(|store, connection| store.preview_requeue(connection, filter))
+    }
+
     /// Brings a [summary of the dead letters](crate::guide::lifecycle#group-by-cause) up to date.
     ///
     /// The first call reads every letter, in short steps. Later calls read the new ones, and after a deletion also those

@@ -29,6 +29,7 @@ pub(crate) enum QueueAction<'a> {
         id: &'a str,
     },
     ListWorkers,
+    ListDeadLetters,
     ListLimited {
         task: &'a str,
     },
@@ -45,7 +46,7 @@ pub(crate) enum QueueAction<'a> {
         task: &'a str,
     },
     Requeue {
-        task: Option<&'a str>,
+        task: &'a str,
         newer_than: Duration,
     },
 
@@ -84,17 +85,14 @@ impl QueueAction<'_> {
         let line = match self {
             Self::Show { id } => QueueCommand::new("show").argument(id),
             Self::ListWorkers => QueueCommand::new("workers"),
+            Self::ListDeadLetters => QueueCommand::new("dead list"),
             Self::ListLimited { task } => QueueCommand::new("list --state limited").option("task", task),
             Self::Resume => QueueCommand::new("resume"),
             Self::ResumeSchedule { name } => QueueCommand::new("schedules resume").argument(name),
             Self::Retry { id } => QueueCommand::new("retry").argument(id),
             Self::RetryAll { task } => QueueCommand::new("retry").option("task", task),
             Self::Requeue { task, newer_than } => {
-                let line = QueueCommand::new("dead requeue").option("newer-than", &age(newer_than));
-                match task {
-                    Some(task) => line.option("task", task),
-                    None => line,
-                }
+                QueueCommand::new("dead requeue").option("newer-than", &age(newer_than)).option("task", task)
             }
             Self::CancelHungTask { id } | Self::CancelLostBatch { id } => {
                 QueueCommand::new("cancel").argument(id)

@@ -6,8 +6,9 @@ use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
+use super::snapshot::NewDeadLetters;
 use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
-use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, task_name};
+use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, duration, number, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
@@ -29,29 +30,23 @@ pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
 
 fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
     let retry = queue.details.failing.iter().find(|it| it.task.as_deref() == Some(name));
-    let letter = queue.details.new_dead_letter.as_ref().filter(|it| it.task.as_deref() == Some(name));
-    let is_pending = retry.is_some() || letter.is_some();
+    let dead = queue.details.dead_letters.as_ref().filter(|dead| dead.latest.task.as_deref() == Some(name));
+    let is_pending = retry.is_some() || dead.is_some();
     let streak = streaks.runs.as_ref().filter(|it| queue.check().keeps_failing(it, is_pending))?;
     let share = if streak.last_success > Some(streak.since) { "most runs" } else { "every run" };
     let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
     let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
-    let (example, advice, command) = match (retry, letter) {
-        (Some(task), _) => (
-            &task.error,
-            "retry the tasks without waiting for their backoff",
-            QueueAction::RetryAll { task: name },
-        ),
-        (_, Some(letter)) => (
-            &letter.error,
-            "run the last hour's dead letters again",
-            QueueAction::Requeue { task: Some(name), newer_than: NEW_DEAD_LETTER },
-        ),
-        _ => return Some(problem.advice("Fix the cause. The next success clears this.")),
-    };
     // Older releases do not count their errors.
-    let error = example.as_deref().filter(|_| streak.error.is_empty()).map_or(&*streak.error, cause);
-    let command = queue.command(command);
-    Some(problem.error(error).advice(format!("Fix the cause, and then {advice}:")).command(command))
+    let example = retry.map(|task| &task.error).or(dead.map(|dead| &dead.latest.error));
+    let example = example.and_then(Option::as_deref).filter(|_| streak.error.is_empty());
+    let problem = problem.error(example.map_or(&*streak.error, cause));
+    Some(match (retry, dead) {
+        (Some(_), _) => problem
+            .advice("Fix the cause, and then retry the tasks without waiting for their backoff:")
+            .command(queue.command(QueueAction::RetryAll { task: name })),
+        (None, Some(dead)) => with_requeue(queue, dead, problem),
+        (None, None) => problem.advice("Fix the cause. The next success clears this."),
+    })
 }
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
@@ -169,15 +164,32 @@ fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
 }
 
 fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
-    let letter = queue.details.new_dead_letter.as_ref()?;
-    let (total, name) = (tasks(queue.stats.dead_letters), task_name(letter.task.as_deref()));
+    let dead = queue.details.dead_letters.as_ref()?;
+    let total = tasks(queue.stats.dead_letters);
+    let name = task_name(dead.latest.task.as_deref());
     let problem =
         Problem::warning(ProblemKind::DeadLetters, format!("{} has new dead letters", queue.subject))
-            .since(queue.details.first_new_dead_letter.or(letter.failed_at))
+            .since(dead.since)
             .cause(format!("{total} failed for good. The latest is {name}."))
-            .error(cause(letter.error.as_deref().unwrap_or_default()))
-            .advice("Fix the cause, and then run those of the last hour again:");
-    Some(problem.command(queue.command(QueueAction::Requeue { task: None, newer_than: NEW_DEAD_LETTER })))
+            .error(cause(dead.latest.error.as_deref().unwrap_or_default()));
+    Some(with_requeue(queue, dead, problem))
+}
+
+/// Says how to run the dead letters of one outage again, and no others.
+fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) -> Problem {
+    let (Some(task), Some(outage)) = (&dead.latest.task, dead.outage) else {
+        return problem
+            .advice("Fix the cause, and then choose which to run again with queue dead requeue. See them:")
+            .command(queue.command(QueueAction::ListDeadLetters));
+    };
+    // The letters age until the command is run, so it reaches back as far as it can without meeting an unrelated one.
+    let furthest = Duration::from_secs(queue.age(outage.quiet_since).as_secs() / 60 * 60);
+    let newer_than = furthest.max(queue.age(outage.began));
+    let name = task_name(Some(task));
+    let period = duration(queue.age(outage.began).max(Duration::from_secs(1)));
+    problem
+        .advice(format!("Fix the cause, and then requeue the dead letters of {name} from the last {period}:"))
+        .command(queue.command(QueueAction::Requeue { task, newer_than }))
 }
 
 /// During a deploy, tasks may wait a moment for the first new instance.

@@ -24,7 +24,9 @@ pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
 pub(crate) use action::QueueAction;
 pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER};
-pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
+pub(crate) use snapshot::{
+    Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, STUCK_AFTER, WaitingSet,
+};
 
 use self::outcomes::Check;
 use self::queue::QueueView;

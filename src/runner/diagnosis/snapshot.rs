@@ -110,11 +110,28 @@ pub(crate) struct QueueDetails {
     pub(crate) suspects: Vec<(TaskInfo, u64)>,
     /// The position of the one that the crashes single out.
     pub(crate) culprit: Option<usize>,
-    /// The latest one.
-    pub(crate) new_dead_letter: Option<DeadLetter>,
-    pub(crate) first_new_dead_letter: Option<SystemTime>,
+    pub(crate) dead_letters: Option<NewDeadLetters>,
     /// Its `since` includes the wait of the tasks that it has replaced.
     pub(crate) unhandled: Option<TaskInfo>,
+}
+
+/// The dead letters of the last hour.
+#[derive(Clone, Debug)]
+pub(crate) struct NewDeadLetters {
+    /// The latest that no newer payload has superseded.
+    pub(crate) latest: DeadLetter,
+    /// When the first was given up.
+    pub(crate) since: Option<SystemTime>,
+    /// Of the latest one's task. `None` if a name and an age cannot select just its letters.
+    pub(crate) outage: Option<Outage>,
+}
+
+/// The period in which the tasks of one name have been dying: their streak, or else the time since an hour without a death.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    pub(crate) began: SystemTime,
+    /// None of them has died between this time and `began`.
+    pub(crate) quiet_since: SystemTime,
 }
 
 /// A sorted set of things that wait for their time.

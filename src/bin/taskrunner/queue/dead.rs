@@ -1,6 +1,6 @@
 //! `taskrunner queue dead`: lists, requeues and deletes dead letters.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
 use taskrunner::runner::DeadLetterFilter;
@@ -15,6 +15,8 @@ use crate::json::JsonObject;
 use crate::lines::{Format, one_line};
 use crate::output::CliError;
 use crate::text::counted;
+
+const WHY_SKIPPED: &str = "because a newer task with the same coalescing key has succeeded";
 
 pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), CliError> {
     let DeadListOptions { which, list } = options;
@@ -41,7 +43,9 @@ pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), C
 pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
     if options.dry_run {
-        return dry_run("requeue", &target, options, console);
+        console.begin("counting dead letters");
+        let (tasks, superseded) = target.client.preview_requeue(&filter).map_err(read_error)?;
+        return dry_run(Preview { action: "requeue", tasks, superseded }, &target, options, console);
     }
     console.begin("requeueing dead letters");
     let missing = missing_task_ids(&target, options)?;
@@ -51,7 +55,7 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<
     print_outcome("requeued", done.tasks, json, &target, options, console)?;
     if let (Some(first), Format::Text) = (done.superseded.first(), options.target.format) {
         console.print([format!(
-            "skipped {}, because a newer task with the same coalescing key has succeeded; the first is {first}, and \
+            "skipped {}, {WHY_SKIPPED}; the first is {first}, and \
              --format json lists all; pass their ids to `taskrunner queue dead delete`",
             counted(done.superseded.len(), "dead letter")
         )])?;
@@ -71,7 +75,9 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<
 pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
     if options.dry_run {
-        return dry_run("delete", &target, options, console);
+        console.begin("counting dead letters");
+        let tasks = target.client.count_dead_letters(&filter).map_err(read_error)?;
+        return dry_run(Preview { action: "delete", tasks, superseded: 0 }, &target, options, console);
     }
     console.begin("deleting dead letters");
     let missing = missing_task_ids(&target, options)?;
@@ -80,15 +86,20 @@ pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(
     check_all_found(options, count, &missing)
 }
 
-/// Prints what a command would do, by task.
+/// What a command would do.
+struct Preview {
+    action: &'static str,
+    /// The number of letters, by task.
+    tasks: BTreeMap<String, u64>,
+    superseded: u64,
+}
+
 fn dry_run(
-    action: &str,
+    Preview { action, tasks, superseded }: Preview,
     target: &Target<'_>,
     options: &DeadChangeOptions,
     console: &Console,
 ) -> Result<(), CliError> {
-    console.begin("counting dead letters");
-    let tasks = target.client.count_dead_letters(&options.filter()?).map_err(read_error)?;
     let count = tasks.values().sum::<u64>();
     if options.target.format == Format::Json {
         let object = JsonObject::new("dry_run", action).field("count", count).field("tasks", tasks);
@@ -98,6 +109,9 @@ fn dry_run(
             one_line(&format!("{count:>9}  {}", if task.is_empty() { UNREADABLE } else { task }))
         });
         console.print(iter::once(format!("would {action} {}", counted(count, "dead letter"))).chain(rows))?;
+        if superseded > 0 {
+            console.print([format!("would skip {}, {WHY_SKIPPED}", counted(superseded, "dead letter"))])?;
+        }
     }
     add_notes(target, count == 0, console);
     Ok(())

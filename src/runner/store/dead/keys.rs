@@ -1,4 +1,4 @@
-//! Forgetting the coalescing keys whose dead letters are gone. `coalesce/dead_keys.lua` has what is remembered.
+//! The coalescing keys that have dead letters, and forgetting them. `coalesce/dead_keys.lua` has what is remembered.
 //!
 //! On a cluster, the letters are in another slot. A letter's id is never used again, so the steps need not be atomic.
 
@@ -6,13 +6,37 @@ use redis::cmd;
 
 use crate::redis::CallError;
 use crate::runner::error::Error;
+use crate::runner::model::Entry;
 use crate::runner::store::script::FenceCheck;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, MAX_IDS, QueueStore, Script, script};
+use crate::runner::store::{
+    BoundedConnection, ChoreError, FencedStore, MAX_IDS, QueueStore, Script, is_denied, script,
+};
 
 const FIND_MISSING: Script = script!("dead/find_missing");
+const SUPERSEDED: Script = script!("dead/superseded");
 const FORGET_LETTERS: Script = script!("dead/forget_letters");
 
 impl QueueStore {
+    /// Leaves out the letters that a requeue would skip, unless the user may not read which those are.
+    pub(super) fn without_superseded(
+        &self,
+        connection: &mut BoundedConnection,
+        mut letters: Vec<Entry>,
+    ) -> Result<Vec<Entry>, Error> {
+        if letters.is_empty() {
+            return Ok(letters);
+        }
+        let key = self.keys.dead_keys();
+        let ids = Vec::from_iter(letters.iter().map(|letter| &*letter.id));
+        let superseded: Vec<String> = match connection.query(&key, &SUPERSEDED.eval_with(&[&key], &ids)) {
+            Ok(superseded) => superseded,
+            Err(error) if is_denied(&error) => Vec::new(),
+            Err(error) => return Err(Error::call(format!("read {key:?}"), error)),
+        };
+        letters.retain(|letter| !superseded.iter().any(|id| **id == *letter.id));
+        Ok(letters)
+    }
+
     pub(super) fn forget_letters(
         &self,
         connection: &mut BoundedConnection,

@@ -7,6 +7,7 @@ pub(super) mod add;
 pub(super) mod cluster;
 mod keys;
 pub(super) mod letter;
+mod recent;
 pub(super) mod results;
 pub(super) mod retention;
 pub(super) mod summary;
@@ -60,7 +61,7 @@ impl QueueStore {
     }
 
     /// When the first of the selected tasks was given up.
-    pub(super) fn first_death(
+    fn first_death(
         &self,
         connection: &mut BoundedConnection,
         filter: &DeadLetterFilter,
@@ -90,6 +91,28 @@ impl QueueStore {
                 .for_each(|entry| *counts.entry(task_name(entry).unwrap_or_default()).or_insert(0) += 1);
         }
         Ok(counts)
+    }
+
+    /// Counts the dead letters that a requeue would run by their tasks, and those that it would skip as superseded.
+    pub(crate) fn preview_requeue(
+        &self,
+        connection: &mut BoundedConnection,
+        filter: &DeadLetterFilter,
+    ) -> Result<(BTreeMap<String, u64>, u64), Error> {
+        let mut counts = BTreeMap::new();
+        let mut superseded = 0;
+        let mut parts = DeadLetterParts::begin(connection, &self.keys, filter, false)?;
+        while let Some(mut entries) = parts.next(connection)? {
+            let selected = entries.len();
+            if filter.skips_superseded() {
+                entries = self.without_superseded(connection, entries)?;
+            }
+            superseded += (selected - entries.len()) as u64;
+            for entry in &entries {
+                *counts.entry(task_name(entry).unwrap_or_default()).or_insert(0) += 1;
+            }
+        }
+        Ok((counts, superseded))
     }
 
     /// Deletes dead letters. Returns how many.

@@ -11,9 +11,7 @@ use crate::runner::diagnosis::{
     CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{
-    DeadLetterFilter, HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms,
-};
+use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms};
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{
@@ -177,10 +175,7 @@ impl QueueStore {
             details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
-            // The statistics include other groups that share the stream.
-            let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
-            details.new_dead_letter = self.dead_letters(connection, &own, 1)?.pop();
-            details.first_new_dead_letter = self.first_death(connection, &own)?;
+            details.dead_letters = self.new_dead_letters(connection, &details.streaks)?;
         }
         if stats.unhandled > 0 {
             let tasks = list(connection, TaskQuery::new(TaskState::Unhandled).limit(EXAMPLES))?;

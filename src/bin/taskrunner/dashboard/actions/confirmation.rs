@@ -32,7 +32,8 @@ impl Action {
         let (summary, consequence) = match self {
             Self::Requeue => (
                 format!("Requeue {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
-                "Each task starts again with its first attempt. Later dead letters are not affected.",
+                "Each task starts again with its first attempt. Later dead letters are not affected. A coalescing task is \
+                 skipped if a newer one has succeeded, unless you requeue it by itself.",
             ),
             Self::Delete => (
                 format!("Delete {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
