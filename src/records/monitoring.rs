@@ -40,6 +40,13 @@ pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster
     Roster::read(&mut *lend_records(store).ok()?, lease).ok()?
 }
 
+/// When a machine that has this job in its crontab was last heard of. `None` for any other group.
+pub(crate) fn machine_seen(store: &impl LeaseStore, job: &GroupStatus) -> Option<SystemTime> {
+    let (crontab, _) = job.lease.key.strip_prefix('{')?.split_once("}:shard:")?;
+    let roster = read_roster(store, crontab)?;
+    roster.has_job(job.label()).then_some(roster.seen)
+}
+
 /// Deletes the records of the group or job with this lease key, and those of its shards. Returns how many shards it had, or
 /// `None` if it has met a lease or a member.
 pub(crate) fn forget_records(

@@ -116,6 +116,9 @@ impl Monitor {
         }
         group.add_history(self.store(), name)?;
         if group.status.schedule.is_some() && group.status.kind == Some(GroupKind::Job) {
+            if group.status.lease.leader.is_none() {
+                group.machine_seen = records::machine_seen(self.store(), &group.status);
+            }
             return Ok(());
         }
         let leader = &group.status.lease.leader;
@@ -162,6 +165,7 @@ impl GroupSnapshot {
             failed_shards: Vec::new(),
             roster: None,
             crontab: None,
+            machine_seen: None,
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
-use super::snapshot::{GroupSnapshot, HANDOVER};
-use crate::election::ShardsInspection;
+use super::snapshot::GroupSnapshot;
+use crate::election::{RunOutcome, ShardsInspection};
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
 use crate::runner::text::{counted, excerpt, instance_name};
@@ -14,7 +14,12 @@ use crate::runner::text::{counted, excerpt, instance_name};
 /// A crontab may be empty on purpose, so its warning ends by itself.
 const EMPTIED_LASTS: Duration = Duration::from_secs(24 * 60 * 60);
 
-pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Vec<Problem> {
+pub(super) fn problems(
+    group: &GroupSnapshot,
+    found: &ShardsInspection,
+    all: &[GroupSnapshot],
+    check: Check,
+) -> Vec<Problem> {
     let Some(crontab) = &group.crontab else { return Vec::new() };
     // The entry of a dead machine stays for a while.
     let live = crontab.machines.iter().filter(|machine| found.members.iter().any(|it| it.id == machine.id));
@@ -31,7 +36,7 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
             let is_held =
                 |job: &&CatalogEntry| holders[&*job.line.name].is_some_and(|it| it.id == machine.id);
             let held = Vec::from_iter(mismatch.removed.iter().copied().filter(is_held));
-            problems.extend(stale_machine(group, machine, &held, check));
+            problems.extend(stale_machine(group, machine, &held, all, check));
         }
     }
     // A file that nobody has replaced is about to become the newest.
@@ -52,22 +57,32 @@ fn stale_machine(
     group: &GroupSnapshot,
     machine: &CrontabMachine,
     removed: &[&CatalogEntry],
+    all: &[GroupSnapshot],
     check: Check,
 ) -> Option<Problem> {
     let removed_at = removed.iter().filter_map(|job| job.removed_at).min()?;
     // The deploy may not have reached it yet.
-    if machine.loaded_at < removed_at && check.age(removed_at) < check.stuck_after {
+    let awaits_reload = machine.loaded_at < removed_at;
+    if awaits_reload && check.age(removed_at) < check.stuck_after {
         return None;
     }
+    let has_run = removed.iter().any(|job| has_run_since_removal(group, job, all));
     let name = instance_name(&machine.id);
     let summary =
         format!("Group {} still runs {} on {name}", group.name(), counted(removed.len(), "removed job"));
     Some(
-        Problem::critical(ProblemKind::Disagreement, summary)
+        Problem::warning(ProblemKind::Disagreement, summary)
+            .critical_if(has_run || !awaits_reload)
             .since(removed_at.max(machine.loaded_at))
             .cause(format!("The crontab on {name} is stale: the newest one no longer has {}.", names(removed)))
             .advice(format!("Copy the newest file to {name}, and reload. To roll back, reload the old file on every machine.")),
     )
+}
+
+fn has_run_since_removal(group: &GroupSnapshot, job: &CatalogEntry, all: &[GroupSnapshot]) -> bool {
+    let name = format!("{}/{}", group.name(), job.line.name);
+    let mut runs = all.iter().filter(|other| other.name() == name).flat_map(|other| &other.status.last_run);
+    runs.any(|run| run.outcome != RunOutcome::Skipped && Some(run.started_at) > job.removed_at)
 }
 
 fn missing_jobs(
@@ -77,7 +92,7 @@ fn missing_jobs(
     check: Check,
 ) -> Option<Problem> {
     let seen_at = crontab.machines.iter().filter(|it| crontab.is_newest(&it.file)).map(|it| it.seen_at).max();
-    if missing.is_empty() || seen_at.is_some_and(|at| check.age(at) < HANDOVER.min(check.stuck_after)) {
+    if missing.is_empty() || seen_at.is_some_and(|at| check.age(at) < check.handover()) {
         return None;
     }
     let summary = format!("Group {} has no machine for {}", group.name(), counted(missing.len(), "job"));

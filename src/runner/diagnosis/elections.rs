@@ -23,7 +23,8 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     }
     let failing = failing(group, check);
     // Instances pause after a failed term.
-    let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| failing.is_none()));
+    let is_vacant = failing.is_none() && !group.is_between_leaders(check.handover());
+    let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| is_vacant));
     let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
     [
         jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::action::GroupAction;
-use super::outcomes::Check;
-use super::problem::{Problem, ProblemKind};
+use super::outcomes::{Check, MANY_FAILURES, may_be_chance};
+use super::problem::{Problem, ProblemKind, Severity};
 use super::snapshot::GroupSnapshot;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::runner::model::{Streak, commonest_error};
@@ -14,6 +14,9 @@ use crate::runner::text::{instance_name, relative};
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
+/// Tools start these by themselves, and leave them idle for the next call.
+const AGENTS: [&str; 7] =
+    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
 
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -40,6 +43,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
     let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
+    if is_handled(status, &failed, check) {
+        problem.severity = Severity::Warning;
+    }
     problem.cause += match last.outcome {
         RunOutcome::Running => " It is running again.",
         RunOutcome::Abandoned => " That instance crashed or lost Redis, and nobody is running the job now.",
@@ -51,6 +57,21 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
     );
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// Whether a takeover or a retry is dealing with these failed runs, of which the newest comes first.
+fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool {
+    let [latest, ..] = failed else { return true };
+    let count = failed.len() as u64;
+    if status.schedule.is_some() || latest.due.is_some() {
+        // The last attempt completes its due time.
+        let has_retry = |run: &&RunRecord| run.ended_at.is_some() && run.due > status.last_due;
+        return status.schedule.is_some() && count < MANY_FAILURES && failed.iter().all(has_retry);
+    }
+
+    let has_just_ended = latest.ended_at.is_some_and(|end| check.age(end) < check.handover());
+    let is_taken_over = running(status).is_some() || has_just_ended && !status.standbys.is_empty();
+    is_taken_over && (count == 1 || may_be_chance(count, duration(latest).unwrap_or_default()))
 }
 
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
@@ -88,6 +109,9 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
         }
         detail => {
             let names = detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
+            if are_agents(names) {
+                return None;
+            }
             format!("They outlived its shell, and had to be stopped: {names}.")
         }
     };
@@ -100,6 +124,15 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
             .cause(cause)
             .advice(advice),
     )
+}
+
+/// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
+fn are_agents(names: &str) -> bool {
+    let is_agent = |process: &str| {
+        let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
+        name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
+    };
+    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
 }
 
 pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {

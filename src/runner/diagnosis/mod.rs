@@ -87,13 +87,18 @@ impl Snapshot {
             let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
-                (None, Some(found)) => shards::problems(group, found, check),
+                (None, Some(found)) => shards::problems(group, found, &self.groups, check),
                 (None, None) => elections::problems(group, check),
             };
             let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));
             problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
+
+            // A deploy that stops all instances first leaves tasks behind that may have waited for long.
+            let is_deploy = group.is_between_leaders(check.handover());
             for (queue, read) in &group.queues {
-                problems.extend(of_queue((name, leader), (queue, read), self.stuck_after, is_full));
+                let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
+                problems
+                    .extend(found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers)));
             }
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

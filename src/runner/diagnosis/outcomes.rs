@@ -8,6 +8,7 @@ mod tests;
 use std::time::{Duration, SystemTime};
 
 use super::problem::{Problem, ProblemKind};
+use super::snapshot::HANDOVER;
 use crate::election::{RunOutcome, RunRecord};
 use crate::records::FailedTerms;
 use crate::runner::model::{Streak, commonest_error};
@@ -59,8 +60,7 @@ impl Check {
             last_success: has_recovered.then_some(self.now),
             error: commonest_error(&terms.errors),
         };
-        let may_be_chance = terms.lasted >= LONG_STREAK && terms.count < MIN_SLOW_FAILURES;
-        (!may_be_chance && self.keeps_failing(&streak, false)).then_some(streak)
+        (!may_be_chance(terms.count, terms.lasted) && self.keeps_failing(&streak, false)).then_some(streak)
     }
 
     /// The runs of a command that have failed since its last success. Both lists have the newest first.
@@ -118,9 +118,19 @@ impl Check {
         running_for > self.stuck_after.max(failed_after.saturating_mul(2).min(LONGEST_TRIAL))
     }
 
+    /// How long a deploy or a takeover may leave work unattended.
+    pub(super) fn handover(self) -> Duration {
+        HANDOVER.min(self.stuck_after)
+    }
+
     pub(super) fn age(self, time: SystemTime) -> Duration {
         between(time, self.now)
     }
+}
+
+/// Whether this many failures of work without an end can be unrelated, given how long it ran before the last one.
+pub(super) fn may_be_chance(failures: u64, lasted: Duration) -> bool {
+    lasted >= LONG_STREAK && failures < MIN_SLOW_FAILURES
 }
 
 fn between(from: SystemTime, to: SystemTime) -> Duration {

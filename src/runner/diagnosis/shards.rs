@@ -11,7 +11,13 @@ use crate::runner::text::{counted, excerpt, instance_name};
 /// The commonest error is that of this many shards.
 const COMPARED_ERRORS: usize = 100;
 
-pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Vec<Problem> {
+/// `all` are the groups of the snapshot, among which a crontab has its jobs.
+pub(super) fn problems(
+    group: &GroupSnapshot,
+    found: &ShardsInspection,
+    all: &[GroupSnapshot],
+    check: Check,
+) -> Vec<Problem> {
     let failing = found.members.iter().filter(|member| member.is_failing).map(|member| {
         let summary =
             format!("Work keeps failing on {} in group {}", instance_name(&member.id), group.name());
@@ -24,7 +30,7 @@ pub(super) fn problems(group: &GroupSnapshot, found: &ShardsInspection, check: C
         .into_iter()
         .chain(unheld)
         .chain(failing)
-        .chain(crontabs::problems(group, found, check))
+        .chain(crontabs::problems(group, found, all, check))
         .collect()
 }
 
@@ -47,7 +53,7 @@ fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 
 fn deserted(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (since, cause) = match &group.roster {
-        Some(roster) if check.age(roster.seen) < HANDOVER.min(check.stuck_after) => return None,
+        Some(roster) if check.age(roster.seen) < check.handover() => return None,
         Some(roster) => {
             let end = if roster.is_stopped { "was stopped" } else { "crashed, hung or was cut off" };
             (

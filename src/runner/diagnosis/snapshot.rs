@@ -64,6 +64,8 @@ pub struct GroupSnapshot {
     /// Read only if a sharded group has no members.
     pub(crate) roster: Option<Roster>,
     pub(crate) crontab: Option<CrontabRecord>,
+    /// For a crontab's job without a leader: when a machine that has the job was last heard of.
+    pub(crate) machine_seen: Option<SystemTime>,
 }
 
 /// One queue of a [`GroupSnapshot`].
@@ -179,6 +181,13 @@ impl GroupSnapshot {
     /// What its users call one of its shards.
     pub(crate) fn shard_noun(&self) -> &'static str {
         if self.crontab.is_some() { "job" } else { "shard" }
+    }
+
+    /// Whether its last leader has left so recently that the next one may be about to start.
+    pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
+        let left_at = self.machine_seen.or(self.last_term.as_ref().and_then(|term| term.ended_at));
+        let vacant_for = left_at.map(|at| self.status.now.duration_since(at).unwrap_or_default());
+        self.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < allowed)
     }
 
     /// The group of the crontab that has this job.
