@@ -6,6 +6,7 @@
 
 mod catalog;
 mod edition;
+mod evidence;
 mod leading;
 mod progress;
 mod record;
@@ -17,8 +18,7 @@ mod tests;
 
 pub(super) use self::catalog::{Catalog, Listing};
 pub(super) use self::edition::{Load, LoadedFile};
+pub(super) use self::evidence::{Evidence, FailuresElsewhere, failing_since};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
-pub(super) use self::state::{
-    Decision, DueRun, Evidence, Line, POLL_INTERVAL, Planner, RunResult, failing_since,
-};
+pub(super) use self::state::{Decision, DueRun, Line, POLL_INTERVAL, Planner, RunResult};

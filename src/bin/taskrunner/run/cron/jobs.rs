@@ -20,7 +20,9 @@ use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
 use crate::run::job::Job;
-use crate::run::planner::{Evidence, Line, Listing, Load, NextStep, POLL_INTERVAL, Work, failing_since};
+use crate::run::planner::{
+    Evidence, FailuresElsewhere, Line, Listing, Load, NextStep, POLL_INTERVAL, Work, failing_since,
+};
 use crate::run::protocol::now;
 use crate::run::scheduler::Scheduler;
 use crate::run::signals::Signals;
@@ -56,6 +58,7 @@ pub(super) struct Jobs<'a> {
     finish_by: Option<Duration>,
     /// Whether this machine is failing or stale, and so takes only the jobs that no other does.
     is_last_resort: bool,
+    failures_elsewhere: FailuresElsewhere,
     failed_polls: u32,
     max_running: usize,
     poll_at: Duration,
@@ -108,6 +111,7 @@ impl<'a> Jobs<'a> {
             pending,
             finish_by: None,
             is_last_resort: false,
+            failures_elsewhere: FailuresElsewhere::default(),
             failed_polls,
             max_running,
             poll_at,
@@ -270,6 +274,11 @@ impl<'a> Jobs<'a> {
         for (_, name) in due.into_iter().take(room).take_while(|_| now() < start + ROUND) {
             let slot = self.slots.remove(&name).expect("it was just listed");
             let slot = self.visit(&name, slot);
+            if let SlotState::Idle(scheduler) = &slot.state
+                && let Some(at) = scheduler.planner.failed_elsewhere_at()
+            {
+                self.failures_elsewhere.add(at);
+            }
             self.slots.insert(name, slot);
         }
         Duration::ZERO
@@ -283,7 +292,8 @@ impl<'a> Jobs<'a> {
 
     /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
     fn poll(&mut self) {
-        let since = failing_since(self.slots.values().filter_map(|slot| slot.evidence));
+        let evidence = self.slots.values().filter_map(|slot| slot.evidence);
+        let since = failing_since(evidence, &self.failures_elsewhere);
         let state = match since.is_some() {
             _ if self.is_stopping() => MachineState::Stopping,
             true => MachineState::Failing,

@@ -30,6 +30,8 @@ pub(super) struct Register<'a> {
     disagrees: bool,
     /// Whether a machine had replaced this file when the loads were last read.
     is_replaced: bool,
+    /// Whether any machine has had the newest file since this one started.
+    has_seen_newest: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
 }
@@ -48,6 +50,7 @@ impl<'a> Register<'a> {
             to_retire,
             disagrees,
             is_replaced: false,
+            has_seen_newest: false,
             is_stale: false,
         }
     }
@@ -98,6 +101,9 @@ impl<'a> Register<'a> {
             }
         }
         let is_heartbeat_due = self.renew_entry(&mut record, state);
+        let newest = record.machines.iter().filter(|machine| record.is_newest(&machine.file));
+        let newest_seen_at = newest.map(|machine| machine.seen_at).max();
+        self.has_seen_newest |= self.loaded_at.is_some() && newest_seen_at > self.loaded_at;
         if let Some(failure) = failure {
             record.failures.retain(|it| it.machine != failure.machine);
             record.failures.push(failure);
@@ -167,9 +173,12 @@ impl<'a> Register<'a> {
     }
 
     /// Whether the machines with the newest file have left for good, and nobody has replaced this one.
+    ///
+    /// If they have died, it takes a start after their death to show that, as in the rollback of a canary.
     fn is_successor(&self, record: &CrontabRecord) -> bool {
+        let is_later_start = record.edition.is_some() && !self.has_seen_newest;
         !self.is_replaced
-            && record.is_newest_withdrawn()
+            && (record.is_newest_withdrawn() || is_later_start)
             && !record.machines.iter().any(|it| record.is_newest(&it.file))
     }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::election::RunOutcome;
 
 use super::catalog::Listing;
+use super::evidence::Evidence;
 use super::progress::Progress;
 use super::record::{Change, Pause, Record, Write};
 use crate::timetable::Timetable;
@@ -67,6 +68,7 @@ pub(super) struct Memory {
     pub(super) unrecorded: Option<FinishedRun>,
     pub(super) killed_keepers: u32,
     pub(super) failed_at: Option<SystemTime>,
+    pub(super) failed_elsewhere_at: Option<SystemTime>,
     /// How many successes this machine has seen since its last run.
     pub(super) later_successes: u32,
     /// When the last successful run began here, and when the last one ended on any machine.
@@ -117,26 +119,6 @@ pub(super) struct RunWatch {
     pub(super) reported_at: Option<SystemTime>,
 }
 
-/// What a job says about the health of this machine, with the start of its run here.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Evidence {
-    Succeeded(SystemTime),
-    /// It has succeeded on another machine since.
-    FailedOnlyHere(SystemTime),
-}
-
-/// The first failure, if several jobs have failed only on this machine since its last success. One may just be flaky.
-pub(crate) fn failing_since(jobs: impl Iterator<Item = Evidence> + Clone) -> Option<SystemTime> {
-    let successes =
-        jobs.clone().filter_map(|it| if let Evidence::Succeeded(at) = it { Some(at) } else { None });
-    let since: Option<SystemTime> = successes.max();
-    let failures = jobs.filter_map(|it| match it {
-        Evidence::FailedOnlyHere(at) if Some(at) > since => Some(at),
-        _ => None,
-    });
-    failures.clone().min().filter(|_| failures.count() > 1)
-}
-
 impl Planner {
     pub(crate) fn new(line: Line) -> Self {
         Self { line, memory: Memory::default(), term: TermState::default() }
@@ -161,6 +143,11 @@ impl Planner {
         failure.map(Evidence::FailedOnlyHere).or(succeeded_at.map(Evidence::Succeeded))
     }
 
+    /// When the job last began to fail on another machine. A job that always fails says nothing about later outages.
+    pub(crate) fn failed_elsewhere_at(&self) -> Option<SystemTime> {
+        self.memory.failed_elsewhere_at
+    }
+
     /// Takes note of the record, and restores a pause or its end that Redis has lost.
     pub(super) fn remember(&mut self, record: &Record, effects: &mut Effects) {
         let memory = &mut self.memory;
@@ -173,6 +160,13 @@ impl Planner {
         memory.later_successes =
             memory.later_successes.saturating_add((record.last_success > memory.last_success).into());
         memory.last_success = record.last_success;
+        if let Some(run) = record.last_run
+            && matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
+            && Some(run.started_at) > memory.failed_at
+            && memory.failed_elsewhere_at <= record.last_success
+        {
+            memory.failed_elsewhere_at = Some(run.started_at);
+        }
         memory.failed_at.take_if(|at| {
             memory.later_successes >= AVOID_RUNS && record.last_success > Some(*at + AVOID_FOR)
         });

@@ -177,7 +177,9 @@ fn a_machine_is_failing_once_two_jobs_have_failed_only_there_since_its_last_succ
     let [failure, later] = [0, 1].map(|machine| world.planner(machine).evidence().expect("it has run"));
     let earlier = Evidence::Succeeded(std::time::UNIX_EPOCH);
     let cases = [&[failure][..], &[failure, failure, earlier], &[failure, failure, later]];
-    assert_eq!(cases.map(|jobs| failing_since(jobs.iter().copied()).is_some()), [false, true, false]);
+    let is_failing =
+        |jobs: &[Evidence]| failing_since(jobs.iter().copied(), &FailuresElsewhere::default()).is_some();
+    assert_eq!(cases.map(is_failing), [false, true, false]);
 }
 
 #[test]
@@ -192,6 +194,47 @@ fn a_run_is_expected_to_take_as_long_as_its_history_says_or_else_its_interval() 
             [planned, None].map(|run| world.planner(0).expected_duration(run, &history).as_secs() / 60);
         assert_eq!(minutes, expected);
     }
+}
+
+/// Since when a machine takes itself for broken, given one world for each job.
+fn verdict<'a>(
+    machine: usize,
+    jobs: impl Iterator<Item = &'a World> + Clone,
+) -> Option<std::time::SystemTime> {
+    let planners = jobs.map(|world| world.planner(machine));
+    let mut elsewhere = FailuresElsewhere::default();
+    planners.clone().filter_map(Planner::failed_elsewhere_at).for_each(|at| elsewhere.add(at));
+    failing_since(planners.filter_map(Planner::evidence), &elsewhere)
+}
+
+/// Whether the first machine is blamed for two jobs that fail there at the second due time, and then succeed on another.
+/// A third job runs on a third machine, with these results.
+fn is_blamed_beside(results: [bool; 3]) -> bool {
+    let jobs = [([0, 0, 1], [true, false, true]), ([0, 0, 1], [true, false, true]), ([2; 3], results)];
+    let worlds = jobs.map(|(holders, results)| {
+        let mut world = World::new("2027-01-01T02:00:00Z", Missed::Once, FILE);
+        world.schedules[0] = Schedule::cron("0 3 * * *", "UTC");
+        world.apply([holders[0], 0, 1, 2].map(Event::Visit));
+        for (holder, succeeds) in holders.into_iter().zip(results) {
+            (0..MACHINES).for_each(|machine| world.release((machine, "a")));
+            world.apply([Event::Minutes(60), Event::Visit(holder), Event::End { succeeds }]);
+            world.apply([holder, 0, 1, 2].map(Event::Visit));
+            world.apply([Event::Minutes(23 * 60)]);
+        }
+        world
+    });
+    verdict(0, worlds.iter()).is_some()
+}
+
+#[test]
+fn what_fails_everywhere_is_no_evidence_against_a_machine() {
+    assert!(!is_blamed_beside([true, false, true]));
+    assert!(is_blamed_beside([true; 3]));
+}
+
+#[test]
+fn a_job_that_always_fails_does_not_excuse_a_broken_machine() {
+    assert!(is_blamed_beside([false; 3]));
 }
 
 /// The first machine is broken. Its two jobs return after five successes, in case it has been repaired.
@@ -219,8 +262,8 @@ fn a_broken_machine_is_reported_all_day_after_failing_two_of_six_nightly_jobs() 
             ]);
             world.apply([Event::Minutes(22 * 60), Event::Visit(0), Event::Visit(1), Event::Visit(2)]);
         }
-        let [broken, healthy @ ..] = [0, 1, 2]
-            .map(|machine| failing_since(jobs.iter().filter_map(|(_, it)| it.planner(machine).evidence())));
+        let [broken, healthy @ ..] =
+            [0, 1, 2].map(|machine| verdict(machine, jobs.iter().map(|(_, world)| world)));
         assert_eq!(healthy, [None; 2]);
         (
             failures,
