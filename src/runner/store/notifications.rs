@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::connection::USAGE;
 use super::keys::DelayedSet;
 use super::queue::QueueStore;
+use crate::log;
 use crate::redis::{CallError, PubSubEvent, Subscription};
 use crate::runner::backoff::Backoff;
 use crate::runner::error::Error;
@@ -64,6 +65,7 @@ pub(crate) enum Notification {
     Subscribed,
     /// With the position of its channel.
     Message(usize, String),
+    /// Subscribing has failed.
     Failed(CallError),
     /// Nothing came in time.
     Nothing,
@@ -116,7 +118,7 @@ impl QueueStore {
 
 impl Subscriber {
     /// Calls `handle` at least once in each `interval`, until it returns false or `stop` is set. Reconnects after a
-    /// failure, with a backoff.
+    /// failure, with a backoff. A lost connection, as after a proxy's idle timeout, is no failure unless the next one fails.
     pub(crate) fn listen(
         &mut self,
         stop: &StopSignal,
@@ -124,11 +126,13 @@ impl Subscriber {
         mut handle: impl FnMut(Notification) -> bool,
     ) {
         let mut backoff = Backoff::default();
+        let mut is_subscribed = false;
         while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
             let (mut pause, event) = (Duration::ZERO, self.subscription.next(&self.channels, &deadline));
             let notification = match event {
                 Ok(PubSubEvent::Subscribed) => {
                     backoff.reset();
+                    is_subscribed = true;
                     Notification::Subscribed
                 }
                 Ok(PubSubEvent::Message { channel, payload }) => {
@@ -138,7 +142,12 @@ impl Subscriber {
                 Ok(PubSubEvent::Nothing) => Notification::Nothing,
                 Err(error) => {
                     pause = backoff.next();
-                    Notification::Failed(error)
+                    if std::mem::take(&mut is_subscribed) {
+                        log::debug!("subscribing again: {error}");
+                        Notification::Nothing
+                    } else {
+                        Notification::Failed(error)
+                    }
                 }
             };
             if stop.is_set() || !handle(notification) || !pause.is_zero() && stop.wait(pause) {
