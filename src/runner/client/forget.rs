@@ -26,7 +26,7 @@ impl Monitor {
         }
         let (group, uses) = (&snapshot.groups[0], snapshot.uses_of(name));
         if !uses.is_empty() {
-            return Err(in_use(&(uses.join(", ") + &self.prepare_purges(group)?)));
+            return Err(in_use(&(uses.join(", ") + &purge_advice(group))));
         }
         // A job has no holder during a handover, such as after each failure.
         let lease = &group.status.lease.key;
@@ -49,26 +49,24 @@ impl Monitor {
             counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
         Ok(group.status.exists.then(|| "its history".to_owned()).into_iter().chain(parts).collect())
     }
+}
 
-    /// Says how to delete the tasks of a group that has no instance, and hands back those that a purge would take for running.
-    fn prepare_purges(&self, group: &GroupSnapshot) -> Result<String, Error> {
-        let (queues, mut commands) = (group.queues.values().flatten(), Vec::new());
-        let is_live = group.status.lease.leader.is_some() || queues.clone().any(|it| it.stats.instances > 0);
-        for queue in queues.filter(|_| !is_live) {
-            let (name, stats) = (group.name(), &queue.stats);
-            if stats.running > 0 {
-                self.client(name)?
-                    .for_queue(&stats.queue)?
-                    .with_store(|store, connection| store.return_orphans(connection))?;
-            }
-            let purge = |action: QueueAction<'_>| format!("`{}`", action.command(name, &stats.queue));
-            commands.extend((queue.unfinished() > 0).then(|| purge(QueueAction::PurgeQueued)));
-            commands.extend((stats.dead_letters > 0).then(|| purge(QueueAction::PurgeDeadLetters)));
-        }
-        Ok(if commands.is_empty() {
-            String::new()
-        } else {
-            format!("; to delete its tasks, run {}", commands.join(" and "))
-        })
+/// Says how to delete the tasks of a group that has no instance.
+fn purge_advice(group: &GroupSnapshot) -> String {
+    let queues = group.queues.values().flatten();
+    if group.status.lease.leader.is_some() || queues.clone().any(|queue| queue.stats.instances > 0) {
+        return String::new();
+    }
+    let mut commands = Vec::new();
+    for queue in queues {
+        let purge =
+            |action: QueueAction<'_>| format!("`{}`", action.command(group.name(), &queue.stats.queue));
+        commands.extend((queue.unfinished() > 0).then(|| purge(QueueAction::PurgeQueued)));
+        commands.extend((queue.stats.dead_letters > 0).then(|| purge(QueueAction::PurgeDeadLetters)));
+    }
+    if commands.is_empty() {
+        String::new()
+    } else {
+        format!("; to delete its tasks, run {}", commands.join(" and "))
     }
 }

@@ -162,6 +162,7 @@ impl Inspector {
     ///
     /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Then it also waits for
     /// the instances to hand back their prefetched tasks, and logs a warning with the number that they still hold.
+    /// If the group has no live instance, the tasks that dead ones have held for 5 s count as waiting.
     ///
     /// Other groups that share the stream still run its tasks, unless this group's runners have
     /// [`Queue::delete_on_ack`] on.

@@ -70,6 +70,10 @@ impl Preview {
         let mut counts = Vec::new();
         for &state in TaskState::ALL.iter().filter(|state| states.contains(state)) {
             let count = match state {
+                // Dead instances have left those that count as running.
+                TaskState::Waiting if stats.instances == 0 && stats.leader.is_none() => {
+                    stats.waiting + stats.running
+                }
                 TaskState::Waiting => stats.waiting,
                 TaskState::Limited => stats.limited,
                 TaskState::Unhandled => stats.unhandled,
