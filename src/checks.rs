@@ -147,7 +147,12 @@ impl RedisStore {
     /// Like [`check_settings`](Self::check_settings), for every primary of a cluster. Only the node of `group` has to
     /// answer. Strict mode counts if all these leases use it.
     #[cfg(feature = "runner")]
-    pub(crate) fn check_all_settings(&self, group: &str, leases: &[&str]) -> Result<Vec<Finding>, Error> {
+    pub(crate) fn check_all_settings(
+        &self,
+        group: &str,
+        leases: &[&str],
+        has_queues: bool,
+    ) -> Result<Vec<Finding>, Error> {
         let (group, mut probe) = (Group::new(group)?, Probe::lend(self)?);
         let waker = probe.session().waker();
         let within = |limit| Deadline::new(Instant::now() + limit, &waker);
@@ -166,7 +171,13 @@ impl RedisStore {
         let mut modes = leases.iter().filter_map(|lease| probe.uses_strict_mode(lease, &deadline));
         let is_strict = matters && modes.next() == Some(true) && modes.all(|is_strict| is_strict);
 
-        let mut nodes = infos.iter().map(|info| [write_problems(info), judge(info, is_strict)].concat());
+        let mut nodes = infos.iter().map(|info| {
+            let mut findings = [write_problems(info), judge(info, is_strict)].concat();
+            if has_queues {
+                judge_for_queues(info, &mut findings);
+            }
+            findings
+        });
         let mut findings = nodes.next().unwrap_or_default();
         for finding in nodes.flatten().filter(|finding| finding.advice.is_some()) {
             if !findings.iter().any(|known| known.subject == finding.subject && known.advice.is_some()) {
@@ -192,6 +203,22 @@ impl RedisStore {
             quorum_problem(&group, &probe.info(group.lease(), &deadline).ok()?, configured, counted)
         };
         groups.filter_map(check).collect()
+    }
+}
+
+/// Corrects the findings for a server that has task queues. Strict mode protects only a lease.
+#[cfg(feature = "runner")]
+fn judge_for_queues(info: &str, findings: &mut [Finding]) {
+    for finding in findings {
+        if finding.subject == "persistence" && field(info, "aof_enabled") == Some("0") {
+            let text = "a restart can lose tasks and the lease: the append-only file is off";
+            *finding = Finding::problem("persistence", text, "set appendonly to yes");
+        }
+        if let ("replicas", Some(advice)) = (finding.subject, &mut finding.advice) {
+            finding.text =
+                "a failover can lose the lease and the latest tasks: replicas are a moment behind".into();
+            *advice += " for the lease, and wait_for_replicas for the tasks";
+        }
     }
 }
 

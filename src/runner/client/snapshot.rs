@@ -207,8 +207,13 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
         Some(found) => Some((group.name(), Some(&*found.shards.first()?.name))),
         None => (!is_stopped(group)).then_some((group.name(), None)),
     });
-    let mut server =
-        store.check_all_settings(readable.next().map_or("taskrunner", GroupSnapshot::name), &leases);
+    let has_queues =
+        groups.iter().any(|group| group.status.kind == Some(GroupKind::Queue) || !group.queues.is_empty());
+    let mut server = store.check_all_settings(
+        readable.next().map_or("taskrunner", GroupSnapshot::name),
+        &leases,
+        has_queues,
+    );
     if let Ok(findings) = &mut server {
         findings.extend(store.check_quorums(elections));
     }
