@@ -15,7 +15,7 @@ pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 pub(crate) const CRASHES: u64 = 3;
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
-const NAMED_SUSPECTS: usize = 20;
+pub(crate) const NAMED_SUSPECTS: usize = 20;
 /// Among very many keys, an instance can miss the success between two failures.
 const MIN_KEY_FAILURES: u64 = 5;
 
@@ -100,11 +100,19 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
         .since(task.since)
         .task(&task.id)
         .cause(format!(
-            "Task {} ({name}) has been delivered {deliveries} times. Each earlier instance crashed, froze or was cut off.",
-            task.id
+            "Task {} ({name}) has been delivered {deliveries} times{}. Each earlier instance crashed, froze or was cut off.",
+            task.id,
+            crashes(task)
         ))
         .advice("Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it becomes a dead letter. See the task:");
     Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
+}
+
+/// Whose logs to read. It continues a sentence.
+fn crashes(task: &TaskInfo) -> String {
+    let earlier = task.describe_crashes().map(|crashes| format!(" with {crashes}"));
+    let now = task.host.as_ref().map(|host| format!(", and is now on {host}"));
+    earlier.into_iter().chain(now).collect()
 }
 
 fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
@@ -115,12 +123,12 @@ fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
 fn suspects(queue: &QueueView<'_>) -> Problem {
     let all = &queue.details.suspects;
     let mut names = Vec::from_iter(all.iter().take(NAMED_SUSPECTS).map(|(task, deliveries)| {
-        format!("{} ({}, {deliveries} deliveries)", task.id, task_name(task.task.as_deref()))
+        format!("{} ({}, {deliveries} deliveries){}", task.id, task_name(task.task.as_deref()), crashes(task))
     }));
     names.extend((all.len() > NAMED_SUSPECTS).then(|| format!("and {} more", all.len() - NAMED_SUSPECTS)));
     let summary = format!("{} has {} after repeated crashes", queue.subject, counted(all.len(), "suspect"));
     let cause =
-        format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", "));
+        format!("Several instances crashed, froze or were cut off while they held {}.", names.join("; "));
     let advice = "Any suspect may be healthy, so cancel one only if those instances' logs show that it caused \
                   a crash. A task that keeps crashing becomes a dead letter by itself.";
     let since = all.iter().filter_map(|(task, _)| task.since).min();

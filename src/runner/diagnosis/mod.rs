@@ -23,7 +23,7 @@ pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
 pub(crate) use action::QueueAction;
-pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER};
+pub(crate) use failures::{CRASHES, NAMED_SUSPECTS, NEW_DEAD_LETTER};
 pub(crate) use snapshot::{
     Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, STUCK_AFTER, WaitingSet,
 };

@@ -126,9 +126,27 @@ pub struct TaskInfo {
     pub progress: Option<Progress>,
     /// Its [checkpoint](crate::runner::Context::save_checkpoint) as JSON. Lists omit it.
     pub checkpoint: Option<String>,
+    pub(crate) crashes: u32,
+    /// The hosts of its latest crashes, oldest first. They are recorded once it is a suspect, and lists omit them.
+    pub(crate) crashed_on: Vec<String>,
 }
 
 impl TaskInfo {
+    /// For the command line: how often its instance has died or lost Redis while it held the task, and where.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_crashes(&self) -> Option<String> {
+        let count = match self.crashes {
+            0 => return None,
+            1 => "1 crash".to_owned(),
+            count => format!("{count} crashes"),
+        };
+        if self.crashed_on.is_empty() {
+            return Some(count);
+        }
+        Some(format!("{count}, the latest on {}", self.crashed_on.join(" and then ")))
+    }
+
     /// Its error as a [pattern](super::DeadLetterCause::pattern), which tasks with the same cause share.
     #[must_use]
     pub fn error_pattern(&self) -> Option<String> {

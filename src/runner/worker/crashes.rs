@@ -109,6 +109,7 @@ fn start_suspect(
             return false;
         }
     }
+    save_host(instance, queue, fetched);
     log::warn!(
         "task {} in queue {:?} starts as a suspect after {} crashes, of which another task may be the cause",
         fetched.entry().task_id(),
@@ -116,6 +117,17 @@ fn start_suspect(
         counts.crashes,
     );
     true
+}
+
+/// Only people read this, so a failure changes nothing for the task.
+fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
+    let connection = &mut instance.worker_connection(queue);
+    let saved =
+        queue.store.save_suspect_host(connection, fetched.entry(), &fetched.batch.consumer, &instance.host);
+    instance.note_records(queue);
+    if let Err(error) = saved {
+        log::warn!("{error}");
+    }
 }
 
 /// Whether another suspect may have caused the crashes so far.

@@ -142,6 +142,7 @@ fn rows(task: &TaskInfo) -> Rows {
         ("state", Some(format!("{}{meaning}", task.state))),
         ("limit", limits::reason(task)),
         ("attempts", Some(task.attempts.to_string())),
+        ("crashes", task.describe_crashes()),
         (if task.state == TaskState::Dead { "failed" } else { "enqueued" }, task.since.map(time)),
         ("due", task.due.map(time)),
         ("expires", task.expires_at.map(time)),

@@ -21,6 +21,7 @@ impl InspectedQueue {
         if let TaskLookup::Found(task) = &mut lookup {
             let saved = self.store.read_run(connection, id)?;
             (task.progress, task.checkpoint) = (saved.progress, saved.checkpoint);
+            self.store.add_crashed_hosts(connection, task)?;
             self.store.add_start_times(connection, std::slice::from_mut(&mut **task))?;
         }
         Ok(lookup)

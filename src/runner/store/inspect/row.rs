@@ -156,6 +156,12 @@ impl InspectedQueue {
             batch: entry.tag().batch.map(str::to_owned).or_else(|| Some(entry.finished_batch()?.id)),
             progress: None,
             checkpoint: None,
+            // The last delivery of a task that waits again has crashed too.
+            crashes: entry
+                .counts()
+                .crashes
+                .saturating_add((state == TaskState::Waiting && entry.deliveries > 0).into()),
+            crashed_on: Vec::new(),
         };
         if matches!(state, TaskState::Delayed | TaskState::Dead)
             && let Some(member) = delayed(entry)

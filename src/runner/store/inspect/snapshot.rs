@@ -8,7 +8,7 @@ use redis::cmd;
 
 use crate::election::Leader;
 use crate::runner::diagnosis::{
-    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
+    CRASHES, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms};
@@ -173,6 +173,9 @@ impl QueueStore {
                 .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
             details.suspects = found.collect();
             details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
+            for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
+                self.add_crashed_hosts(connection, task)?;
+            }
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             details.dead_letters = self.new_dead_letters(connection, &details.streaks)?;

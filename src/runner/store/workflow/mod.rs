@@ -14,7 +14,8 @@
 //!   Kept: 7 days.
 //! - `forwarder`: Who is forwarding the outbox. Kept: 3 s.
 //! - `crashes:<task id>`: For a suspect, the number of the last crash before which it met another, and of the last that
-//!   is no evidence against it. Kept: as long as a `run` record.
+//!   is no evidence against it. Then a line for each of its last six starts: the crashes before it, and its host.
+//!   Kept: as long as a `run` record.
 //!
 //! `outbox` has the undelivered messages by number, as MessagePack: a list of number, kind (`task`, `count`, `mark` or
 //! `unmark`), target, lock and batch, and then the body. After a count, `true` says that the source has no member of a

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use redis::{FromRedisValue, Value, cmd};
+use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::records::RecordName;
 use crate::runner::error::Error;
-use crate::runner::model::{CrashRecord, Entry, LongRun, Progress, SavedRun, due_time};
+use crate::runner::model::{
+    CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
+};
 use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore, Script, script};
 
@@ -55,12 +57,32 @@ impl QueueStore {
         consumer: &str,
         record: CrashRecord,
     ) -> Result<(), Error> {
-        let (id, mut eval) = (entry.task_id(), self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream)));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(RecordName::Crashes(id).to_string());
-        let reply = connection.send(&self.keys.stream, eval.arg(record.shared).arg(record.excused));
+        let reply = connection.send(&self.keys.stream, &self.eval_save_crashes(entry, consumer, record));
+        let action = || format!("record that task {} is one of several suspects", entry.task_id());
+        reply.map(drop).map_err(|error| Error::call(action(), error))
+    }
+
+    /// Adds to a suspect's crash record that it starts on this host.
+    pub(crate) fn save_suspect_host(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &Entry,
+        consumer: &str,
+        host: &str,
+    ) -> Result<(), Error> {
+        let mut eval = self.eval_save_crashes(entry, consumer, CrashRecord::default());
+        let reply =
+            connection.send(&self.keys.stream, eval.arg(entry.counts().crashes).arg(host.replace('\n', " ")));
         reply
             .map(drop)
-            .map_err(|error| Error::call(format!("record that task {id} is one of several suspects"), error))
+            .map_err(|error| Error::call(format!("record where task {} starts", entry.task_id()), error))
+    }
+
+    fn eval_save_crashes(&self, entry: &Entry, consumer: &str, record: CrashRecord) -> Cmd {
+        let mut eval = self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer);
+        eval.arg(RecordName::Crashes(entry.task_id()).to_string()).arg(record.shared).arg(record.excused);
+        eval
     }
 
     pub(crate) fn read_crashes(
@@ -68,11 +90,32 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         id: &str,
     ) -> Result<CrashRecord, Error> {
+        let record = self.crash_record(connection, id)?;
+        let mut numbers = record.split(' ').flat_map(str::parse);
+        Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
+    }
+
+    /// Says on which hosts a suspect was running at its latest crashes.
+    pub(in crate::runner::store) fn add_crashed_hosts(
+        &self,
+        connection: &mut BoundedConnection,
+        task: &mut TaskInfo,
+    ) -> Result<(), Error> {
+        if task.crashes > MIN_CRASHES {
+            let record = self.crash_record(connection, &task.id)?;
+            let starts = record.lines().skip(1).filter_map(|line| line.split_once(' '));
+            let crashed = starts
+                .filter(|(earlier, _)| earlier.parse().is_ok_and(|earlier: u32| earlier < task.crashes));
+            task.crashed_on = crashed.map(|(_, host)| host.to_owned()).collect();
+        }
+        Ok(())
+    }
+
+    fn crash_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<String, Error> {
         let key = self.keys.records();
         let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Crashes(id).to_string()));
         let reply = reply.map_err(|error| Error::call(format!("read the crashes of task {id}"), error))?;
-        let mut numbers = text(&reply).unwrap_or_default().split(' ').flat_map(str::parse);
-        Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
+        Ok(text(&reply).unwrap_or_default().to_owned())
     }
 
     /// Says when each run last saved anything, which the expiry of its record tells.
