@@ -1,8 +1,9 @@
 //! Taking a snapshot of a server or of one group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::thread;
 use std::time::Duration;
-use std::{panic, thread};
 
 use super::inspector::Inspector;
 use super::monitor::Monitor;
@@ -24,7 +25,7 @@ const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
 
 impl Monitor {
     /// Reads every group and the server's settings, to find their [problems](Snapshot::problems). A group that cannot be
-    /// read, or is not reached within 5 s, is one of those problems.
+    /// read is one of those problems. Groups in use are read first, and those not reached within 5 s are one warning.
     ///
     /// Redis does not record since when a shard has had no holder. So that a handover is not taken for a problem, the
     /// same monitor has to see the shard unheld in two snapshots that are 10 s apart, and in all between them.
@@ -33,19 +34,30 @@ impl Monitor {
     ///
     /// Those of [`groups`](Self::groups).
     pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
-        let (groups, deadline) = (self.groups()?, Instant::now() + SNAPSHOT_LIMIT);
-        let read = |share: &[GroupStatus]| {
-            Vec::from_iter(share.iter().map(|it| self.read_group(it.clone(), deadline)))
+        let mut groups = Vec::from_iter(self.groups()?.into_iter().map(GroupSnapshot::of));
+        let deadline = Instant::now() + SNAPSHOT_LIMIT;
+        let mut unread = Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished()));
+        // Those that are in use must not wait behind any number of old ones.
+        unread.sort_by_key(|group| !group.may_be_live());
+
+        let helpers = unread.len().min(READERS).saturating_sub(1);
+        let unread = Mutex::new(unread.into_iter());
+        let next = || locked(&unread).next();
+        let read = || {
+            while let Some(group) = next() {
+                if Instant::now() < deadline {
+                    self.complete(group);
+                } else {
+                    group.is_skipped = group.error.is_none();
+                }
+            }
         };
-        let groups = thread::scope(|scope| {
-            let readers = groups.chunks(groups.len().div_ceil(READERS).max(1)).map(|share| {
-                let thread = thread::Builder::new().name("tr-snapshot".to_owned());
-                thread.spawn_scoped(scope, move || read(share)).map_err(|_| share)
-            });
-            Vec::from_iter(Vec::from_iter(readers).into_iter().flat_map(|reader| {
-                // Without another thread, this one has to read them.
-                reader.map_or_else(read, |reader| reader.join().unwrap_or_else(|it| panic::resume_unwind(it)))
-            }))
+        thread::scope(|scope| {
+            for _ in 0..helpers {
+                // If the system refuses a thread, the others read its share.
+                thread::Builder::new().name("tr-snapshot".to_owned()).spawn_scoped(scope, read).ok();
+            }
+            read();
         });
         Ok(with_server(self.store(), groups))
     }
@@ -66,9 +78,9 @@ impl Monitor {
         // An election of the same name is a separate group.
         if status.exists && status.kind != Some(GroupKind::Shards) && records::has_shards(self.store(), group)
         {
-            groups.push(self.read_group(status.as_sharded(), Instant::NEVER));
+            groups.push(self.read_group(status.as_sharded()));
         }
-        groups.insert(0, self.read_group(status, Instant::NEVER));
+        groups.insert(0, self.read_group(status));
         // The shards of a crontab are jobs.
         let shards = groups
             .iter()
@@ -79,24 +91,24 @@ impl Monitor {
         let names = shards.map(|shard| &shard.name).chain(orphans);
         let jobs = names.map(|name| group_status(self.store(), &format!("{group}/{name}")));
         let jobs = jobs.take_while(|job| !job.as_ref().is_ok_and(|job| job.schedule.is_none()));
-        let jobs = jobs
-            .map(|job| Ok(self.read_group(job?, Instant::NEVER)))
-            .collect::<Result<Vec<_>, election::Error>>()?;
+        let jobs = jobs.map(|job| Ok(self.read_group(job?))).collect::<Result<Vec<_>, election::Error>>()?;
         // During a rename, two names lead to one record.
         let mut seen: BTreeSet<String> = BTreeSet::new();
         groups.extend(jobs.into_iter().filter(|job| seen.insert(job.status.lease.key.clone())));
         Ok(with_server(self.store(), groups))
     }
 
-    fn read_group(&self, status: GroupStatus, deadline: Instant) -> GroupSnapshot {
+    fn read_group(&self, status: GroupStatus) -> GroupSnapshot {
         let mut group = GroupSnapshot::of(status);
-        if group.error.is_none() && Instant::now() >= deadline {
-            group.error = Some(format!("the groups before it took more than {SNAPSHOT_LIMIT:?}"));
-        }
-        if let Some(name) = group.status.name.clone().filter(|_| group.error.is_none()) {
-            group.error = self.fill(&name, &mut group).err().map(|error| error.to_string());
-        }
+        self.complete(&mut group);
         group
+    }
+
+    /// Reads what the group's status leaves out, or notes why that has failed.
+    fn complete(&self, group: &mut GroupSnapshot) {
+        if let Some(name) = group.status.name.clone().filter(|_| group.error.is_none()) {
+            group.error = self.fill(&name, group).err().map(|error| error.to_string());
+        }
     }
 
     fn fill(&self, name: &str, group: &mut GroupSnapshot) -> Result<(), Box<dyn std::error::Error>> {
@@ -166,7 +178,29 @@ impl GroupSnapshot {
             roster: None,
             crontab: None,
             machine_seen: None,
+            is_skipped: false,
         }
+    }
+
+    /// Whether it is a job that has succeeded, and that only something outside starts again. Its status says all.
+    fn is_finished(&self) -> bool {
+        let status = &self.status;
+        let has_succeeded = status.last_run.as_ref().is_none_or(|run| run.outcome == RunOutcome::Succeeded);
+        let has_failed_since =
+            status.failed_terms.as_ref().is_some_and(|terms| status.last_success < Some(terms.first));
+        let is_scheduled =
+            status.schedule.is_some() || status.next_due.is_some() || status.paused_since.is_some();
+        status.kind == Some(GroupKind::Job)
+            && !self.may_be_live()
+            && has_succeeded
+            && !has_failed_since
+            && !is_scheduled
+    }
+
+    /// Whether somebody holds its lease, or it can have work that needs none.
+    fn may_be_live(&self) -> bool {
+        self.status.lease.remaining.is_some()
+            || matches!(self.status.kind, Some(GroupKind::Shards | GroupKind::Queue))
     }
 
     /// Reads the history if it can explain why nobody leads, or how the last runs went.
@@ -191,7 +225,9 @@ impl GroupSnapshot {
 }
 
 fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
-    let mut readable = groups.iter().filter(|group| group.error.is_none() && group.status.name.is_some());
+    let mut readable = groups
+        .iter()
+        .filter(|group| group.error.is_none() && !group.is_skipped && group.status.name.is_some());
     let leases = Vec::from_iter(readable.clone().filter_map(|group| match &group.shards {
         Some(found) => found.shards.iter().find(|shard| shard.leader.is_some()).map(|shard| &*shard.key),
         None => Some(&*group.status.lease.key),
@@ -199,7 +235,9 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
     // The settings of a group that was shut down may be out of date.
     let is_stopped = |group: &GroupSnapshot| {
         let end: Option<TermEnd> = group.last_term.as_ref().and_then(|term| term.end);
-        group.status.lease.remaining.is_none() && end == Some(TermEnd::Released(Reason::Stopped))
+        let was_stopped =
+            end == Some(TermEnd::Released(Reason::Stopped)) || end.is_none() && group.is_finished();
+        group.status.lease.remaining.is_none() && was_stopped
     };
     // One shard stands for all, since they share their settings and their server.
     let elections = readable.clone().filter_map(|group| match &group.shards {

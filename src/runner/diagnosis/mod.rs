@@ -32,7 +32,7 @@ use self::outcomes::Check;
 use self::queue::QueueView;
 use crate::election::{Finding, Leader};
 use crate::runner::error::Error;
-use crate::runner::text::capitalized;
+use crate::runner::text::{capitalized, counted, number};
 
 impl Snapshot {
     /// Sets how long work may stand still before that is a problem.
@@ -82,7 +82,8 @@ impl Snapshot {
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
-        for group in &self.groups {
+        problems.extend(self.skipped_groups());
+        for group in self.groups.iter().filter(|group| !group.is_skipped) {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
             let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
@@ -103,6 +104,17 @@ impl Snapshot {
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         problems
+    }
+
+    fn skipped_groups(&self) -> Option<Problem> {
+        let skipped = Vec::from_iter(self.groups.iter().filter(|group| group.is_skipped));
+        let first = skipped.first()?.name();
+        let summary = format!("The check did not reach {}", counted(number(skipped.len()), "group"));
+        let cause = format!(
+            "The other groups took all its time, so the problems of these are unknown. The first is {first}."
+        );
+        let advice = "Check one with taskrunner problems --group, and delete those that are gone for good with taskrunner forget.";
+        Some(Problem::warning(ProblemKind::Unreadable, summary).cause(cause).advice(advice))
     }
 }
 

@@ -15,8 +15,8 @@ impl Monitor {
     /// The metrics of all groups, in the Prometheus text format. The guide
     /// [lists them](crate::guide::monitoring#all-groups-on-a-server).
     ///
-    /// If a group's queues or shards cannot be read, or the groups before it have taken 5 s, its `taskrunner_group_up`
-    /// is 0 and the reason is logged.
+    /// If a group's queues or shards cannot be read, its `taskrunner_group_up` is 0 and the reason is logged. It is also 0
+    /// if the groups before it have taken 5 s.
     ///
     /// # Errors
     ///
@@ -44,7 +44,8 @@ impl Monitor {
             if name != previous {
                 pages.push(render(&name, ProblemScrape(take(Some(&name)))));
             }
-            pages.push(render(&name, GroupScrape { group, is_up: error.is_none() }));
+            let is_up = error.is_none() && !group.is_skipped;
+            pages.push(render(&name, GroupScrape { group, is_up }));
             previous = name;
         }
         Ok(join_metrics(pages))

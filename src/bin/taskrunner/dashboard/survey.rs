@@ -62,6 +62,7 @@ pub(crate) fn group_row(group: &GroupSnapshot, problems: &[ProblemRow]) -> Group
     let (tone, label) = match (own, of_group(status, problems).next()) {
         (Some(row), _) => (row.tone, &*row.label),
         (None, Some(row)) => (row.tone, "See queues"),
+        _ if group.is_skipped => (Tone::Neutral, "Not checked"),
         _ if is_sharded || leader.is_some() => (Tone::Good, "OK"),
         _ => (Tone::Neutral, "Idle"),
     };
