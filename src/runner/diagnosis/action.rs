@@ -50,6 +50,9 @@ pub(crate) enum QueueAction<'a> {
         newer_than: Duration,
     },
 
+    // This gives up the limits, so only the text offers it.
+    AdmitAll,
+
     // These lose work, each for the reason that it states.
     /// The task has outlasted a `hung_after` that the user has set, and makes no progress.
     CancelHungTask {
@@ -97,6 +100,7 @@ impl QueueAction<'_> {
             Self::CancelHungTask { id } | Self::CancelLostBatch { id } => {
                 QueueCommand::new("cancel").argument(id)
             }
+            Self::AdmitAll => QueueCommand::new("admit --all"),
             Self::PurgeUnhandled => QueueCommand::new("purge --state unhandled"),
             Self::PurgeQueued => QueueCommand::new("purge"),
             Self::PurgeDeadLetters => QueueCommand::new("purge --state dead"),
