@@ -30,6 +30,8 @@ pub(super) struct Register<'a> {
     disagrees: bool,
     /// Whether a machine had replaced this file when the loads were last read.
     is_replaced: bool,
+    /// Whether the last machine with this name had the newest file.
+    had_newest: bool,
     /// Whether any machine has had the newest file since this one started.
     has_seen_newest: bool,
     /// Whether this machine has started with a file that the group has replaced.
@@ -50,6 +52,7 @@ impl<'a> Register<'a> {
             to_retire,
             disagrees,
             is_replaced: false,
+            had_newest: false,
             has_seen_newest: false,
             is_stale: false,
         }
@@ -138,10 +141,13 @@ impl<'a> Register<'a> {
     /// Makes this machine's file the group's, if it is the newest. Returns whether it has written the record.
     fn record_file(&mut self, record: &mut CrontabRecord, loads: Option<Loads>) -> Result<bool, Error> {
         let mut file = self.file.clone();
+        let name = instance_name(self.shards.id());
         if self.loaded_at.is_none() {
+            let last_file = loads.as_ref().and_then(|loads| loads.last_file(name));
+            self.had_newest = last_file.is_some_and(|last| record.is_newest(last));
             file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
         }
-        if self.is_successor(record) || loads.as_ref().is_some_and(|it| self.has_swapped_file(record, it)) {
+        if self.is_successor(record) || self.has_swapped_file(record) {
             file.load = Some(Load::Reload);
         }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
@@ -150,7 +156,6 @@ impl<'a> Register<'a> {
             (record.edition, record.catalog) = (Some(edition.clone()), Some(catalog.0.clone()));
         }
         let is_outdated = self.is_replaced && !record.is_newest(&file.digest);
-        let name = instance_name(self.shards.id());
         // Redis may have lost this machine's entry.
         let is_news = |last: &str| last != file.digest && self.loaded_at.is_none();
         record.loads = loads.filter(|it| !is_outdated && it.last_file(name).is_none_or(is_news));
@@ -172,22 +177,22 @@ impl<'a> Register<'a> {
         Ok(is_changed)
     }
 
-    /// Whether the machines with the newest file have left for good, and nobody has replaced this one.
-    ///
-    /// If they have died, it takes a start after their death to show that, as in the rollback of a canary.
+    /// Whether the machines with the newest file have left for good, and this file is the one to go back to.
     fn is_successor(&self, record: &CrontabRecord) -> bool {
-        let is_later_start = record.edition.is_some() && !self.has_seen_newest;
-        !self.is_replaced
-            && (record.is_newest_withdrawn() || is_later_start)
-            && !record.machines.iter().any(|it| record.is_newest(&it.file))
+        if record.edition.is_none() || record.machines.iter().any(|it| record.is_newest(&it.file)) {
+            return false;
+        }
+        // If they have died, only a start after their death shows that they are not missed, as when a canary is rolled back.
+        let is_rollback = !self.has_seen_newest && (self.had_newest || !self.is_replaced);
+        is_rollback || record.is_newest_withdrawn() && !self.is_replaced
     }
 
     /// Whether this machine had the newest file before its restart. Then somebody has given it this one, however old.
-    fn has_swapped_file(&self, record: &CrontabRecord, loads: &Loads) -> bool {
+    fn has_swapped_file(&self, record: &CrontabRecord) -> bool {
         let name = instance_name(self.shards.id());
         let staying = record.machines.iter().filter(|it| it.state != MachineState::Stopping);
         self.loaded_at.is_none()
-            && loads.last_file(name).is_some_and(|file| record.is_newest(file))
+            && self.had_newest
             // Another process may have the same name.
             && staying.filter(|it| instance_name(&it.id) == name).count() == 1
     }
