@@ -22,13 +22,13 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         return Vec::new();
     }
     let failing = failing(group, check);
-    // Instances pause after a failed term.
-    let is_vacant = failing.is_none() && !group.is_between_leaders(check.handover());
-    let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| is_vacant));
-    let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
+    // Instances pause after a failed term, and a crontab's jobs record no end of their terms.
+    let has_machine = group.machine_seen.is_some_and(|at| check.age(at) < check.handover());
+    let vacancy = leaderless(group).filter(|_| failing.is_none() && !has_machine);
+    let unattended = jobs::overdue(group).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
     [
         jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),
-        unattended.filter(|_| !is_handover),
+        unattended,
         jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),

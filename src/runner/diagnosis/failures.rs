@@ -104,7 +104,10 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
             task.id,
             crashes(task)
         ))
-        .advice("Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it becomes a dead letter. See the task:");
+        .advice(
+            "Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it \
+             becomes a dead letter. See the task:",
+        );
     Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
 }
 

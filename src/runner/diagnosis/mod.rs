@@ -15,6 +15,8 @@ mod queue;
 mod runs;
 mod shards;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod unused;
 
 use std::time::Duration;
@@ -57,7 +59,9 @@ impl Snapshot {
     /// - The work has failed at least twice, and has gone on for five minutes without a success. For this rule, a
     ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
     ///
-    /// A command runs rarely, so its first failure is enough.
+    /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
+    /// and fewer than ten failures, or while a command without a schedule runs again after one failure, or after two of
+    /// which the second took five minutes.
     ///
     /// | Work | A failure is | Its streak ends with |
     /// |---|---|---|
@@ -73,11 +77,20 @@ impl Snapshot {
     ///
     /// [`stuck_after`](Self::stuck_after) replaces the times marked †.
     ///
+    /// # Suggested commands
+    ///
+    /// Only three lose tasks or records. `queue cancel` is for a run without progress that has outlasted a
+    /// [`hung_after`](crate::runner::Builder::hung_after) below the default, and for a batch whose members are gone.
+    /// `queue purge` asks first, and `forget` refuses a group that has an instance or a task.
+    ///
+    /// A requeue covers one task name, back to the start of its streak, or else to an hour without a dead letter of that
+    /// name. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
+    ///
     /// # Sampling
     ///
     /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
     /// 200 longest runs of each instance and queue, and a queue's next four retries, about 200 schedules and 1,500
-    /// records. Stored results can crowd a batch out of those records.
+    /// records. Stored results can crowd a batch out of those records, and 1,000 superseded dead letters hide earlier ones.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));

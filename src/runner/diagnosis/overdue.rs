@@ -69,10 +69,13 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
         stats.limits.iter().find(|limit| limit.limited > 0 && queue.age(limit.declared_at) >= STUCK_AFTER)?;
     (stats.queue_workers > 0 && !queue.has_only_older_instances()).then(|| {
         let admit = queue.command(QueueAction::AdmitAll);
+        let choice = format!(
+            "Deploy a worker that has this task. If their order and rate no longer matter, run {admit}."
+        );
         Problem::critical(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
             .since(limit.declared_at)
             .cause(format!("No worker can see the held-back tasks of {}.", task_name(Some(&limit.task))))
-            .advice(format!("Deploy a worker that has this task. If their order and rate no longer matter, run {admit}. See them:"))
+            .advice(choice + " See them:")
             .command(queue.command(QueueAction::ListLimited { task: &limit.task }))
     })
 }

@@ -33,7 +33,7 @@ pub struct Problem {
     pub error: Option<String>,
     /// What to do, in whole sentences.
     pub advice: String,
-    /// The command line that the advice refers to, quoted for a shell and without the Redis URL.
+    /// The command line that the advice refers to, quoted for bash and without the Redis URL.
     pub command: Option<String>,
 }
 
@@ -41,9 +41,9 @@ pub struct Problem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Severity {
-    /// It may be intended, or pass by itself.
+    /// It may be intended, has healed, or is being handled.
     Warning,
-    /// Work stands still or fails, and is unlikely to recover by itself.
+    /// Work is not being done, and a person must act.
     Critical,
 }
 
@@ -98,7 +98,7 @@ pub enum ProblemKind {
     Crashing,
     /// A task has become a dead letter.
     DeadLetters,
-    /// A group or a queue cannot be read.
+    /// A group or a queue cannot be read, or the time ran out before some groups were.
     Unreadable,
     /// Redis is full, cannot write to disk, or has an unsafe setting.
     Server,

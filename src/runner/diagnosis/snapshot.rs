@@ -188,8 +188,8 @@ impl GroupSnapshot {
 
     /// Whether its last leader has left so recently that the next one may be about to start.
     pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
-        let left_at = self.machine_seen.or(self.last_term.as_ref().and_then(|term| term.ended_at));
-        let vacant_for = left_at.map(|at| self.status.now.duration_since(at).unwrap_or_default());
+        let left_at = self.last_term.as_ref().and_then(|term| term.ended_at);
+        let vacant_for = left_at.and_then(|at| self.status.now.duration_since(at).ok());
         self.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < allowed)
     }
 

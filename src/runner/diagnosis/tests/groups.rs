@@ -1,0 +1,209 @@
+//! Elections, commands and shards.
+
+use std::time::Duration;
+
+use super::{NOTHING, ago, group, stopped, verdicts};
+use crate::election::RunOutcome::{Failed, Running, Succeeded};
+use crate::election::{
+    GroupKind, RunOutcome, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
+};
+use crate::records::{FailedTerms, Roster};
+use crate::runner::diagnosis::GroupSnapshot;
+
+const FAILED: [&str; 1] = ["critical job_failed: history"];
+const HANDLED: [&str; 1] = ["warning job_failed: history"];
+
+/// A command with these runs, the oldest first. Each has its start in seconds ago, and lasts until the next one starts.
+fn command(starts: &[(RunOutcome, u64)]) -> GroupSnapshot {
+    let mut group = group(GroupKind::Job);
+    for (index, &(outcome, start)) in starts.iter().enumerate() {
+        let end = starts.get(index + 1).map_or(0, |(_, next)| *next);
+        let run = RunRecord {
+            instance: "web-1/id".to_owned(),
+            token: 1,
+            due: None,
+            started_at: ago(start),
+            ended_at: (outcome != Running).then(|| ago(end)),
+            outcome,
+            detail: String::new(),
+            output: String::new(),
+            number: index as u64,
+        };
+        group.runs.insert(0, run);
+    }
+    group.status.last_run = group.runs.first().cloned();
+    group
+}
+
+/// The same for an hourly job. The runs are for one due time, which is not complete yet.
+fn scheduled(starts: &[(RunOutcome, u64)]) -> GroupSnapshot {
+    let mut group = command(starts);
+    let due = starts.first().map_or(0, |(_, start)| *start);
+    for run in group.runs.iter_mut().chain(&mut group.status.last_run) {
+        run.due = Some(ago(due));
+    }
+    group.status.schedule = Some("every 1h".to_owned());
+    group.status.last_due = Some(ago(due + 3600));
+    group.status.next_due = Some(ago(0));
+    group
+}
+
+/// Terms that have failed at once, from ten minutes ago until this many seconds ago.
+fn failed_terms(count: u64, last: u64) -> FailedTerms {
+    let leader_since = Some(ago(last - 1));
+    FailedTerms {
+        count,
+        first: ago(600),
+        last: ago(last),
+        lasted: Duration::ZERO,
+        errors: Vec::new(),
+        leader_since,
+    }
+}
+
+/// One member that holds one shard.
+fn sharded() -> GroupSnapshot {
+    let mut group = group(GroupKind::Shards);
+    let leader = group.status.lease.leader.take();
+    let member =
+        ShardMember { id: "web-1/id".to_owned(), is_candidate: true, is_failing: false, known: 1, held: 1 };
+    let shard = ShardInspection { name: "a".to_owned(), key: "key".to_owned(), leader, remaining: None };
+    GroupSnapshot { shards: Some(ShardsInspection { members: vec![member], shards: vec![shard] }), ..group }
+}
+
+#[test]
+fn a_group_has_no_leader_only_once_a_handover_would_be_over() {
+    assert_eq!(verdicts(stopped(group(GroupKind::Election), 10)), ["critical no_leader: forget"]);
+    assert_eq!(verdicts(stopped(group(GroupKind::Election), 9)), NOTHING);
+    assert_eq!(verdicts(stopped(command(&[(Succeeded, 600)]), 500)), NOTHING, "cron starts it again");
+}
+
+#[test]
+fn the_job_of_a_stopped_crontab_gets_the_same_time() {
+    let after = |seconds| {
+        let mut job = GroupSnapshot { machine_seen: Some(ago(seconds)), ..scheduled(&[]) };
+        job.status.lease.leader = None;
+        verdicts(job)
+    };
+    assert_eq!(after(10), ["critical no_leader: forget"]);
+    assert_eq!(after(9), NOTHING);
+}
+
+#[test]
+fn a_service_that_runs_again_is_critical_only_if_it_keeps_crashing() {
+    assert_eq!(verdicts(command(&[(Failed, 2500), (Running, 100)])), HANDLED);
+    assert_eq!(verdicts(command(&[(Failed, 4900), (Failed, 2500), (Running, 100)])), HANDLED);
+    assert_eq!(verdicts(command(&[(Failed, 7300), (Failed, 4900), (Failed, 2500), (Running, 100)])), FAILED);
+    assert_eq!(verdicts(command(&[(Failed, 30), (Failed, 20), (Running, 10)])), FAILED);
+}
+
+#[test]
+fn a_service_that_has_just_crashed_is_critical_unless_a_standby_is_waiting() {
+    let mut crashed = command(&[(Failed, 2400)]);
+    assert_eq!(verdicts(crashed.clone()), FAILED);
+    let standby = Standby {
+        id: "web-2/id".to_owned(),
+        metadata: None,
+        priority: 0,
+        has_failed: false,
+        last_seen: ago(1),
+    };
+    crashed.status.standbys.push(standby);
+    assert_eq!(verdicts(crashed.clone()), HANDLED);
+    crashed.status.now += Duration::from_secs(10);
+    assert_eq!(verdicts(crashed), FAILED, "the standby has not taken over");
+}
+
+#[test]
+fn a_scheduled_run_is_critical_once_no_retry_is_left_or_very_many_have_failed() {
+    let mut job = scheduled(&[(Failed, 120), (Failed, 60)]);
+    assert_eq!(verdicts(job.clone()), HANDLED);
+    job.status.last_due = Some(ago(120));
+    assert_eq!(verdicts(job), FAILED);
+    assert_eq!(verdicts(scheduled(&[(Failed, 60); 10])), FAILED);
+}
+
+#[test]
+fn a_long_run_is_never_aborted_by_the_printed_command() {
+    assert_eq!(verdicts(scheduled(&[(Running, 7000)])), NOTHING);
+    let mut job = scheduled(&[(Running, 7300)]);
+    assert_eq!(verdicts(job.clone()), ["warning long_run: history"]);
+    job.status.job.is_hung = true;
+    assert_eq!(verdicts(job), ["critical long_run: history"]);
+}
+
+#[test]
+fn a_job_is_overdue_once_a_takeover_would_have_started_it() {
+    let late_by = |seconds| {
+        let mut job = scheduled(&[]);
+        job.status.next_due = Some(ago(seconds));
+        verdicts(job)
+    };
+    assert_eq!(late_by(30), ["critical overdue: resign"]);
+    assert_eq!(late_by(20), NOTHING);
+}
+
+#[test]
+fn an_agent_that_a_job_leaves_behind_is_no_lost_work() {
+    let leaving = |names: &str| {
+        let mut job = scheduled(&[(Succeeded, 60)]);
+        let run = job.status.last_run.as_mut().expect("it has run");
+        run.detail = format!("exit status 0{}: {names}", RunRecord::LEFTOVERS);
+        verdicts(job)
+    };
+    assert_eq!(leaving(r#""gpg-agent" (pid 7), "dirmngr" (pid 8)"#), NOTHING);
+    assert_eq!(leaving(r#""ssh-agent" (pid 7); dropped 2 lines"#), NOTHING);
+    for names in
+        [r#""gpg-agent" (pid 7), "rsync" (pid 8)"#, r#""gpg-agent" (pid 7) and 2 more"#, "names unknown"]
+    {
+        assert_eq!(leaving(names), ["warning leftover_processes"], "{names}");
+    }
+}
+
+#[test]
+fn machines_may_disagree_for_the_length_of_a_deploy() {
+    let after = |seconds| {
+        let mut job = scheduled(&[]);
+        job.status.disagreement = Some((ago(seconds), "web-2 has another command".to_owned()));
+        verdicts(job)
+    };
+    assert_eq!(after(110), ["warning disagreement"]);
+    assert_eq!(after(50), NOTHING);
+}
+
+#[test]
+fn leader_work_and_shards_stop_failing_once_a_term_has_lasted() {
+    let both = |terms: FailedTerms| {
+        let mut election = group(GroupKind::Election);
+        election.status.failed_terms = Some(terms.clone());
+        let shards = GroupSnapshot { failed_shards: vec![("a".to_owned(), terms)], ..sharded() };
+        [verdicts(election), verdicts(shards)].concat()
+    };
+    assert_eq!(both(failed_terms(20, 5)), ["critical failing: history", "critical failing_shards"]);
+    assert_eq!(both(failed_terms(20, 70)), NOTHING);
+    assert_eq!(both(failed_terms(1, 5)), NOTHING);
+}
+
+#[test]
+fn shards_are_unheld_only_once_a_handover_would_be_over() {
+    let both = |seconds| {
+        let mut free = GroupSnapshot { unheld_since: Some(ago(seconds)), ..sharded() };
+        free.shards.as_mut().expect("it has shards").shards[0].leader = None;
+        let deserted = GroupSnapshot {
+            shards: Some(ShardsInspection { members: Vec::new(), shards: Vec::new() }),
+            roster: Some(Roster { seen: ago(seconds), is_stopped: true, shards: vec!["a".to_owned()] }),
+            ..sharded()
+        };
+        [verdicts(free), verdicts(deserted)].concat()
+    };
+    assert_eq!(both(10), ["critical unheld_shards", "critical unheld_shards: forget"]);
+    assert_eq!(both(9), NOTHING);
+}
+
+#[test]
+fn a_group_that_was_not_reached_is_no_failure_of_redis() {
+    let refused = GroupSnapshot { error: Some("WRONGTYPE".to_owned()), ..group(GroupKind::Election) };
+    assert_eq!(verdicts(refused), ["critical unreadable"]);
+    let skipped = GroupSnapshot { is_skipped: true, ..stopped(group(GroupKind::Election), 60) };
+    assert_eq!(verdicts(skipped), ["warning unreadable"]);
+}
