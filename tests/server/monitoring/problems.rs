@@ -5,8 +5,10 @@ mod gone;
 mod groups;
 mod older;
 mod outputs;
+mod paste;
 mod queues;
 mod restarts;
+mod size;
 
 use std::convert::Infallible;
 use std::process::Command;
@@ -41,7 +43,7 @@ impl Shop {
     /// Runs a command line as a user would paste it. Returns its exit status and both outputs.
     fn shell(&self, line: &str) -> (i32, String, String) {
         let script = format!(r#"taskrunner() {{ "$0" "$@"; }}; {line}"#);
-        let mut shell = Command::new("sh");
+        let mut shell = Command::new("bash");
         shell.args(["-c", &script, env!("CARGO_BIN_EXE_taskrunner")]);
         let output = run(shell.env("REDIS_URL", self.server.url()).env_remove("RUST_LOG"));
         let [out, err] =
@@ -85,6 +87,48 @@ impl Shop {
         let line = format!("{} {more_options}", problem["command"].as_str().expect("a command"));
         let (status, _, err) = self.shell(&line);
         assert_eq!(status, 0, "{line}: {err}");
+    }
+
+    /// Runs every command that the text prints, until the commands stop changing. Returns the problems that are left.
+    #[track_caller]
+    fn paste_everything(&self) -> Vec<Value> {
+        let mut pasted = Vec::new();
+        for _ in 0..20 {
+            let (_, text, _) = self.shell("taskrunner problems --stuck-after 1s");
+            let commands =
+                Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("     ")).map(str::to_owned));
+            if commands == pasted {
+                return self.problems("--stuck-after 1s");
+            }
+            for command in &commands {
+                // A command can find that its work is done already, and a purge wants a confirmation.
+                let (status, _, err) = self.shell(&format!("{command} </dev/null"));
+                assert!(status <= 1 || err.contains("confirm with --yes"), "{command}: {err}");
+            }
+            pasted = commands;
+        }
+        panic!("the advice keeps changing: {pasted:?}");
+    }
+
+    /// Checks that pasting everything makes the problems go away.
+    #[track_caller]
+    fn recovers(&self) {
+        eventually(CAP, || match self.paste_everything() {
+            left if left.is_empty() => Ok(()),
+            left => Err(left),
+        });
+    }
+
+    /// Follows advice that only shows a task or a batch, and then takes the choice to cancel it.
+    #[track_caller]
+    fn look_and_cancel(&self, problem: &Value) {
+        let command = problem["command"].as_str().expect("a command");
+        assert!(
+            command.contains("queue show") && problem["advice"].to_string().contains("queue cancel"),
+            "{problem}"
+        );
+        self.follow(problem, "");
+        assert_eq!(self.shell(&command.replace("queue show", "queue cancel")).0, 0);
     }
 
     #[track_caller]

@@ -239,3 +239,39 @@ fn a_hung_run_is_logged_notified_and_critical() {
         );
     });
 }
+
+#[test]
+fn a_database_that_is_down_for_all_machines_is_no_fault_of_one() {
+    let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
+    fleet.write(
+        "crontab",
+        &names.map(|name| format!("# taskrunner: name={name}\n0 3 29 2 * test -e up # {name}\n")).concat(),
+    );
+    let _machines = ["first", "second"].map(|name| fleet.cron(name, &["--ttl", "4s"]));
+    let groups = names.map(|name| format!("shop/{name}"));
+    let holder = |group: &String| fleet.status(group).lease.leader.map(|leader| leader.id);
+    let is_on_first = |group: &&String| holder(group).is_some_and(|id| id.starts_with("first"));
+    wait_until(|| {
+        groups.iter().all(|it| holder(it).is_some()) && groups.iter().filter(is_on_first).count() == 2
+    });
+    let (of_first, of_second): (Vec<_>, Vec<_>) = groups.iter().partition(is_on_first);
+
+    let run = |group: &String, name, outcome| {
+        fleet.wait_for_leader(group, name);
+        fleet.exits(&["job", "run", "--group", group], 0);
+        wait_until(|| fleet.status(group).last_run.is_some_and(|run| run.outcome == outcome));
+    };
+    of_first.iter().for_each(|group| run(group, "first", Failed));
+    of_second.iter().for_each(|group| run(group, "", Failed));
+    fleet.write("up", "");
+    of_first.iter().for_each(|group| run(group, "second", Succeeded));
+
+    // A request makes each machine read all its jobs, and its next heartbeat has the verdict.
+    fleet.exits(&["job", "pause", "--group", of_first[0]], 0);
+    let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
+    let read = || eventually(CAP, || log.read_crontab(false));
+    let later = read().now + Duration::from_secs(3);
+    wait_until(|| read().machines.iter().all(|machine| machine.seen_at > later));
+    let problems = fleet.exits(&["problems"], 3);
+    assert!(!problems.contains("Jobs keep failing"), "{problems}");
+}

@@ -4,6 +4,7 @@ use taskrunner::election::{RunLog, groups};
 use taskrunner::runner::{Monitor, Severity};
 
 use super::*;
+use crate::support::electors::key_of;
 
 const STALE: &str = "Group shop still runs 1 removed job on old";
 const MISSING: &str = "Group shop has no machine for 1 job";
@@ -109,8 +110,60 @@ fn a_restart_that_swaps_the_newest_file_for_an_older_one_is_a_rollback() {
     stop(new);
     let _restarted = start_with(&fleet, "new", "old", "old");
     assert_eq!(newest_jobs(&fleet), ["old"]);
-    // Only after a minute, if the rollback does not reach it.
+    // The rollback may still reach it, and its job does no harm until it runs.
+    fleet.wait_for_leader("shop/new", "other");
+    assert_has(
+        &fleet.exits(&["problems", "--stuck-after", "1ms"], 3),
+        &["warning: Group shop still runs 1 removed job"],
+    );
+    fleet.exits(&["job", "run", "--group", "shop/new"], 0);
     wait_for_critical(&fleet, &["Group shop still runs 1 removed job on other"]);
+}
+
+#[test]
+fn a_killed_canary_is_missed_until_the_old_file_is_deployed_again() {
+    let fleet = two_files();
+    let old = start(&fleet, "old");
+    start(&fleet, "new").kill();
+    expire_entry(&fleet, "new");
+    wait_for_critical(&fleet, &[MISSING]);
+    stop(old);
+    let _again = start_with(&fleet, "again", "old", "old");
+    wait_for_critical(&fleet, &[]);
+    fleet.exits(&["problems", "--critical"], 0);
+}
+
+#[test]
+fn a_rollback_right_after_the_kill_of_a_canary_counts_under_any_name() {
+    for name in ["again", "new"] {
+        let (fleet, mut canary) = if name == "new" {
+            edited()
+        } else {
+            let fleet = two_files();
+            let canary = start(&fleet, "new");
+            (fleet, canary)
+        };
+        canary.kill();
+        let _again = start_with(&fleet, name, "old", "old");
+        assert_eq!(newest_jobs(&fleet), ["new"], "the canary may be alive");
+        expire_entry(&fleet, "new");
+        wait_until(|| newest_jobs(&fleet) == ["old"]);
+        wait_for_critical(&fleet, &[]);
+    }
+}
+
+#[test]
+fn the_jobs_of_a_crontab_may_be_without_machines_for_a_handover() {
+    let fleet = two_files();
+    stop(start(&fleet, "old"));
+    let stopped_ago = |seconds| {
+        let seen = micros(SystemTime::now() - Duration::from_secs(seconds));
+        fleet.server.command(&["HSET", &format!("{{{}}}:roster", key_of("shop")), "seen", &seen]);
+    };
+    stopped_ago(0);
+    fleet.exits(&["problems", "--critical"], 0);
+    stopped_ago(10);
+    assert_has(&fleet.exits(&["problems", "--critical"], 3), &["shop/old has no leader"]);
 }
 
 /// The files `old` and `new`, each with a job of that name.

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use taskrunner::runner::{Context, Queue, Retry, Schedule, Task};
+use taskrunner::election::Strict;
+use taskrunner::runner::{Context, Queue, Retry, Schedule, Task, TaskRunner};
 
 use super::{HOUR, Shop, hang_on_zero, succeed};
-use crate::support::{CAP, eventually};
+use crate::monitoring::dashboard::Dashboard;
+use crate::support::{CAP, Proxy, eventually, wait_until};
 
 #[test]
 fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {
@@ -26,7 +28,7 @@ fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {
     assert_eq!(metric("taskrunner_queue_longest_wait_seconds{"), Some(0.0));
     let task = shop.client.inspector().task("queue", &hung).expect("a reply").expect("the task");
     assert!(task.started >= task.since && task.since.is_some());
-    shop.follow(&problem, "");
+    shop.look_and_cancel(&problem);
     shop.has_no_problem();
     shop.wait_until(|stats| stats.limited + stats.length == 0);
 }
@@ -42,7 +44,7 @@ fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_qu
     assert!(sync.dispatch_many(&shop.client, [1, 0, 0, 1000]).iter().all(Result::is_ok));
     let problem = shop.reports("blocked", &["critical", "longest recent success", "2 at a time per key"]);
     assert_eq!(shop.problems("--stuck-after 1s").len(), 1, "a rate's backlog is no problem");
-    shop.follow(&problem, "");
+    shop.look_and_cancel(&problem);
     shop.has_no_problem();
 }
 
@@ -54,7 +56,7 @@ fn a_hung_run_does_not_make_the_next_one_look_normal() {
     for hung in &ids[1..3] {
         let problem = shop.reports("blocked", &[hung, "critical"]);
         assert!(problem["cause"].as_str().is_some_and(|it| it.contains("ms. The limit")), "{problem}");
-        shop.follow(&problem, "");
+        shop.look_and_cancel(&problem);
     }
     shop.has_no_problem();
 }
@@ -74,8 +76,10 @@ fn a_long_run_within_its_timeout_blocks_nothing() {
 fn a_failing_task_that_keeps_its_turn_is_named() {
     let shop = Shop::new();
     let sync = Task::<u32>::new("sync").concurrency_by(1, |_| "key".to_owned()).backoff(|_| HOUR);
-    let fail_on_zero = |_: &Context, number: u32| if number == 0 { Err("no route") } else { Ok(()) };
-    let _runner = shop.instance().task(&sync, fail_on_zero).start().expect("it starts");
+    let fail_once = |context: &Context, number: u32| {
+        if number == 0 && context.attempt() == 1 { Err("no route") } else { Ok(()) }
+    };
+    let _runner = shop.instance().task(&sync, fail_once).start().expect("it starts");
     let failed = sync.dispatch_many(&shop.client, 0..3).remove(0).expect("an id");
     shop.follow(&shop.reports("blocked", &[&failed, "keeps its turn until its retry in 59m"]), "");
     shop.has_no_problem();
@@ -92,8 +96,10 @@ fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
     // That is longer than each postponement.
     let problem = eventually(CAP, || shop.problems("--stuck-after 3s").pop().ok_or("none"));
     assert_eq!(problem["kind"], "blocked");
-    shop.follow(&problem, "");
-    shop.has_no_problem();
+    shop.paste_everything();
+    assert_eq!(shop.client.stats().expect("stats").limited, 2, "it keeps its turn");
+    shop.client.cancel(problem["task_id"].as_str().expect("an id")).expect("a reply");
+    shop.recovers();
 }
 
 #[test]
@@ -115,7 +121,7 @@ fn a_task_that_outlives_its_instances_is_named() {
     let shop = Shop::new();
     let id = orphans(&shop, 1, "3").remove(0);
     let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
-    shop.follow(&shop.reports("crashing", &[&id, "delivered 4 times"]), "");
+    shop.look_and_cancel(&shop.reports("crashing", &[&id, "delivered 4 times"]));
     shop.has_no_problem();
 }
 
@@ -130,11 +136,10 @@ fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payl
         assert!(shop.client.dispatch_many(task, 0..count).iter().all(Result::is_ok));
     }
     let unreadable = shop.client.dispatch("mail", "text").expect("an id");
-    shop.follow(&shop.reports("unhandled", &[&unreadable, "does not fit the handler of mail"]), "");
-    let problem = shop.reports("failing", &["every run of sync", "no route"]);
+    shop.look_and_cancel(&shop.reports("unhandled", &[&unreadable, "does not fit the handler of mail"]));
+    shop.reports("failing", &["every run of sync", "no route"]);
     is_fixed.store(true, Ordering::SeqCst);
-    shop.follow(&problem, "");
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -195,7 +200,7 @@ fn a_stall_names_a_task_to_cancel() {
     }
     let _runner =
         shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
-    shop.follow(&shop.reports("stalled", &["warning", "One is export", "cancel 1-0"]), "");
+    shop.look_and_cancel(&shop.reports("stalled", &["warning", "One is export", "show 1-0"]));
     shop.has_no_problem();
 }
 
@@ -280,7 +285,7 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
         "shop:queue:expiries:shop",
         &format!("final:{}", unsealed.id()),
     ]);
-    shop.follow(&shop.reports("stuck_batch", &["warning", unsealed.id(), "was never sealed"]), "");
+    shop.look_and_cancel(&shop.reports("stuck_batch", &["warning", unsealed.id(), "was never sealed"]));
     shop.has_no_problem();
 }
 
@@ -300,7 +305,7 @@ fn an_outbox_is_reported_while_its_target_refuses_it() {
 }
 
 /// Leaves tasks with a dead instance, each after this many deliveries. Returns their ids.
-fn orphans(shop: &Shop, count: usize, deliveries: &str) -> Vec<String> {
+pub(super) fn orphans(shop: &Shop, count: usize, deliveries: &str) -> Vec<String> {
     let ids = Vec::from_iter(shop.client.dispatch_many("export", vec![0; count]).into_iter().flatten());
     shop.server.command(&["XGROUP", "CREATE", "shop:queue", "shop", "0"]);
     shop.server.command(&["XREADGROUP", "GROUP", "shop", "shop_dead_1", "STREAMS", "shop:queue", ">"]);
@@ -407,21 +412,116 @@ fn new_dead_letters_are_dated_from_the_first() {
 }
 
 #[test]
-fn the_advised_requeue_says_that_it_restores_no_old_payload() {
-    let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").coalesce_by(|_| "key".to_owned()));
-    let fail_on_zero =
-        |_: &Context, number: u32| if number == 0 { Err(Retry::never("down")) } else { Ok(()) };
-    let _runner = shop.instance().task(&sync, fail_on_zero).start().expect("it starts");
-    for version in 0..2 {
-        sync.dispatch(&shop.client, &version).expect("an id");
+fn the_advice_the_dry_run_and_the_requeue_agree_about_superseded_letters() {
+    let (shop, sync) =
+        (Shop::new(), Task::<u32>::new("sync").coalesce_by(|number| (number % 10).to_string()));
+    let fail_below_ten =
+        |_: &Context, number: u32| if number < 10 { Err(Retry::never("down")) } else { Ok(()) };
+    let runner = shop.instance().task(&sync, fail_below_ten).start().expect("it starts");
+    let run = |number| {
+        sync.dispatch(&shop.client, &number).expect("an id");
         shop.wait_until(|stats| stats.length == 0);
-    }
+    };
+    [0, 1, 2, 11, 12].into_iter().for_each(run);
     let problem = shop.reports("dead_letters", &[]);
-    let command = problem["command"].as_str().expect("a command");
-    let (status, out, _) = shop.shell(command);
-    assert!(
-        status == 0 && out.contains("requeued 0") && out.contains("skipped 1 dead letter, because"),
-        "{out}"
-    );
-    assert!(shop.shell(&format!("{command} --format json")).1.contains(r#""superseded":[""#));
+    let requeue =
+        |options| shop.shell(&format!("{} {options}", problem["command"].as_str().expect("a command"))).1;
+    assert!(requeue("--dry-run").starts_with("would requeue 1 dead letter\n"));
+
+    run(10);
+    shop.has_no_problem();
+    runner.stop(CAP).expect("it stops");
+    for (options, words) in [
+        ("--dry-run", ["would requeue 0", "would skip 3 dead letters, because"]),
+        ("", ["requeued 0", "skipped 3 dead letters, because"]),
+        ("--format json", [r#""requeued":0"#, r#""superseded":[""#]),
+    ] {
+        let out = requeue(options);
+        assert!(words.iter().all(|word| out.contains(word)), "{out}");
+    }
+}
+
+#[test]
+fn a_suspect_is_shown_with_its_crashes_and_their_hosts() {
+    let shop = Shop::new();
+    let id = orphans(&shop, 1, "3").remove(0);
+    let start_on = |host| {
+        let proxy = Proxy::to(&shop.server);
+        let builder =
+            TaskRunner::builder(proxy.url(), "shop").host(host).interrupt_after(Duration::from_millis(1));
+        let (begin, begins) = crossbeam_channel::unbounded();
+        let hang = move |context: &Context, number| {
+            begin.send(()).ok();
+            hang_on_zero(context, number)
+        };
+        let runner = builder.task("export", hang).start().expect("it starts");
+        begins.recv_timeout(CAP).expect("it runs");
+        (proxy, runner)
+    };
+    for host in ["web-1", "web-2"] {
+        // It loses Redis before it can hand the task back.
+        let (proxy, runner) = start_on(host);
+        drop(proxy);
+        runner.stop(Duration::ZERO).ok();
+        shop.server.command(&[
+            "XCLAIM",
+            "shop:queue",
+            "shop",
+            "shop_dead_1",
+            "0",
+            &id,
+            "IDLE",
+            "60000",
+            "JUSTID",
+        ]);
+    }
+    let _last = start_on("web-3");
+    let crashes = "5 crashes, the latest on web-1 and then web-2";
+    let problem = shop.reports("crashing", &[&id, crashes, "now on web-3"]);
+    assert!(shop.shell(problem["command"].as_str().expect("a command")).1.contains(crashes));
+    let dashboard = Dashboard::start(&shop.server.url(), None, &[]);
+    dashboard.shows(&format!("/task?group=shop&queue=queue&id={id}"), &[crashes]);
+}
+
+#[test]
+fn a_purge_reaches_the_task_of_a_killed_instance_only_if_no_other_is_alive() {
+    let shop = Shop::new();
+    let other = shop.instance().queue(Queue::named("other")).start().expect("it starts");
+    orphans(&shop, 2, "1");
+    shop.wait_until(|stats| stats.instances == 1);
+    let purge = |option| shop.shell(&format!("taskrunner queue purge --group shop --queue queue {option}")).1;
+    assert!(purge("--yes").starts_with("deleted 0 tasks"));
+    other.stop(CAP).expect("it stops");
+    assert!(purge("--dry-run").starts_with("would delete 2 tasks"));
+    assert!(purge("--yes").starts_with("deleted 2 tasks"));
+    assert_eq!(shop.client.stats().expect("stats").length, 0);
+}
+
+#[test]
+fn strict_mode_does_not_excuse_a_queue_without_an_append_only_file() {
+    let shop = Shop::new();
+    let strict = Strict::replicas(0).longest_ttl(Duration::from_secs(5));
+    let _runner = shop.instance().election(move |it| it.strict(strict)).start().expect("it starts");
+    shop.wait_until(|stats| stats.leader.is_some());
+    shop.has_no_problem();
+    shop.server.command(&["CONFIG", "SET", "appendonly", "no"]);
+    assert_eq!(shop.reports("server", &["warning", "can lose tasks"])["advice"], "Set appendonly to yes.");
+}
+
+#[test]
+fn a_lost_subscription_is_an_error_only_if_subscribing_again_fails() {
+    let (shop, (sender, errors)) = (Shop::new(), crossbeam_channel::unbounded());
+    let _runner =
+        shop.instance().on_error(move |error| _ = sender.send(error.to_string())).start().expect("it starts");
+    // The runner and its elector have one each.
+    let cut = || {
+        wait_until(|| shop.server.command(&["CLIENT", "LIST", "TYPE", "pubsub"]).text().lines().count() == 2);
+        shop.server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    };
+    cut();
+    cut();
+    shop.server.command(&["ACL", "SETUSER", "default", "-subscribe"]);
+    shop.server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+    let first = errors.recv_timeout(CAP).expect("an error");
+    assert!(first.contains("NOPERM"), "{first}");
 }
