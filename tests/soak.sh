@@ -28,7 +28,7 @@ chaos       15  random faults on one server, on Sentinel and on a cluster, judge
 chaos-bugs  25  eight planted bugs, each of which the judge of `chaos` must notice
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
-problems    13  what `taskrunner problems` says about a busy system with rolling deploys, and about a blocked one
+problems    25  what `taskrunner problems` says about an ordinary month, a busy system with rolling deploys, and a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 fenced       1  fenced writes that are held back until another instance leads

@@ -2,6 +2,10 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+mod idle_proxy;
+mod machine;
+mod month;
+
 use std::collections::VecDeque;
 use std::thread;
 use std::time::{Duration, Instant};
