@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, Queue, Retention, TaskRunner};
 
-use crate::report::{self, STAGE_LIMIT, median, number};
+use crate::report::{self, Goal, STAGE_LIMIT, median, number};
 use crate::server::Server;
 use crate::system;
 
 const TASKS: u32 = 20_000;
 /// Fewer than all, so that the time includes deletions.
 const KEPT: u32 = TASKS / 2;
+/// The share of their rate that tasks of 1 ms keep.
+const KEPT_RATE: Goal = Goal::AtLeast(0.9);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Prints a table, and returns the share of their rate that tasks of 1 ms keep.
-pub(crate) fn compare(pairs: usize) -> f64 {
+pub(crate) fn compare(pairs: usize) {
     let (mut rates, mut bytes) = ([Vec::new(), Vec::new()], [0.0; 2]);
     for side in [0, 1, 1, 0].into_iter().cycle().take(2 * pairs) {
         let (rate, used) = drain(side == 1);
@@ -24,12 +25,12 @@ pub(crate) fn compare(pairs: usize) -> f64 {
     }
     let [without, with] = rates.map(|rates| median(&rates));
     report::header(&[&format!("{pairs} pairs"), "default", "keep_finished", "ratio", "bytes per kept task"]);
+    let ratio = with / without;
     let each = (bytes[1] - bytes[0]) / f64::from(KEPT);
     report::row(
         "1 ms tasks/s",
-        [number(without), number(with), format!("{:.2}", with / without), number(each)],
+        [number(without), number(with), format!("{ratio:.2}{}", KEPT_RATE.mark(ratio)), number(each)],
     );
-    with / without
 }
 
 /// Returns the tasks per second, and the server's memory afterwards.

@@ -1,14 +1,17 @@
 //! The dashboard with a million waiting tasks, 100,000 dead letters and 100 groups.
 //!
-//! `cargo bench --features cli --bench dashboard` prints the tables of src/guide/performance.md. It fails if a page takes
-//! 200 ms, the process takes 50 MB, an open page costs a busy queue 5 %, or `keep_finished` costs tasks of 1 ms 10 %.
-//! `-- --quick` uses less data and fewer pairs.
+//! `cargo bench --features cli --bench dashboard` prints the tables of src/guide/performance.md. It marks a missed goal: a
+//! page that takes 200 ms, a process of 50 MB, an open page that costs a busy queue 5 %, `keep_finished` costing tasks of 1 ms
+//! 10 %, or a scrape of 10 s among 10,000 finished groups. `-- --check` fails on those, and `-- --quick` uses less data.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
+mod crowded;
 mod finished;
 #[path = "../../tests/support/http.rs"]
 mod http;
+#[path = "../support/proxy.rs"]
+mod proxy;
 #[path = "../support/report.rs"]
 mod report;
 #[path = "../../tests/support/server.rs"]
@@ -18,12 +21,12 @@ mod system;
 use std::convert::Infallible;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use report::{median, number, percentile};
+use report::{Goal, median, number, percentile};
 use server::Server;
 use server::process::Process;
 use system::System;
@@ -31,10 +34,9 @@ use taskrunner::runner::{Context, TaskRunner, TaskState};
 
 use crate::report::STAGE_LIMIT;
 
-const PAGE_LIMIT_MS: f64 = 200.0;
-const MEMORY_LIMIT_MB: f64 = 50.0;
-const MIN_RATIO: f64 = 0.95;
-const MIN_KEEPING_RATIO: f64 = 0.9;
+const PAGE_MS: Goal = Goal::AtMost(200.0);
+const MEMORY_MB: Goal = Goal::AtMost(50.0);
+const OPEN_PAGE_RATIO: Goal = Goal::AtLeast(0.95);
 const ENDED_ID: &str = "0-1";
 /// The length of one trial, in which the overview and the busy queue's page are loaded once. An open page reloads
 /// only every 5 s.
@@ -42,42 +44,38 @@ const TRIAL: Duration = Duration::from_secs(4);
 /// The busy queue's producer stays this many tasks ahead.
 const BACKLOG: usize = 20_000;
 
-fn main() {
+fn main() -> ExitCode {
     let (waiting, dead, pairs) =
         if report::is_quick() { (20_000, 2000, 2) } else { (1_000_000, 100_000, 15) };
     let server = Server::start();
     report::setup(&server);
-    let keeping = finished::compare(pairs.min(5));
+    crowded::measure();
+    finished::compare(pairs.min(5));
     let system = System::fill(&server, waiting, dead);
-    let dashboard = Dashboard::start(&server);
+    let dashboard = Dashboard::start(&server.url());
 
     report::header(&["page (ms)", "median of 20", "first", "slowest"]);
-    let mut slowest = 0.0_f64;
     for (label, path) in pages(&system) {
         let times = [(); 20].map(|()| dashboard.load(&path));
-        report::row(&label, [median(&times), times[0], percentile(&times, 100)].map(number));
-        slowest = slowest.max(median(&times));
+        print_times(&label, &times, PAGE_MS);
     }
 
     let steps = dashboard.search("nobody@example.com");
-    report::row("one step of a search", [median(&steps), steps[0], percentile(&steps, 100)].map(number));
+    print_times("one step of a search", &steps, PAGE_MS);
     println!("\nThe search read all tasks in {} s.", number(steps.iter().sum::<f64>() / 1000.0));
-    slowest = slowest.max(median(&steps));
 
     let rates = throughput(&server, &dashboard, pairs);
     let ratios = Vec::from_iter(rates.iter().map(|[closed, open]| open / closed));
     let [closed, open] =
         [0, 1].map(|side| number(median(&Vec::from_iter(rates.iter().map(|pair| pair[side])))));
-    let (ratio, memory) = (median(&ratios), dashboard.peak_memory_mb());
-    let (low, high) = ratios.iter().fold((f64::MAX, 0.0), |(low, high), it| (it.min(low), it.max(high)));
     report::header(&[&format!("{pairs} pairs"), "no page open", "overview and queue open", "ratio"]);
-    report::row("no-op tasks/s", [closed, open, format!("{ratio:.2} ({low:.2} to {high:.2})")]);
-    println!("\nPeak resident memory: {} MB", number(memory));
+    report::row("no-op tasks/s", [closed, open, report::ratio_cell(&ratios, Some(OPEN_PAGE_RATIO))]);
+    println!("\nPeak resident memory in MB: {}", MEMORY_MB.cell(dashboard.peak_memory_mb()));
+    report::verdict()
+}
 
-    assert!(keeping >= MIN_KEEPING_RATIO, "the ratio with keep_finished is below {MIN_KEEPING_RATIO}");
-    assert!(slowest < PAGE_LIMIT_MS, "a median exceeds {PAGE_LIMIT_MS} ms");
-    assert!(memory < MEMORY_LIMIT_MB, "the process exceeds {MEMORY_LIMIT_MB} MB");
-    assert!(ratio > MIN_RATIO, "the ratio is below {MIN_RATIO}");
+fn print_times(label: &str, times: &[f64], goal: Goal) {
+    report::row(label, [goal.cell(median(times)), number(times[0]), number(percentile(times, 100))]);
 }
 
 /// The label and the path of each page.
@@ -147,9 +145,9 @@ struct Dashboard {
 }
 
 impl Dashboard {
-    fn start(server: &Server) -> Self {
+    fn start(url: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-        command.args(["dashboard", "--allow-changes", "--listen", "127.0.0.1:0", "--redis", &server.url()]);
+        command.args(["dashboard", "--allow-changes", "--listen", "127.0.0.1:0", "--redis", url]);
         let mut dashboard = Self { process: Process::spawn(command.stdout(Stdio::piped())), port: 0 };
         let mut line = String::new();
         BufReader::new(dashboard.process.take_stdout()).read_line(&mut line).expect("a line");
