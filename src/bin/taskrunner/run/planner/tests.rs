@@ -196,21 +196,11 @@ fn a_run_is_expected_to_take_as_long_as_its_history_says_or_else_its_interval() 
     }
 }
 
-/// Since when a machine takes itself for broken, given one world for each job.
-fn verdict<'a>(
-    machine: usize,
-    jobs: impl Iterator<Item = &'a World> + Clone,
-) -> Option<std::time::SystemTime> {
-    let planners = jobs.map(|world| world.planner(machine));
-    let mut elsewhere = FailuresElsewhere::default();
-    planners.clone().filter_map(Planner::failed_elsewhere_at).for_each(|at| elsewhere.add(at));
-    failing_since(planners.filter_map(Planner::evidence), &elsewhere)
-}
-
 /// Whether the first machine is blamed for two jobs that fail there at the second due time, and then succeed on another.
 /// A third job runs on a third machine, with these results.
 fn is_blamed_beside(results: [bool; 3]) -> bool {
     let jobs = [([0, 0, 1], [true, false, true]), ([0, 0, 1], [true, false, true]), ([2; 3], results)];
+    let mut elsewhere = FailuresElsewhere::default();
     let worlds = jobs.map(|(holders, results)| {
         let mut world = World::new("2027-01-01T02:00:00Z", Missed::Once, FILE);
         world.schedules[0] = Schedule::cron("0 3 * * *", "UTC");
@@ -219,11 +209,14 @@ fn is_blamed_beside(results: [bool; 3]) -> bool {
             (0..MACHINES).for_each(|machine| world.release((machine, "a")));
             world.apply([Event::Minutes(60), Event::Visit(holder), Event::End { succeeds }]);
             world.apply([holder, 0, 1, 2].map(Event::Visit));
+            if let Some(at) = world.planner(0).failed_elsewhere_at() {
+                elsewhere.add(at);
+            }
             world.apply([Event::Minutes(23 * 60)]);
         }
         world
     });
-    verdict(0, worlds.iter()).is_some()
+    failing_since(worlds.iter().filter_map(|world| world.planner(0).evidence()), &elsewhere).is_some()
 }
 
 #[test]
@@ -262,8 +255,10 @@ fn a_broken_machine_is_reported_all_day_after_failing_two_of_six_nightly_jobs() 
             ]);
             world.apply([Event::Minutes(22 * 60), Event::Visit(0), Event::Visit(1), Event::Visit(2)]);
         }
-        let [broken, healthy @ ..] =
-            [0, 1, 2].map(|machine| verdict(machine, jobs.iter().map(|(_, world)| world)));
+        let [broken, healthy @ ..] = [0, 1, 2].map(|machine| {
+            let evidence = jobs.iter().filter_map(|(_, world)| world.planner(machine).evidence());
+            failing_since(evidence, &FailuresElsewhere::default())
+        });
         assert_eq!(healthy, [None; 2]);
         (
             failures,
