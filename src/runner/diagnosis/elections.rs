@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::action::GroupAction;
 use super::jobs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
@@ -21,12 +22,13 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         return Vec::new();
     }
     let failing = failing(group, check);
-    // Instances pause after a failed term.
-    let unattended = jobs::overdue(group).or_else(|| leaderless(group).filter(|_| failing.is_none()));
-    let is_handover = group.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < HANDOVER);
+    // Instances pause after a failed term, and a crontab's jobs record no end of their terms.
+    let has_machine = group.machine_seen.is_some_and(|at| check.age(at) < check.handover());
+    let vacancy = leaderless(group).filter(|_| failing.is_none() && !has_machine);
+    let unattended = jobs::overdue(group).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
     [
         jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),
-        unattended.filter(|_| !is_handover),
+        unattended,
         jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),
@@ -42,7 +44,7 @@ fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let summary = format!("The leader work of group {} keeps failing", group.name());
     let problem = check.problem(ProblemKind::Failing, summary, &check.failing_terms(terms)?, "term");
     let advice = "Fix the cause. A term that lasts clears this. See where it failed:";
-    Some(problem.advice(advice).command(jobs::command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
 /// The election's scripts decide what is unstable, so this is reported when priorities yield. A job is judged by its runs.
@@ -59,7 +61,7 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let advice = "Look for instances that exit and are restarted; a program that is meant to be short should use once_per. \
          A term that lasts clears this. See who has led:";
     let problem = Problem::warning(ProblemKind::Failing, summary).since(terms.first).cause(cause);
-    Some(problem.advice(advice).command(jobs::command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
+use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
+use super::snapshot::NewDeadLetters;
 use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
-use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, number, shell_option, task_name};
+use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, duration, number, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.
 pub(crate) const CRASHES: u64 = 3;
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
-const NAMED_SUSPECTS: usize = 20;
+pub(crate) const NAMED_SUSPECTS: usize = 20;
 /// Among very many keys, an instance can miss the success between two failures.
 const MIN_KEY_FAILURES: u64 = 5;
 
@@ -28,23 +30,23 @@ pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
 
 fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
     let retry = queue.details.failing.iter().find(|it| it.task.as_deref() == Some(name));
-    let letter = queue.details.new_dead_letter.as_ref().filter(|it| it.task.as_deref() == Some(name));
-    let is_pending = retry.is_some() || letter.is_some();
+    let dead = queue.details.dead_letters.as_ref().filter(|dead| dead.latest.task.as_deref() == Some(name));
+    let is_pending = retry.is_some() || dead.is_some();
     let streak = streaks.runs.as_ref().filter(|it| queue.check().keeps_failing(it, is_pending))?;
     let share = if streak.last_success > Some(streak.since) { "most runs" } else { "every run" };
     let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
     let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
-    let (example, advice, command) = match (retry, letter) {
-        (Some(task), _) => (&task.error, "retry the tasks without waiting for their backoff", "retry"),
-        (_, Some(letter)) => {
-            (&letter.error, "run the last hour's dead letters again", "dead requeue --newer-than 1h")
-        }
-        _ => return Some(problem.advice("Fix the cause. The next success clears this.")),
-    };
     // Older releases do not count their errors.
-    let error = example.as_deref().filter(|_| streak.error.is_empty()).map_or(&*streak.error, cause);
-    let command = queue.command(&format!("{command} {}", shell_option("task", name)), None);
-    Some(problem.error(error).advice(format!("Fix the cause, and then {advice}:")).command(command))
+    let example = retry.map(|task| &task.error).or(dead.map(|dead| &dead.latest.error));
+    let example = example.and_then(Option::as_deref).filter(|_| streak.error.is_empty());
+    let problem = problem.error(example.map_or(&*streak.error, cause));
+    Some(match (retry, dead) {
+        (Some(_), _) => problem
+            .advice("Fix the cause, and then retry the tasks without waiting for their backoff:")
+            .command(queue.command(QueueAction::RetryAll { task: name })),
+        (None, Some(dead)) => with_requeue(queue, dead, problem),
+        (None, None) => problem.advice("Fix the cause. The next success clears this."),
+    })
 }
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
@@ -98,11 +100,22 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
         .since(task.since)
         .task(&task.id)
         .cause(format!(
-            "Task {} ({name}) has been delivered {deliveries} times. Each earlier instance crashed, froze or was cut off.",
-            task.id
+            "Task {} ({name}) has been delivered {deliveries} times{}. Each earlier instance crashed, froze or was cut off.",
+            task.id,
+            crashes(task)
         ))
-        .advice("Read the end of their logs. If this task is the cause, cancel it:");
-    Some(problem.command(queue.command("cancel", Some(&task.id))))
+        .advice(
+            "Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it \
+             becomes a dead letter. See the task:",
+        );
+    Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
+}
+
+/// Whose logs to read. It continues a sentence.
+fn crashes(task: &TaskInfo) -> String {
+    let earlier = task.describe_crashes().map(|crashes| format!(" with {crashes}"));
+    let now = task.host.as_ref().map(|host| format!(", and is now on {host}"));
+    earlier.into_iter().chain(now).collect()
 }
 
 fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
@@ -113,12 +126,12 @@ fn is_surviving(queue: &QueueView<'_>, task: &TaskInfo) -> bool {
 fn suspects(queue: &QueueView<'_>) -> Problem {
     let all = &queue.details.suspects;
     let mut names = Vec::from_iter(all.iter().take(NAMED_SUSPECTS).map(|(task, deliveries)| {
-        format!("{} ({}, {deliveries} deliveries)", task.id, task_name(task.task.as_deref()))
+        format!("{} ({}, {deliveries} deliveries){}", task.id, task_name(task.task.as_deref()), crashes(task))
     }));
     names.extend((all.len() > NAMED_SUSPECTS).then(|| format!("and {} more", all.len() - NAMED_SUSPECTS)));
     let summary = format!("{} has {} after repeated crashes", queue.subject, counted(all.len(), "suspect"));
     let cause =
-        format!("Several instances crashed, froze or were cut off while they held {}.", names.join(", "));
+        format!("Several instances crashed, froze or were cut off while they held {}.", names.join("; "));
     let advice = "Any suspect may be healthy, so cancel one only if those instances' logs show that it caused \
                   a crash. A task that keeps crashing becomes a dead letter by itself.";
     let since = all.iter().filter_map(|(task, _)| task.since).min();
@@ -157,20 +170,37 @@ fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
                 task_name(task.task.as_deref())
             ))
             .error(task.error.as_deref()?)
-            .advice("Deploy a handler that can read it, or fix its producer and cancel it:");
-    Some(problem.command(queue.command("cancel", Some(&task.id))))
+            .advice("Deploy a handler that can read it, or fix its producer and end it with queue cancel. See its payload:");
+    Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
 }
 
 fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
-    let letter = queue.details.new_dead_letter.as_ref()?;
-    let (total, name) = (tasks(queue.stats.dead_letters), task_name(letter.task.as_deref()));
+    let dead = queue.details.dead_letters.as_ref()?;
+    let total = tasks(queue.stats.dead_letters);
+    let name = task_name(dead.latest.task.as_deref());
     let problem =
         Problem::warning(ProblemKind::DeadLetters, format!("{} has new dead letters", queue.subject))
-            .since(queue.details.first_new_dead_letter.or(letter.failed_at))
+            .since(dead.since)
             .cause(format!("{total} failed for good. The latest is {name}."))
-            .error(cause(letter.error.as_deref().unwrap_or_default()))
-            .advice("Fix the cause, and then run those of the last hour again:");
-    Some(problem.command(queue.command("dead requeue --newer-than 1h", None)))
+            .error(cause(dead.latest.error.as_deref().unwrap_or_default()));
+    Some(with_requeue(queue, dead, problem))
+}
+
+/// Says how to run the dead letters of one outage again, and no others.
+fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) -> Problem {
+    let (Some(task), Some(outage)) = (&dead.latest.task, dead.outage) else {
+        return problem
+            .advice("Fix the cause, and then choose which to run again with queue dead requeue. See them:")
+            .command(queue.command(QueueAction::ListDeadLetters));
+    };
+    // The letters age until the command is run, so it reaches back as far as it can without meeting an unrelated one.
+    let furthest = Duration::from_secs(queue.age(outage.quiet_since).as_secs() / 60 * 60);
+    let newer_than = furthest.max(queue.age(outage.began));
+    let name = task_name(Some(task));
+    let period = duration(queue.age(outage.began).max(Duration::from_secs(1)));
+    problem
+        .advice(format!("Fix the cause, and then requeue the dead letters of {name} from the last {period}:"))
+        .command(queue.command(QueueAction::Requeue { task, newer_than }))
 }
 
 /// During a deploy, tasks may wait a moment for the first new instance.
@@ -181,5 +211,5 @@ fn unhandled(queue: &QueueView<'_>) -> Option<Problem> {
         .since(queue.too_late(task.since)?)
         .cause(format!("No instance can run tasks such as {}.", task_name(task.task.as_deref())))
         .advice("Deploy an instance that registers them, or delete them:");
-    Some(problem.command(queue.command("purge --state unhandled", None)))
+    Some(problem.command(queue.command(QueueAction::PurgeUnhandled)))
 }

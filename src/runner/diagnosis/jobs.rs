@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use super::outcomes::Check;
-use super::problem::{Problem, ProblemKind};
+use super::action::GroupAction;
+use super::outcomes::{Check, MANY_FAILURES, may_be_chance};
+use super::problem::{Problem, ProblemKind, Severity};
 use super::snapshot::GroupSnapshot;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::runner::model::{Streak, commonest_error};
-use crate::runner::text::{instance_name, relative, shell_option};
+use crate::runner::text::{instance_name, relative};
 
 /// Leaves time for a takeover with the default ttl of `taskrunner run`.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
+/// Tools start these by themselves, and leave them idle for the next call.
+const AGENTS: [&str; 7] =
+    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
 
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -39,6 +43,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
     let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
+    if is_handled(status, &failed, check) {
+        problem.severity = Severity::Warning;
+    }
     problem.cause += match last.outcome {
         RunOutcome::Running => " It is running again.",
         RunOutcome::Abandoned => " That instance crashed or lost Redis, and nobody is running the job now.",
@@ -49,7 +56,22 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let advice = format!(
         "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
     );
-    Some(problem.advice(advice).command(command("history", group)))
+    Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// Whether a takeover or a retry is dealing with these failed runs, of which the newest comes first.
+fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool {
+    let [latest, ..] = failed else { return true };
+    let count = failed.len() as u64;
+    if status.schedule.is_some() || latest.due.is_some() {
+        // The last attempt completes its due time.
+        let has_retry = |run: &&RunRecord| run.ended_at.is_some() && run.due > status.last_due;
+        return status.schedule.is_some() && count < MANY_FAILURES && failed.iter().all(has_retry);
+    }
+
+    let has_just_ended = latest.ended_at.is_some_and(|end| check.age(end) < check.handover());
+    let is_taken_over = running(status).is_some() || has_just_ended && !status.standbys.is_empty();
+    is_taken_over && (count == 1 || may_be_chance(count, duration(latest).unwrap_or_default()))
 }
 
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
@@ -61,19 +83,18 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
     (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
-        let (advice, action) = match status.schedule {
-            Some(_) => ("If it hangs, give it a timeout. To stop this run:", "job abort"),
-            None => (
-                "If it hangs, add --timeout to its taskrunner run. To stop this run and start it again:",
-                "resign",
-            ),
+        let advice = match status.schedule {
+            Some(_) => "If it hangs, stop this run with taskrunner job abort, and give the job a timeout.",
+            None => {
+                "If it hangs, start it again with taskrunner resign, and add --timeout to its taskrunner run."
+            }
         };
         let problem = if status.job.is_hung { Problem::critical } else { Problem::warning };
         problem(ProblemKind::LongRun, summary)
             .since(run.started_at)
             .cause("No later run can start until it ends.")
-            .advice(advice)
-            .command(command(action, group))
+            .advice(format!("{advice} See how long its runs take:"))
+            .command(GroupAction::ShowHistory.command(group.name()))
     })
 }
 
@@ -88,6 +109,9 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
         }
         detail => {
             let names = detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
+            if are_agents(names) {
+                return None;
+            }
             format!("They outlived its shell, and had to be stopped: {names}.")
         }
     };
@@ -102,6 +126,15 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
     )
 }
 
+/// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
+fn are_agents(names: &str) -> bool {
+    let is_agent = |process: &str| {
+        let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
+        name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
+    };
+    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
+}
+
 pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
     let (status, due) = (&group.status, group.status.next_due?);
     if status.now.duration_since(due).ok()? < OVERDUE_AFTER || running(status).is_some() {
@@ -114,7 +147,7 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
         Some(leader) => problem
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice("Read that instance's log, or let another one take over:")
-            .command(command("resign", group)),
+            .command(GroupAction::Resign.command(group.name())),
         None => problem
             .cause(format!("It has no leader to start it. {success}"))
             .advice("Start its taskrunner run or taskrunner cron on at least one machine."),
@@ -136,7 +169,7 @@ pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
             .cause("Its due times are skipped.")
             .advice("If that is no longer intended, resume it:"),
     };
-    Some(problem.since(since).command(command("job resume", group)))
+    Some(problem.since(since).command(GroupAction::ResumeJob.command(name)))
 }
 
 /// The machines disagree for a moment in every deploy that changes the job.
@@ -151,10 +184,6 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
         }
     };
     Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
-}
-
-pub(super) fn command(name: &str, group: &GroupSnapshot) -> String {
-    format!("taskrunner {name} {}", shell_option("group", group.name()))
 }
 
 fn running(status: &GroupStatus) -> Option<&RunRecord> {

@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O or reads a clock: the store and the client fill a [`Snapshot`], and every rule is a function of it.
 
+mod action;
 mod backlog;
 mod crontabs;
 mod elections;
@@ -14,6 +15,8 @@ mod queue;
 mod runs;
 mod shards;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod unused;
 
 use std::time::Duration;
@@ -21,14 +24,17 @@ use std::time::Duration;
 pub use problem::{Problem, ProblemKind, Severity};
 pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
-pub(crate) use failures::{CRASHES, NEW_DEAD_LETTER};
-pub(crate) use snapshot::{Holder, IdleBatch, Line, QueueDetails, STUCK_AFTER, WaitingSet};
+pub(crate) use action::QueueAction;
+pub(crate) use failures::{CRASHES, NAMED_SUSPECTS, NEW_DEAD_LETTER};
+pub(crate) use snapshot::{
+    Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, STUCK_AFTER, WaitingSet,
+};
 
 use self::outcomes::Check;
 use self::queue::QueueView;
 use crate::election::{Finding, Leader};
 use crate::runner::error::Error;
-use crate::runner::text::capitalized;
+use crate::runner::text::{capitalized, counted, number};
 
 impl Snapshot {
     /// Sets how long work may stand still before that is a problem.
@@ -53,7 +59,9 @@ impl Snapshot {
     /// - The work has failed at least twice, and has gone on for five minutes without a success. For this rule, a
     ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
     ///
-    /// A command runs rarely, so its first failure is enough.
+    /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
+    /// and fewer than ten failures, or while a command without a schedule runs again after one failure, or after two of
+    /// which the second took five minutes.
     ///
     /// | Work | A failure is | Its streak ends with |
     /// |---|---|---|
@@ -69,31 +77,57 @@ impl Snapshot {
     ///
     /// [`stuck_after`](Self::stuck_after) replaces the times marked †.
     ///
+    /// # Suggested commands
+    ///
+    /// Only three lose tasks or records. `queue cancel` is for a run without progress that has outlasted a
+    /// [`hung_after`](crate::runner::Builder::hung_after) below the default, and for a batch whose members are gone.
+    /// `queue purge` asks first, and `forget` refuses a group that has an instance or a task.
+    ///
+    /// A requeue covers one task name, back to the start of its streak, or else to an hour without a dead letter of that
+    /// name. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
+    ///
     /// # Sampling
     ///
     /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
     /// 200 longest runs of each instance and queue, and a queue's next four retries, about 200 schedules and 1,500
-    /// records. Stored results can crowd a batch out of those records.
+    /// records. Stored results can crowd a batch out of those records, and 1,000 superseded dead letters hide earlier ones.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
-        for group in &self.groups {
+        problems.extend(self.skipped_groups());
+        for group in self.groups.iter().filter(|group| !group.is_skipped) {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
             let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
-                (None, Some(found)) => shards::problems(group, found, check),
+                (None, Some(found)) => shards::problems(group, found, &self.groups, check),
                 (None, None) => elections::problems(group, check),
             };
             let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));
             problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
+
+            // A deploy that stops all instances first leaves tasks behind that may have waited for long.
+            let is_deploy = group.is_between_leaders(check.handover());
             for (queue, read) in &group.queues {
-                problems.extend(of_queue((name, leader), (queue, read), self.stuck_after, is_full));
+                let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
+                problems
+                    .extend(found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers)));
             }
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         problems
+    }
+
+    fn skipped_groups(&self) -> Option<Problem> {
+        let skipped = Vec::from_iter(self.groups.iter().filter(|group| group.is_skipped));
+        let first = skipped.first()?.name();
+        let summary = format!("The check did not reach {}", counted(number(skipped.len()), "group"));
+        let cause = format!(
+            "The other groups took all its time, so the problems of these are unknown. The first is {first}."
+        );
+        let advice = "Check one with taskrunner problems --group, and delete those that are gone for good with taskrunner forget.";
+        Some(Problem::warning(ProblemKind::Unreadable, summary).cause(cause).advice(advice))
     }
 }
 

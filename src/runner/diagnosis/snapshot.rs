@@ -54,6 +54,9 @@ pub struct GroupSnapshot {
     pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
     /// Why the group could not be read in full.
     pub(crate) error: Option<String>,
+    /// For the command line: whether the time ran out before more than its status was read.
+    #[doc(hidden)]
+    pub is_skipped: bool,
     /// Read only if nobody leads or the last run has not succeeded, like `runs`.
     pub(crate) last_term: Option<TermRecord>,
     /// The newest first.
@@ -64,6 +67,8 @@ pub struct GroupSnapshot {
     /// Read only if a sharded group has no members.
     pub(crate) roster: Option<Roster>,
     pub(crate) crontab: Option<CrontabRecord>,
+    /// For a crontab's job without a leader: when a machine that has the job was last heard of.
+    pub(crate) machine_seen: Option<SystemTime>,
 }
 
 /// One queue of a [`GroupSnapshot`].
@@ -110,11 +115,28 @@ pub(crate) struct QueueDetails {
     pub(crate) suspects: Vec<(TaskInfo, u64)>,
     /// The position of the one that the crashes single out.
     pub(crate) culprit: Option<usize>,
-    /// The latest one.
-    pub(crate) new_dead_letter: Option<DeadLetter>,
-    pub(crate) first_new_dead_letter: Option<SystemTime>,
+    pub(crate) dead_letters: Option<NewDeadLetters>,
     /// Its `since` includes the wait of the tasks that it has replaced.
     pub(crate) unhandled: Option<TaskInfo>,
+}
+
+/// The dead letters of the last hour.
+#[derive(Clone, Debug)]
+pub(crate) struct NewDeadLetters {
+    /// The latest that no newer payload has superseded.
+    pub(crate) latest: DeadLetter,
+    /// When the first was given up.
+    pub(crate) since: Option<SystemTime>,
+    /// Of the latest one's task. `None` if a name and an age cannot select just its letters.
+    pub(crate) outage: Option<Outage>,
+}
+
+/// The period in which the tasks of one name have been dying: their streak, or else the time since an hour without a death.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    pub(crate) began: SystemTime,
+    /// None of them has died between this time and `began`.
+    pub(crate) quiet_since: SystemTime,
 }
 
 /// A sorted set of things that wait for their time.
@@ -162,6 +184,13 @@ impl GroupSnapshot {
     /// What its users call one of its shards.
     pub(crate) fn shard_noun(&self) -> &'static str {
         if self.crontab.is_some() { "job" } else { "shard" }
+    }
+
+    /// Whether its last leader has left so recently that the next one may be about to start.
+    pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
+        let left_at = self.last_term.as_ref().and_then(|term| term.ended_at);
+        let vacant_for = left_at.and_then(|at| self.status.now.duration_since(at).ok());
+        self.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < allowed)
     }
 
     /// The group of the crontab that has this job.

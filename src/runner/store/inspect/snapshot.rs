@@ -8,12 +8,10 @@ use redis::cmd;
 
 use crate::election::Leader;
 use crate::runner::diagnosis::{
-    CRASHES, IdleBatch, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
+    CRASHES, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{
-    DeadLetterFilter, HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms,
-};
+use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms};
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{
@@ -134,7 +132,7 @@ impl QueueStore {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
         }
-        Ok(())
+        self.add_progress_times(connection, &mut details.runs)
     }
 
     /// Reads one task for each kind of failure.
@@ -175,12 +173,12 @@ impl QueueStore {
                 .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
             details.suspects = found.collect();
             details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
+            for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
+                self.add_crashed_hosts(connection, task)?;
+            }
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
-            // The statistics include other groups that share the stream.
-            let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
-            details.new_dead_letter = self.dead_letters(connection, &own, 1)?.pop();
-            details.first_new_dead_letter = self.first_death(connection, &own)?;
+            details.dead_letters = self.new_dead_letters(connection, &details.streaks)?;
         }
         if stats.unhandled > 0 {
             let tasks = list(connection, TaskQuery::new(TaskState::Unhandled).limit(EXAMPLES))?;
