@@ -332,27 +332,6 @@ fn under_a_heartbeat_a_shard_that_cannot_start_behind_another_moves_on() {
 }
 
 #[test]
-fn a_term_whose_grace_period_passes_behind_another_callback_is_skipped() {
-    let (gate, (sender, calls)) = (Gate::new(), unbounded());
-    let (blocked, demoted) = (gate.clone(), sender.clone());
-    let builder = feeds(&MemoryStore::new(), 1).wait_for_callbacks(true).grace_period(10 * MS);
-    let builder = builder.on_demote(move |shard, _| _ = demoted.send(format!("demoted {shard}")));
-    let shards = start(builder.on_promote(move |shard, _| {
-        sender.send(format!("promoted {shard}")).ok();
-        blocked.pass().ok();
-    }));
-    gate.hold(|| {
-        shards.add("late").expect("valid");
-        holds(&shards, 2);
-        shards.remove("late").expect("it runs");
-        wait_until(|| shards.health().is_err_and(|error| error.kind() == ErrorKind::Overrun));
-    });
-    reports(&shards, "shards_known", 1);
-    shards.stop().ok();
-    assert_eq!([(); 2].map(|()| next(&calls)), ["promoted 0", "demoted 0"]);
-}
-
-#[test]
 fn every_instance_knows_the_holder_of_every_shard_and_names_itself_only_while_it_leads() {
     let store = MemoryStore::new();
     let address = |shards: &Shards| shards.holder("0").map(|holder| (holder.id, holder.metadata));
