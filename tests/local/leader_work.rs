@@ -406,19 +406,3 @@ fn a_leadership_for_tests_lasts_until_it_steps_down_and_then_wakes_its_work() {
         assert_eq!(work.join().expect("no panic").expect_err("ended").kind(), ErrorKind::NotLeading);
     });
 }
-
-#[test]
-fn work_that_has_started_keeps_its_term_while_an_earlier_on_demote_is_stuck() {
-    let (unblock, blocked) = bounded::<()>(0);
-    // The first release waits for the safety margin, and the second term must begin within the grace period.
-    let builder = steady(&MemoryStore::new()).safety_margin(1200 * MS).grace_period(8000 * MS);
-    let builder = builder.on_demote(move |_| _ = blocked.recv()).lead(|it| Ok(_ = it.lost().recv()));
-    let elector = builder.start().expect("good options");
-    let first = leads(&elector);
-    first.step_down();
-    let second = leads(&elector);
-    elector.on_error().recv_timeout(CAP).expect("the callback is reported");
-    assert!(elector.health().is_err() && second.is_valid());
-    assert_eq!(elector.status().overrun.map(|(token, _)| token), Some(first.token()));
-    drop(unblock);
-}

@@ -156,10 +156,11 @@ fn an_awaited_clean_up_that_outlasts_its_lease_in_an_outage_is_reported() {
         switch.cut();
         leadership.step_down();
         gate.hold(|| wait_until(|| leadership.lease_remaining().is_zero()));
-        switch.mend();
         let report =
             eventually(CAP, || one.errors.try_iter().find(|it| it.kind() == ErrorKind::Overrun).ok_or(()))
                 .to_string();
+        // Not sooner, or a renewal could save the lease before the callback has returned.
+        switch.mend();
         assert!(report.contains("safety_margin") && !report.contains("wait_for_callbacks"), "{report}");
     });
 }
