@@ -45,6 +45,7 @@ const TRIAL: Duration = Duration::from_secs(4);
 const BACKLOG: usize = 20_000;
 
 fn main() -> ExitCode {
+    report::refuse_own_arguments();
     let (waiting, dead, pairs) =
         if report::is_quick() { (20_000, 2000, 2) } else { (1_000_000, 100_000, 15) };
     let server = Server::start();
