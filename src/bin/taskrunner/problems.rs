@@ -31,7 +31,8 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
         Format::Json => problems.iter().map(|problem| json(problem).end()).collect(),
         Format::Text if problems.is_empty() => {
             let kind = if options.critical { "critical " } else { "" };
-            vec![format!("no {kind}problems in {}", counted(snapshot.groups.len(), "group"))]
+            let checked = snapshot.groups.iter().filter(|group| !group.is_skipped).count();
+            vec![format!("no {kind}problems in {}", counted(checked, "group"))]
         }
         Format::Text => {
             let is_implied = implied_by_crontab(&snapshot, &problems);

@@ -96,11 +96,15 @@ impl Snapshot {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
         problems.extend(self.skipped_groups());
-        for group in self.groups.iter().filter(|group| !group.is_skipped) {
+        for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
             let check = Check { now: group.status.now, stuck_after: self.stuck_after };
             let own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
+                // Its status says this much.
+                _ if group.is_skipped => {
+                    jobs::failed(group, check).into_iter().chain(jobs::overdue(group)).collect()
+                }
                 (None, Some(found)) => shards::problems(group, found, &self.groups, check),
                 (None, None) => elections::problems(group, check),
             };
@@ -108,7 +112,9 @@ impl Snapshot {
             problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
 
             // A deploy that stops all instances first leaves tasks behind that may have waited for long.
-            let is_deploy = group.is_between_leaders(check.handover());
+            // Instances that exit and restart in a loop look the same each time.
+            let is_deploy =
+                group.is_between_leaders(check.handover()) && group.status.unstable_terms.is_none();
             for (queue, read) in &group.queues {
                 let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
                 problems
@@ -124,7 +130,7 @@ impl Snapshot {
         let first = skipped.first()?.name();
         let summary = format!("The check did not reach {}", counted(number(skipped.len()), "group"));
         let cause = format!(
-            "The other groups took all its time, so the problems of these are unknown. The first is {first}."
+            "The other groups took all its time, so only the failed and overdue jobs among these are reported. The first is {first}."
         );
         let advice = "Check one with taskrunner problems --group, and delete those that are gone for good with taskrunner forget.";
         Some(Problem::warning(ProblemKind::Unreadable, summary).cause(cause).advice(advice))

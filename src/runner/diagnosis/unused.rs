@@ -25,7 +25,8 @@ impl Snapshot {
             problem.kind,
             ProblemKind::Failing | ProblemKind::Paused | ProblemKind::LeftoverProcesses
         );
-        if !(is_leftover && group.status.exists && uses(group).is_empty() && self.uses_of(name).is_empty()) {
+        let is_known = group.status.exists && !group.is_skipped;
+        if !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }
         let command = GroupAction::Forget.command(name);

@@ -206,4 +206,6 @@ fn a_group_that_was_not_reached_is_no_failure_of_redis() {
     assert_eq!(verdicts(refused), ["critical unreadable"]);
     let skipped = GroupSnapshot { is_skipped: true, ..stopped(group(GroupKind::Election), 60) };
     assert_eq!(verdicts(skipped), ["warning unreadable"]);
+    let failed = GroupSnapshot { is_skipped: true, ..command(&[(Failed, 60)]) };
+    assert_eq!(verdicts(failed), [FAILED[0], "warning unreadable"]);
 }

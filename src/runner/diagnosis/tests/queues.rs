@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
 use crate::election::GroupKind;
+use crate::records::FailedTerms;
 use crate::runner::diagnosis::{
     GroupSnapshot, Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, QueueSnapshot,
 };
@@ -160,7 +161,23 @@ fn old_tasks_have_no_workers_only_once_a_deploy_would_have_started_some() {
     queue.stats.length = 1;
     queue.stats.oldest = Some(30 * SECOND);
     assert_eq!(verdicts(stopped(shop(queue.clone()), 10)), ["critical no_leader", "critical no_workers"]);
-    assert_eq!(verdicts(stopped(shop(queue), 9)), NOTHING);
+    let mut group = stopped(shop(queue), 9);
+    assert_eq!(verdicts(group.clone()), NOTHING);
+
+    let restarts = FailedTerms {
+        count: 5,
+        first: ago(35),
+        last: ago(10),
+        lasted: SECOND,
+        errors: Vec::new(),
+        leader_since: None,
+    };
+    group.status.unstable_terms = Some(restarts);
+    assert_eq!(
+        verdicts(group),
+        ["critical no_workers", "warning failing: history"],
+        "a restart loop is no deploy"
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::election::RunOutcome;
 
 use super::catalog::Listing;
-use super::evidence::Evidence;
+use super::evidence::{Evidence, OUTAGES_APART};
 use super::progress::Progress;
 use super::record::{Change, Pause, Record, Write};
 use crate::timetable::Timetable;
@@ -164,6 +164,7 @@ impl Planner {
             && matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
             && Some(run.started_at) > memory.failed_at
             && memory.failed_elsewhere_at <= record.last_success
+            && memory.failed_elsewhere_at.is_none_or(|at| run.started_at > at + OUTAGES_APART)
         {
             memory.failed_elsewhere_at = Some(run.started_at);
         }

@@ -230,6 +230,25 @@ fn a_job_that_always_fails_does_not_excuse_a_broken_machine() {
     assert!(is_blamed_beside([false; 3]));
 }
 
+#[test]
+fn a_flaky_job_counts_as_an_outage_only_once_an_hour() {
+    let mut world = World::new("2027-01-01T02:00:30Z", Missed::Once, FILE);
+    world.schedules[0] = Schedule::cron("*/10 * * * *", "UTC");
+    world.apply([2, 0].map(Event::Visit));
+    let mut outages = std::collections::BTreeSet::new();
+    for succeeds in [false, true].repeat(6) {
+        world.apply([
+            Event::Minutes(10),
+            Event::Visit(2),
+            Event::End { succeeds },
+            Event::Visit(2),
+            Event::Visit(0),
+        ]);
+        outages.extend(world.planner(0).failed_elsewhere_at());
+    }
+    assert_eq!(outages.len(), 2, "six failures in two hours");
+}
+
 /// The first machine is broken. Its two jobs return after five successes, in case it has been repaired.
 #[test]
 fn a_broken_machine_is_reported_all_day_after_failing_two_of_six_nightly_jobs() {
