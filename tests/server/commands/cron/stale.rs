@@ -134,6 +134,18 @@ fn a_killed_canary_is_missed_until_the_old_file_is_deployed_again() {
 }
 
 #[test]
+fn the_newest_file_wins_again_if_its_machine_was_only_cut_off() {
+    let fleet = two_files();
+    let new = start(&fleet, "new");
+    new.signal(Signal::STOP);
+    expire_entry(&fleet, "new");
+    let _old = start(&fleet, "old");
+    wait_until(|| newest_jobs(&fleet) == ["old"]);
+    new.signal(Signal::CONT);
+    wait_until(|| newest_jobs(&fleet) == ["new"]);
+}
+
+#[test]
 fn a_rollback_right_after_the_kill_of_a_canary_counts_under_any_name() {
     for name in ["again", "new"] {
         let (fleet, mut canary) = if name == "new" {

@@ -33,7 +33,7 @@ pub(super) struct Register<'a> {
     /// Whether the last machine with this name had the newest file.
     had_newest: bool,
     /// Whether any machine has had the newest file since this one started.
-    has_seen_newest: bool,
+    has_run_beside_newest: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
 }
@@ -53,7 +53,7 @@ impl<'a> Register<'a> {
             disagrees,
             is_replaced: false,
             had_newest: false,
-            has_seen_newest: false,
+            has_run_beside_newest: false,
             is_stale: false,
         }
     }
@@ -92,7 +92,7 @@ impl<'a> Register<'a> {
         let mut record = self.log.read_crontab(false)?;
         let mut loads = None;
         if self.loaded_at.is_none()
-            || self.is_successor(&record)
+            || self.succession(&record).is_some()
             || self.catalog.as_ref().is_none_or(|(edition, _)| *edition != record.edition)
         {
             record = self.log.read_crontab(true)?;
@@ -106,7 +106,7 @@ impl<'a> Register<'a> {
         let is_heartbeat_due = self.renew_entry(&mut record, state);
         let newest = record.machines.iter().filter(|machine| record.is_newest(&machine.file));
         let newest_seen_at = newest.map(|machine| machine.seen_at).max();
-        self.has_seen_newest |= self.loaded_at.is_some() && newest_seen_at > self.loaded_at;
+        self.has_run_beside_newest |= self.loaded_at.is_some() && newest_seen_at > self.loaded_at;
         if let Some(failure) = failure {
             record.failures.retain(|it| it.machine != failure.machine);
             record.failures.push(failure);
@@ -147,8 +147,10 @@ impl<'a> Register<'a> {
             self.had_newest = last_file.is_some_and(|last| record.is_newest(last));
             file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
         }
-        if self.is_successor(record) || self.has_swapped_file(record) {
+        if self.has_swapped_file(record) {
             file.load = Some(Load::Reload);
+        } else if file.load != Some(Load::Reload) {
+            file.load = self.succession(record).or(file.load);
         }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
         let change = file.compare(record.edition.as_ref(), known, record.now);
@@ -177,14 +179,17 @@ impl<'a> Register<'a> {
         Ok(is_changed)
     }
 
-    /// Whether the machines with the newest file have left for good, and this file is the one to go back to.
-    fn is_successor(&self, record: &CrontabRecord) -> bool {
+    /// How this file replaces the newest one, if the machines with that have left and this is the one to go back to.
+    fn succession(&self, record: &CrontabRecord) -> Option<Load> {
         if record.edition.is_none() || record.machines.iter().any(|it| record.is_newest(&it.file)) {
-            return false;
+            return None;
         }
-        // If they have died, only a start after their death shows that they are not missed, as when a canary is rolled back.
-        let is_rollback = !self.has_seen_newest && (self.had_newest || !self.is_replaced);
-        is_rollback || record.is_newest_withdrawn() && !self.is_replaced
+        if record.is_newest_withdrawn() && !self.is_replaced {
+            return Some(Load::Reload);
+        }
+        // They have died. Somebody who starts this file after that has probably rolled back a canary.
+        let is_rollback = !self.has_run_beside_newest && (self.had_newest || !self.is_replaced);
+        is_rollback.then_some(Load::Rollback)
     }
 
     /// Whether this machine had the newest file before its restart. Then somebody has given it this one, however old.

@@ -21,6 +21,8 @@ pub(crate) struct LoadedFile {
 pub(crate) enum Load {
     Start,
     Reload,
+    /// This machine has started after those with the newest file had died. They may be a canary, or only cut off.
+    Rollback,
 }
 
 impl LoadedFile {
@@ -37,7 +39,8 @@ impl LoadedFile {
         // A stored time is less precise than ours.
         let is_newer = theirs.is_none_or(|at| self.changed_at >= at + Duration::from_micros(1));
         let is_same = edition.is_some_and(|it| it.file == self.digest);
-        let replaces = match self.load.take() {
+        let load = self.load.take();
+        let replaces = match load {
             // Once the machines with the newest file have stopped, it still takes a load to remove their jobs.
             None => is_newer && (is_same || theirs.is_some() || edition.is_none()),
             // With `--commands-differ`, an edited command leaves the digest as it was.
@@ -52,7 +55,8 @@ impl LoadedFile {
         if !replaces {
             return None;
         }
-        if !is_newer {
+        // A rollback is a guess, so the newer file wins again if one of its machines returns.
+        if !is_newer && load != Some(Load::Rollback) {
             self.changed_at = now;
         }
         let catalog =
