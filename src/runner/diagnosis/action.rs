@@ -54,7 +54,7 @@ pub(crate) enum QueueAction<'a> {
     AdmitAll,
 
     // These lose work, each for the reason that it states.
-    /// The task has outlasted a `hung_after` that the user has set, and makes no progress.
+    /// The task has outlasted a `hung_after` that the user has set, is slower than its earlier runs, and makes no progress.
     CancelHungTask {
         id: &'a str,
     },
@@ -66,7 +66,7 @@ pub(crate) enum QueueAction<'a> {
     PurgeUnhandled,
     /// The user has asked to forget the group.
     PurgeQueued,
-    /// The same.
+    /// The user has asked to forget the group.
     PurgeDeadLetters,
 }
 

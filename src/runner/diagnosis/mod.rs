@@ -79,12 +79,12 @@ impl Snapshot {
     ///
     /// # Suggested commands
     ///
-    /// Only three lose tasks or records. `queue cancel` is for a run without progress that has outlasted a
+    /// Only three lose tasks or records. `queue cancel` is for an unusually slow run without progress that has outlasted a
     /// [`hung_after`](crate::runner::Builder::hung_after) below the default, and for a batch whose members are gone.
     /// `queue purge` asks first, and `forget` refuses a group that has an instance or a task.
     ///
-    /// A requeue covers one task name, back to the start of its streak, or else to an hour without a dead letter of that
-    /// name. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
+    /// A requeue covers one task name, back through its streak and then to an hour without a dead letter with the latest one's
+    /// error. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
     ///
     /// # Sampling
     ///

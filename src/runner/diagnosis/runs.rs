@@ -77,7 +77,8 @@ fn ignores_its_end(run: &LongRun) -> bool {
 /// Instances do not report their `hung_after`. But if a run has outlasted it sooner than the default, the user has set it.
 fn is_past_users_limit(queue: &QueueView<'_>, run: &LongRun) -> bool {
     let is_early = Duration::from_millis(run.report.age_ms) < DEFAULT_HUNG_AFTER;
-    run.report.is_hung && is_early && !ignores_its_end(run) && !is_progressing(queue, run)
+    let is_usual = usual_limit(run).is_some_and(|limit| queue.age(run.started) < limit);
+    run.report.is_hung && is_early && !is_usual && !ignores_its_end(run) && !is_progressing(queue, run)
 }
 
 /// The problem of the limit's worst key.

@@ -131,7 +131,7 @@ pub(crate) struct NewDeadLetters {
     pub(crate) outage: Option<Outage>,
 }
 
-/// The period in which the tasks of one name have been dying: their streak, or else the time since an hour without a death.
+/// The period in which the tasks of one name have been dying: their streak, and each hour before it with the same error.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outage {
     pub(crate) began: SystemTime,

@@ -70,7 +70,7 @@ impl Preview {
         let mut counts = Vec::new();
         for &state in TaskState::ALL.iter().filter(|state| states.contains(state)) {
             let count = match state {
-                // Dead instances have left those that count as running.
+                // Without a live instance, the purge also deletes the tasks that count as running.
                 TaskState::Waiting if stats.instances == 0 && stats.leader.is_none() => {
                     stats.waiting + stats.running
                 }

@@ -213,8 +213,9 @@ fn only_a_hung_after_that_the_user_has_set_condemns_a_run() {
     assert_eq!(judge(running(hung.clone())), ["warning hung: queue cancel 1-0"]);
 
     let progressing = LongRun { progressed_at: Some(ago(1)), ..hung.clone() };
+    let usual = LongRun { usual: run(90, Some(180)).usual, ..hung.clone() };
     hung.report.has_timeout = true;
-    for run in [run(700, None), progressing, hung] {
+    for run in [run(700, None), progressing, usual, hung] {
         assert_eq!(judge(running(run)), ["warning hung: queue show 1-0"]);
     }
 }

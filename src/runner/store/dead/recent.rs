@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use super::letter::{died_at, is_own, task_name};
+use super::letter::{cause, died_at, is_own, task_name};
 use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
 use crate::runner::diagnosis::{NEW_DEAD_LETTER, NewDeadLetters, Outage};
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, TaskStreaks, from_unix_ms, unix_ms};
+use crate::runner::model::{DeadLetter, DeadLetterFilter, TaskStreaks, error_pattern, from_unix_ms, unix_ms};
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore};
 
@@ -38,10 +38,8 @@ impl QueueStore {
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
             let mut search = LetterSearch { connection, keys: &self.keys, task, reads_left: MAX_READS };
-            outage = match first_failure.filter(|at| *at <= failed_at) {
-                Some(began) => Some(search.outage_from(began)?),
-                None => search.outage_until(failed_at)?,
-            };
+            let pattern = error_pattern(latest.error.as_deref().unwrap_or_default());
+            outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
         }
         Ok(Some(NewDeadLetters { latest, since, outage }))
     }
@@ -98,30 +96,33 @@ enum Found {
 }
 
 impl LetterSearch<'_> {
-    /// The outage that is known to have begun at this time.
-    fn outage_from(&mut self, began: SystemTime) -> Result<Outage, Error> {
+    /// The outage that was under way at this time. It goes back for as long as each hour has a letter with this error,
+    /// since a success ends a streak. `None` if that is too far, as for a task that always has some.
+    fn outage(&mut self, mut began: SystemTime, pattern: &str) -> Result<Option<Outage>, Error> {
+        loop {
+            match self.find(&hour_before(began), Order::OldestFirst, Some(pattern))? {
+                Found::Letter(at) => began = at,
+                Found::Nothing => break,
+                Found::Unknown => return Ok(None),
+            }
+        }
+
         let hour = hour_before(began);
-        let quiet_since = match self.find(&hour, Order::NewestFirst)? {
+        let quiet_since = match self.find(&hour, Order::NewestFirst, None)? {
             Found::Letter(at) => at,
             Found::Nothing => hour.start,
             Found::Unknown => began,
         };
-        Ok(Outage { began, quiet_since })
+        Ok(Some(Outage { began, quiet_since }))
     }
 
-    /// Goes back from a letter to an hour without any. `None` if that is too far, as for a task that always has some.
-    fn outage_until(&mut self, mut began: SystemTime) -> Result<Option<Outage>, Error> {
-        loop {
-            let hour = hour_before(began);
-            match self.find(&hour, Order::OldestFirst)? {
-                Found::Letter(at) => began = at,
-                Found::Nothing => return Ok(Some(Outage { began, quiet_since: hour.start })),
-                Found::Unknown => return Ok(None),
-            }
-        }
-    }
-
-    fn find(&mut self, period: &Range<SystemTime>, order: Order) -> Result<Found, Error> {
+    /// With a pattern, it finds only a letter whose error has that.
+    fn find(
+        &mut self,
+        period: &Range<SystemTime>,
+        order: Order,
+        pattern: Option<&str>,
+    ) -> Result<Found, Error> {
         let [start, end] = [period.start, period.end].map(|time| unix_ms(time).to_string());
         let (command, mut from, to) = match order {
             Order::OldestFirst => ("XRANGE", start, end),
@@ -132,6 +133,7 @@ impl LetterSearch<'_> {
             let batch = read_letters(self.connection, self.keys, [command, &from, &to], MAX_ENTRIES, true)?;
             let own = batch.letters.iter().filter(|letter| is_own(letter, self.keys));
             let same = own.filter(|letter| task_name(letter).as_deref() == Some(self.task));
+            let same = same.filter(|letter| pattern.is_none_or(|pattern| cause(letter).1 == pattern));
             let mut deaths = same.filter_map(|letter| from_unix_ms(died_at(letter)?));
             if let Some(at) = deaths.find(|at| period.contains(at)) {
                 return Ok(Found::Letter(at));

@@ -76,7 +76,8 @@ impl Shop {
     fn add_letter(&self, age: Duration, group: &str, task: &str, number: u32) {
         let id = format!("{}-0", (UNIX_EPOCH.elapsed().expect("a clock") - age).as_millis());
         let message = format!(r#"{{"task_name":"{task}","payload":{number}}}"#);
-        let fields = ["payload", &message, "id", &id, "attempts", "1", "group", group, "error", "HTTP 503"];
+        let error = if number == UNRELATED { "card declined" } else { "HTTP 503" };
+        let fields = ["payload", &message, "id", &id, "attempts", "1", "group", group, "error", error];
         self.server.command(&[&["XADD", "shop:queue:dead", &id], &fields[..]].concat()).text();
     }
 
@@ -218,17 +219,21 @@ fn the_letters_of_a_long_outage_all_run_and_no_others() {
 }
 
 #[test]
-fn a_letter_from_before_a_streak_is_not_part_of_it() {
+fn an_outage_reaches_back_past_its_streak_but_not_into_a_trickle_of_other_errors() {
     let (shop, vendor) = (Shop::new(), Vendor::default());
     let mail = Task::new("mail").retries(0);
-    shop.add_letter(20 * MINUTE, "shop", "mail", UNRELATED);
+    for minutes in [170, 130, 90] {
+        shop.add_letter(minutes * MINUTE, "shop", "mail", UNRELATED);
+    }
+    shop.add_letter(70 * MINUTE, "shop", "mail", 12);
+    shop.add_letter(30 * MINUTE, "shop", "mail", 13);
     let _runner = shop.start_with(&mail, &vendor, fail);
     shop.dispatch(&mail, 12);
     let problem = shop.reports("failing", &["12 of 12", "dead requeue"]);
     vendor.set_up(true);
     shop.follow(&problem, "");
-    vendor.accepts(0..12);
-    shop.has_only_unrelated_letters(1);
+    vendor.accepts(0..14);
+    shop.has_only_unrelated_letters(3);
 }
 
 #[test]

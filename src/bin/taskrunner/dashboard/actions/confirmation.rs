@@ -46,7 +46,8 @@ impl Action {
                 target = link.to(&link.page).with("state", state).with("count", count);
                 (
                     format!("Delete all {state} tasks ({} now)", number(count)),
-                    "This cannot be undone, and includes tasks that arrive in the meantime.",
+                    "This cannot be undone, and includes tasks that arrive in the meantime. If all instances have died, the \
+                     tasks that they held count as waiting.",
                 )
             }
             Self::Cancel => (
