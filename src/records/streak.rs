@@ -2,7 +2,8 @@
 //!
 //! The field `streak` is `COUNT FIRST LAST LASTED` in µs, and then the last ten errors, one on each line. Leader work has no
 //! result, so a term counts as a success once it has lasted twice as long as the last one that failed: at least a minute, and at
-//! most an hour. So does a term that is released after it has outlasted that one by a minute.
+//! most an hour. So does a term that is released after it has outlasted that one by a minute, and one in which the leader of
+//! an election steps down.
 
 use std::time::{Duration, SystemTime};
 

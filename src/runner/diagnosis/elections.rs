@@ -8,6 +8,7 @@ use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER, QueueSnapshot};
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
+use crate::runner::model::commonest_error;
 use crate::runner::text::{instance_name, relative};
 
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
@@ -58,9 +59,22 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         "At least {} terms in a row crashed, failed or lasted less than a minute. If the group has priorities, they are ignored meanwhile.",
         terms.count
     );
-    let advice = "Look for instances that exit and are restarted; a program that is meant to be short should use once_per. \
-         A term that lasts clears this. See who has led:";
     let problem = Problem::warning(ProblemKind::Failing, summary).since(terms.first).cause(cause);
+    let (problem, remedy) = match group
+        .status
+        .failed_terms
+        .as_ref()
+        .filter(|failed| failed.last >= terms.first)
+    {
+        Some(failed) => {
+            (problem.error(&commonest_error(&failed.errors)), "Fix the cause of the job's error.")
+        }
+        None => (
+            problem,
+            "Look for instances that exit and are restarted; a program that is meant to be short should use once_per.",
+        ),
+    };
+    let advice = format!("{remedy} A term that lasts clears this. See who has led:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 

@@ -67,7 +67,7 @@ impl Snapshot {
     /// |---|---|---|
     /// | a task name | a run that fails, panics or times out | a success, unless most runs still fail |
     /// | a coalescing key | the same | a success of that key |
-    /// | leader work, a shard | a term whose job fails or hangs | a term that lasts a minute†, and twice as long as the failed one, up to an hour |
+    /// | leader work, a shard | a term whose job fails or hangs | a term that lasts a minute†, and twice as long as the failed one, up to an hour; for leader work, also a step-down or a drain |
     /// | a scheduled command | a run that fails or times out; an abandoned run that nobody takes over, or the second in a row | a success |
     /// | any other command | the same | a success, or a run that lasts a minute†, and twice as long as the failed one, up to an hour |
     ///

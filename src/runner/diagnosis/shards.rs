@@ -94,9 +94,16 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
             ),
         ),
     };
-    let advice = match group.crontab {
-        Some(_) => "Read the logs of its machines, or start another one.",
-        None => "Start another instance that knows these shards, or raise max_per_instance.",
-    };
-    Some(Problem::critical(ProblemKind::UnheldShards, summary).since(since).cause(cause).advice(advice))
+    let problem = Problem::critical(ProblemKind::UnheldShards, summary).since(since).cause(cause);
+    let failed =
+        group.failed_shards.iter().find(|(name, terms)| free.contains(&name.as_str()) && terms.last >= since);
+    Some(match (&group.crontab, failed) {
+        (Some(_), _) => problem.advice("Read the logs of its machines, or start another one."),
+        (None, Some((_, terms))) => problem
+            .error(&commonest_error(&terms.errors))
+            .advice("Fix the cause. Instances pause after a shard's work has failed."),
+        (None, None) => {
+            problem.advice("Start another instance that knows these shards, or raise max_per_instance.")
+        }
+    })
 }

@@ -8,7 +8,7 @@ use crate::election::{
     GroupKind, RunOutcome, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
 };
 use crate::records::{FailedTerms, Roster};
-use crate::runner::diagnosis::GroupSnapshot;
+use crate::runner::diagnosis::{GroupSnapshot, STUCK_AFTER, Snapshot};
 
 const FAILED: [&str; 1] = ["critical job_failed: history"];
 const HANDLED: [&str; 1] = ["warning job_failed: history"];
@@ -208,4 +208,29 @@ fn a_group_that_was_not_reached_is_no_failure_of_redis() {
     assert_eq!(verdicts(skipped), ["warning unreadable"]);
     let failed = GroupSnapshot { is_skipped: true, ..command(&[(Failed, 60)]) };
     assert_eq!(verdicts(failed), [FAILED[0], "warning unreadable"]);
+}
+
+#[test]
+fn a_job_that_has_begun_to_fail_at_each_start_is_reported_with_its_error() {
+    let failed = FailedTerms { first: ago(30), errors: vec!["port in use".to_owned()], ..failed_terms(5, 2) };
+    let mut election = group(GroupKind::Election);
+    election.status.failed_terms = Some(failed.clone());
+    election.status.unstable_terms = Some(failed.clone());
+    let mut shards = GroupSnapshot {
+        unheld_since: Some(ago(30)),
+        failed_shards: vec![("a".to_owned(), failed)],
+        ..sharded()
+    };
+    shards.shards.as_mut().expect("it has shards").shards[0].leader = None;
+
+    let snapshot =
+        Snapshot { groups: vec![election, shards], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
+    let problems = snapshot.problems();
+    assert_eq!(problems.len(), 2);
+    for problem in problems {
+        assert!(
+            problem.error.as_deref() == Some("port in use") && problem.advice.starts_with("Fix the cause"),
+            "{problem:?}"
+        );
+    }
 }

@@ -26,6 +26,20 @@ fn a_restart_loop_is_reported_until_a_term_lasts() {
 }
 
 #[test]
+fn a_job_that_works_in_short_rounds_is_reported_only_while_they_fail() {
+    let shop = Shop::new();
+    let elector = Elector::builder(shop.server.url(), "billing").ttl(LONG).wait(Duration::from_millis(10));
+    let elector = elector.start().expect("good options");
+    (0..11).for_each(|_| leads(&elector).fail("no table"));
+    leads(&elector);
+    assert_eq!(shop.problems("")[0]["severity"], "critical");
+
+    (0..11).for_each(|_| leads(&elector).step_down());
+    leads(&elector);
+    assert_eq!(shop.problems("").first(), None);
+}
+
+#[test]
 fn a_deploy_that_always_stops_the_leader_and_short_runs_raise_no_alarm() {
     let shop = Shop::new();
     let mut instances = [(); 8].map(|()| start(&shop));

@@ -8,9 +8,10 @@ local function record_end(key, token, since, reason)
   if streak and now - since > 6e7 + (streak:match('%d+\n') or 0) and reason ~= 'lead_ended' and reason ~= 'silent' then
     redis.call('HDEL', key, 'streak')
   end
-  -- Such a term is healthy, however short it was.
-  if reason == 'stepped_down' or reason == 'resigned' then redis.call('HDEL', key, 'unstable') end
   if not count then return end
+  -- Such a term is healthy, however short it was. A job that works in rounds has no other success.
+  if reason == 'stepped_down' then redis.call('HDEL', key, 'unstable', 'streak') end
+  if reason == 'resigned' then redis.call('HDEL', key, 'unstable') end
   local field = 'term:' .. count % 50
   local id = (redis.call('HMGET', key, field)[1] or ''):match('^' .. token .. ' %d+ %- %S+ (.*)$')
   if not id then return end
