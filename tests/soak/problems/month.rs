@@ -16,8 +16,9 @@ use crate::support::rounds::rounds;
 use crate::support::{CAP, Server, eventually, wait_until};
 
 const MACHINES: usize = 3;
-/// Failed work counts as recovered once it has run for a minute, and its instances pause before that.
-const RECOVERY: Duration = Duration::from_secs(150);
+/// Failed work counts as recovered once it has run for a minute, and its instances pause before that. Together with
+/// the event itself, this is less than the two minutes after which the guide's rule pages.
+const RECOVERY: Duration = Duration::from_secs(85);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Names {

@@ -41,8 +41,8 @@ fn a_job_that_its_leader_does_not_start_is_handed_to_another_machine() {
     log.set_due(&leadership, ago(7200), ago(31)).expect("it is stored");
     let args = ["run", "--redis", &shop.server.url(), "--group", "backup", "--every", "1h", "--", "true"];
     let _standby = Process::capture(&mut taskrunner(&args));
-    shop.follow(&shop.reports("overdue", &["db-1, has not started it"]), "");
-    shop.has_no_problem();
+    shop.reports("overdue", &["db-1, has not started it"]);
+    shop.recovers();
 }
 
 #[test]
