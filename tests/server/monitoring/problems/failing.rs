@@ -219,6 +219,6 @@ fn a_pause_that_the_leader_ignores_is_said_to_be_not_in_force() {
         "paused",
         "1",
     ]);
-    shop.follow(&shop.reports("paused", &["is not in force", "db-1, is of an older release"]), "");
-    shop.has_no_problem();
+    shop.reports("paused", &["is not in force", "db-1, is of an older release"]);
+    shop.recovers();
 }

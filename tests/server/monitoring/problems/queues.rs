@@ -81,8 +81,8 @@ fn a_failing_task_that_keeps_its_turn_is_named() {
     };
     let _runner = shop.instance().task(&sync, fail_once).start().expect("it starts");
     let failed = sync.dispatch_many(&shop.client, 0..3).remove(0).expect("an id");
-    shop.follow(&shop.reports("blocked", &[&failed, "keeps its turn until its retry in 59m"]), "");
-    shop.has_no_problem();
+    shop.reports("blocked", &[&failed, "keeps its turn until its retry in 59m"]);
+    shop.recovers();
     shop.wait_until(|stats| stats.limited + stats.length + stats.failing == 0);
 }
 
@@ -148,8 +148,8 @@ fn a_hung_task_is_reported_although_nothing_waits_for_it() {
     let builder = shop.instance().hung_after(Duration::from_secs(1));
     let _runner = builder.task("export", hang_on_zero).start().expect("it starts");
     let id = shop.client.dispatch("export", &0).expect("an id");
-    shop.follow(&shop.reports("hung", &[&id, "(export)", "give the task a timeout"]), "");
-    shop.has_no_problem();
+    shop.reports("hung", &[&id, "(export)", "give the task a timeout"]);
+    shop.recovers();
 }
 
 #[test]
@@ -251,8 +251,8 @@ fn a_schedule_is_reported_while_it_is_paused_or_redis_is_full() {
     let _runner =
         shop.instance().task("tick", succeed).periodic("tick", &1, schedule).start().expect("it starts");
     eventually(CAP, || shop.client.pause_schedule("often"));
-    shop.follow(&shop.reports("paused_schedule", &["Schedule often adds no tasks"]), "");
-    shop.has_no_problem();
+    shop.reports("paused_schedule", &["Schedule often adds no tasks"]);
+    shop.recovers();
 
     shop.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     shop.reports("server", &["critical", "Raise maxmemory"]);
@@ -269,8 +269,8 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
     let mut batch = shop.client.batch(&step, &0).expect("a batch");
     batch.add(step.clone().queue("other"), &1).and(batch.seal()).expect("it is sealed");
     shop.server.command(&["DEL", "shop:other"]);
-    shop.follow(&shop.reports("stuck_batch", &["critical", "waits for 1 task that no queue has"]), "");
-    shop.has_no_problem();
+    shop.reports("stuck_batch", &["critical", "waits for 1 task that no queue has"]);
+    shop.recovers();
     eventually(CAP, || (runner.activity().done == 1).then_some(()).ok_or("the final task has not run"));
 
     let unsealed = shop.client.batch(&step, &0).expect("a batch");
