@@ -148,7 +148,10 @@ fn shards_whose_callbacks_wait_for_each_other_are_told_to_use_a_service() {
         slow.set_candidate(false).expect("it is drained");
         wait_until(|| !logged.with("the callbacks took").is_empty());
         let [warning] = &logged.with("the callbacks took")[..] else { panic!("one warning for all shards") };
-        assert!(warning.contains("use service()") && !warning.contains("ttl"), "{warning}");
+        assert!(
+            warning.contains("use service(), which stops them in parallel") && !warning.contains("ttl"),
+            "{warning}"
+        );
 
         let (_unblock, blocked) = bounded::<()>(0);
         let stuck = start(Box::new(move || blocked.recv().unwrap_or_default()));

@@ -65,16 +65,16 @@ fn run_goes_on_with_the_next_term_after_a_panic_in_an_awaited_on_demote() {
         .on_demote(|demotion| assert_eq!(demotion.reason, Reason::Stopped, "as planned"))
         .start()
         .expect("valid options");
-    let mut terms = 0;
-    let outcome = elector.run(|leadership| {
-        terms += 1;
-        match terms {
-            1 => leadership.step_down(),
-            _ => elector.stop()?,
-        }
-        Ok(())
+    let (started, terms) = unbounded();
+    thread::scope(|scope| {
+        let run = scope.spawn(|| elector.run(|leadership| Ok(started.send(leadership)?)));
+        let second = terms.recv_timeout(CAP).and_then(|first| {
+            first.step_down();
+            terms.recv_timeout(CAP)
+        });
+        elector.stop().ok();
+        assert!(second.is_ok(), "{:?}", run.join());
     });
-    assert_eq!((outcome.map_err(|error| error.to_string()), terms), (Ok(()), 2));
 }
 
 #[test]
@@ -91,10 +91,11 @@ fn an_instance_whose_run_has_returned_an_overrun_keeps_no_lease_until_it_is_call
     drop(guard);
 
     wait_until(|| elector.status().counters.demotions > 1);
-    let mut has_worked = false;
-    let outcome = elector.run(|_| {
-        has_worked = true;
-        Ok(elector.stop()?)
+    let (started, terms) = unbounded();
+    thread::scope(|scope| {
+        let run = scope.spawn(|| elector.run(|leadership| Ok(started.send(leadership)?)));
+        let term = terms.recv_timeout(CAP);
+        elector.stop().ok();
+        assert!(term.is_ok(), "{:?}", run.join());
     });
-    assert!(has_worked, "{outcome:?}");
 }
