@@ -48,7 +48,8 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
         }
     }
     console.begin("deleting tasks");
-    let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
+    let purged =
+        target.inspector.purge_with_orphans(target.queue(), &options.states, |count| console.advance(count));
     let count = purged.map_err(unfinished_error)?;
     let running = target.client.stats().ok().map(|stats| stats.running);
     console.print([match format {

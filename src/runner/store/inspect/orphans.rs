@@ -14,7 +14,7 @@ const ORPHANED_AFTER: Duration = Duration::from_secs(5);
 
 impl QueueStore {
     /// Hands back the entries of dead instances, so that a purge reaches them, unless the group has a live one.
-    pub(super) fn return_orphans(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+    pub(crate) fn return_orphans(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         if self.read_backlog(connection)?.running() == 0
             || !read_instances(connection, &self.keys)?.is_empty()
             || self.leader()?.is_some()

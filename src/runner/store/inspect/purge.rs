@@ -78,11 +78,6 @@ impl InspectedQueue {
                 }
             }
         }
-        if states.contains(&TaskState::Waiting)
-            && let Err(error) = store.return_orphans(connection)
-        {
-            log::warn!("the purge may miss tasks that dead instances have left: {error}");
-        }
         let (mut deleted, mut can_release) = (0, true);
         let is_paused =
             states.contains(&TaskState::Waiting) && store.is_queue_paused(connection).unwrap_or(false);
