@@ -2,6 +2,8 @@
 
 use super::*;
 
+type StepFunction = fn(&Leadership) -> WorkResult;
+
 #[derive(Debug, PartialEq)]
 enum Step {
     Start(u64),
@@ -109,7 +111,7 @@ fn a_service_is_stopped_when_its_lease_cannot_be_renewed_and_started_again_after
 
 #[test]
 fn a_start_that_fails_or_panics_hands_over_without_a_stop() {
-    let starts: [(fn(&Leadership) -> WorkResult, _); 2] =
+    let starts: [(StepFunction, _); 2] =
         [(|_| Err("as planned".into()), ErrorKind::Failed), (|_| panic!("as planned"), ErrorKind::Panicked)];
     side_by_side(starts, |(start, kind)| {
         for_both(&[None], |program| {
@@ -125,7 +127,7 @@ fn a_start_that_fails_or_panics_hands_over_without_a_stop() {
 
 #[test]
 fn a_stop_that_fails_or_panics_is_reported_and_the_lease_is_released() {
-    let stops: [(fn(&Leadership) -> WorkResult, _); 2] =
+    let stops: [(StepFunction, _); 2] =
         [(|_| Err("as planned".into()), ErrorKind::Failed), (|_| panic!("as planned"), ErrorKind::Panicked)];
     side_by_side(stops, |(stop, kind)| {
         for_both(&[None], |program| {
@@ -141,7 +143,7 @@ fn a_stop_that_fails_or_panics_is_reported_and_the_lease_is_released() {
 
 #[test]
 fn a_heartbeat_notices_a_hung_start_and_a_silent_service_in_every_term() {
-    let hangs: fn(&Leadership) -> WorkResult = |leadership| Ok(leadership.lost().recv()?);
+    let hangs: StepFunction = |leadership| Ok(leadership.lost().recv()?);
     side_by_side([hangs, succeeds], |start| {
         for_both(&[None], |program| {
             let (service, _) = recorded(start, succeeds);

@@ -88,22 +88,24 @@ fn hidden_payloads_are_on_no_page_and_in_no_search() {
     let server = Server::start();
     let (_runner, ended) = fill(&server);
     let starts = ["/".to_owned(), format!("/search?q={ended}"), "/search?q=mail".to_owned()];
-    let [open, hiding] = [&[][..], &["--hide-payloads"]].map(|flag| {
+    let [open, hiding] = [(&[][..], "9"), (&["--hide-payloads"], "0")].map(|(flag, matches)| {
         let dashboard = Dashboard::start(&server.url(), None, &[&["--allow-changes"], flag].concat());
+        // A search can meet a task twice, or miss it, while it moves to its next retry.
+        eventually(CAP, || {
+            let page =
+                dashboard.shows(dashboard.get("/search?q=secret").between("Location: .", '\r'), &["Found "]);
+            let found = page.between("Found ", ' ').to_owned();
+            if found == matches { Ok(()) } else { Err(found) }
+        });
+
         let pages = crawl(&dashboard, &starts);
         assert!(pages.len() > 30 && pages.iter().all(|(_, page)| page.status == 200));
-        let with_secret =
-            pages.into_iter().filter(|(_, page)| page.text.contains("SECRET")).map(|(path, _)| path);
-        (
-            Vec::from_iter(with_secret),
-            dashboard
-                .shows(dashboard.get("/search?q=secret").between("Location: .", '\r'), &["Found "])
-                .between("Found ", ' ')
-                .to_owned(),
+        Vec::from_iter(
+            pages.into_iter().filter(|(_, page)| page.text.contains("SECRET")).map(|(path, _)| path),
         )
     });
-    assert!(open.0.len() > 15 && open.0.contains(&starts[1]) && open.1 == "9", "{open:?}");
-    assert_eq!(hiding, (Vec::new(), "0".to_owned()));
+    assert!(open.len() > 15 && open.contains(&starts[1]), "{open:?}");
+    assert_eq!(hiding, [""; 0]);
 }
 
 #[test]
