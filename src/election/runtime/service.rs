@@ -85,7 +85,7 @@ impl<E: ServiceError<Kind>, Kind> StopResult<Kind> for Result<(), E> {
     }
 }
 
-/// For a closure such as `|_| todo!()`.
+/// For a closure that always panics, and so has the result type `!`.
 impl StopResult<()> for <fn() -> ! as Function>::Output {
     fn into_work_result(self, _: &Leadership) -> WorkResult {
         self
