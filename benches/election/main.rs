@@ -11,6 +11,7 @@ mod attempt;
 mod candidate;
 mod elector;
 mod etcd;
+mod failing_shards;
 #[allow(dead_code, reason = "only the lease commands are needed")]
 #[path = "../../tests/support/go.rs"]
 mod go;
@@ -32,13 +33,14 @@ use server::{Admin, Reply, Server};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 6] = [
+const PARTS: [(&str, Measure); 7] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
     ("attempt", attempt::measure),
     ("shards", shards::measure),
+    ("failing_shards", failing_shards::measure),
 ];
 
 fn main() -> ExitCode {

@@ -8,6 +8,7 @@
 //! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
 //! no renewal, because a lease always outlasts its term by that much.
 
+mod backoff;
 mod callbacks;
 mod calls;
 mod clean_up;
@@ -20,6 +21,7 @@ mod inbox;
 mod leader_work;
 mod listener;
 mod reports;
+mod send_queue;
 mod service;
 mod stop;
 mod thread;
@@ -47,7 +49,7 @@ use thread::ElectorId;
 #[cfg(test)]
 pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::ThreadRole;
-pub(crate) use warnings::Warnings;
+use warnings::Warnings;
 
 use super::leadership::CommonState;
 use super::model::{Error, Group, Identity, InstanceId, Options, Timing};
@@ -110,6 +112,7 @@ pub(crate) struct Runtime {
     /// `None` without `on_promote` and `on_demote`.
     pub(crate) calls: Option<Arc<CallQueue>>,
     pub(crate) reports: Reports,
+    pub(crate) warnings: Warnings,
     common: Arc<CommonState>,
     work: Option<WorkFunction>,
     ignores_late_work: bool,
@@ -136,8 +139,13 @@ impl Runtime {
         let Settings {
             store, group, identity, options, callbacks, report_callbacks, ignores_late_work, ..
         } = settings;
-        let (timing, group, id, store) = (options.check()?, Group::new(&group)?, identity.new_id()?, store?);
-        let (owner, calls) = (ElectorId::new(), callbacks.rules(timing).map(CallQueue::new).map(Arc::new));
+        let timing = options.check()?;
+        let group = Group::new(&group)?;
+        let id = identity.new_id()?;
+        let store = store?;
+
+        let owner = ElectorId::new();
+        let calls = callbacks.rules(timing).map(CallQueue::new).map(Arc::new);
         let (reports, reports_open) = Reports::new(&report_callbacks);
         let (session, listener) = store.open_with_listener().map_err(Error::session)?;
         let lookups = session.lookups();
@@ -150,6 +158,7 @@ impl Runtime {
             driver,
             calls: calls.clone(),
             reports: reports.clone(),
+            warnings: Warnings::new(timing.wait),
             common: Arc::default(),
             work,
             ignores_late_work,
@@ -157,6 +166,7 @@ impl Runtime {
             last_election: AtomicU64::new(0),
             elections: Mutex::default(),
         });
+
         let mut stopper = Stopper::new(Arc::clone(&runtime), threads, lookups);
         if let Some(calls) = calls {
             let reports_open = reports_open.clone();
@@ -190,6 +200,7 @@ impl Runtime {
             leader_work: LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote),
             ignores_late_work: self.ignores_late_work,
             reports: self.reports.clone(),
+            warnings: self.warnings.clone(),
             shard: Arc::clone(&shard),
             group,
             commands,

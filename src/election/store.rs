@@ -82,7 +82,7 @@ pub(crate) fn lend_membership(
 
 /// Executes operations for one thread. It may keep its connection from one batch to the next.
 pub trait Session: Send {
-    /// Executes the operations, and returns their results in the same order.
+    /// Executes the operations in any order, and returns their results in the order of the batch.
     ///
     /// Returns by the deadline, even if another thread shortens it meanwhile. An operation that may have taken effect
     /// is never sent again.

@@ -1112,10 +1112,10 @@ impl Machine {
             return;
         }
         // Another instance's lease ended, and no notification came: that instance crashed, or the connection is dead.
-        // A Go instance has no token, and never sends a notification.
+        // A Go instance has no token, and never sends a notification. That of a later term shows a live connection, too.
         let last = self.leader.as_ref().filter(|last| last.id != self.id.as_str());
         let was_missed =
-            last.and_then(|last| last.token).is_some_and(|token| token != self.last_notified_token);
+            last.and_then(|last| last.token).is_some_and(|token| token > self.last_notified_token);
         if was_missed && !self.is_shard {
             out.push(Effect::Resubscribe);
         }

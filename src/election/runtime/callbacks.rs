@@ -132,7 +132,7 @@ impl Caller<'_> {
                 clean_up.take_turn_to_log();
             }
             let panic = format!("{panic}; if it was to stop a job, that may still run");
-            term.election.warn(Error::panicked("on_demote", &panic));
+            term.election.callback_panicked("on_demote", &panic);
         }
 
         self.note_if_late(term, clean_up, called_at.elapsed());

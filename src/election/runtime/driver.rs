@@ -20,6 +20,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,13 +28,14 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::calls::{CallProgress, CallQueue, CallbackWait};
 use super::commands::{Command, Commands, ElectionId};
-use super::election::{Election, Purpose, QueuedOperation, StoreOrder};
+use super::election::{Election, StoreOrder};
 use super::inbox::{Inbox, Messages, inbox};
 use super::listener::ListenerThread;
 use super::reports::ReportsOpen;
+use super::send_queue::{Purpose, QueuedOperation, SendQueue};
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
-use crate::election::model::{Action, Answer, Error, Group, LeaseOperation, inspection};
+use crate::election::model::{Answer, Error, Group, LeaseOperation, inspection};
 use crate::election::rules::machine::{Input, Moment};
 use crate::election::store::{Listener, ListenerEvent, Session};
 use crate::log;
@@ -41,9 +43,6 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 
 /// How many messages may wait for the driver. Senders wait if there are more.
 const INBOX: usize = 1024;
-
-/// The most operations in one pipeline. Each carries its script, so this bounds the memory of a request.
-const LARGEST_BATCH: usize = 512;
 
 /// How long the driver may take to answer that it goes on.
 pub(crate) const PING_LIMIT: Duration = Duration::from_secs(1);
@@ -208,8 +207,7 @@ struct Loop {
     alarms: BTreeSet<(Instant, ElectionId)>,
     /// The elections with a subscriber that is behind.
     lagging: BTreeSet<ElectionId>,
-    /// What is sent to the store as soon as the I/O thread is free.
-    waiting: Vec<QueuedOperation>,
+    unsent: SendQueue,
     calls: Option<Arc<CallQueue>>,
     /// Whether a callback may be holding something up.
     has_pending_calls: bool,
@@ -234,7 +232,7 @@ impl Loop {
             elections: BTreeMap::new(),
             alarms: BTreeSet::new(),
             lagging: BTreeSet::new(),
-            waiting: Vec::new(),
+            unsent: SendQueue::default(),
             calls,
             has_pending_calls: false,
             is_blocked: false,
@@ -255,6 +253,7 @@ impl Loop {
             }
             self.call_due();
             self.dispatch();
+            self.listener.reconnect_if_due(Instant::now());
             self.check_callbacks();
         }
     }
@@ -283,7 +282,8 @@ impl Loop {
     /// How long there is nothing to do.
     fn sleep(&self, now: Instant) -> Duration {
         let alarm = self.alarms.first().map_or(Instant::NEVER, |(at, _)| *at);
-        let sleep = alarm.saturating_duration_since(now);
+        let next_batch = if self.io.current.is_none() { self.unsent.due_at(now) } else { Instant::NEVER };
+        let sleep = alarm.min(next_batch).min(self.listener.reconnect_at).saturating_duration_since(now);
         if self.lagging.is_empty() && !self.has_pending_calls { sleep } else { sleep.min(LAG_CHECK) }
     }
 
@@ -314,7 +314,7 @@ impl Loop {
             Message::Command(number, Command::Look { done }) => {
                 // If it has stopped, dropping the sender says so.
                 if let Some(election) = self.elections.get(&number) {
-                    self.waiting.push(election.look(done));
+                    self.unsent.waiting.push(election.look(done));
                 }
             }
             // If the election has stopped, dropping the command says so to whoever waits for an answer.
@@ -323,44 +323,68 @@ impl Loop {
                     self.call(number, input);
                 }
             }
-            Message::Answers(results) => {
-                let queued = self.io.current.take().map_or_else(Vec::new, |(queued, _)| queued);
-                for (operation, result) in queued.into_iter().zip(results) {
-                    self.answer(operation, result);
-                }
-            }
-            Message::Listener(Ok(ListenerEvent::Nothing)) => {}
-            Message::Listener(Ok(ListenerEvent::Listening)) => {
-                self.is_listening = true;
-                // The first time, too: a release may have come after the first attempt and before this.
-                self.call_all(&Input::NotificationsRestored);
-                if let Some(watcher) = &self.watcher {
-                    watcher(Ok(()));
-                }
-            }
-            Message::Listener(Ok(ListenerEvent::Released(token))) => match &self.watcher {
-                Some(watcher) => watcher(Ok(())),
-                None => self.call_all(&Input::ReleaseNotified { token }),
-            },
-            Message::Listener(Ok(ListenerEvent::Named(token))) => {
-                self.call_all(&Input::NamedSuccessor { token });
-            }
-            Message::Listener(Err(error)) => {
-                // A missing right stays missing until somebody learns of it. All else passes, or fails the operations, too.
-                if (error.class(), error.outcome()) == (ErrorClass::Permanent, Outcome::Refused) {
-                    match &self.watcher {
-                        Some(watcher) => watcher(Err(error)),
-                        None => self.elections.values_mut().for_each(|it| it.subscribe_failed(error.clone())),
-                    }
-                }
-                if std::mem::take(&mut self.is_listening) {
-                    self.call_all(&Input::NotificationsLost);
+            Message::Answers(results) => self.batch_answered(results),
+            Message::Listener(report) => {
+                self.listener.has_reported();
+                match report {
+                    Ok(event) => self.listener_received(event),
+                    Err(error) => self.listener_failed(error),
                 }
             }
             // Everybody learns it from what this thread drops as it ends.
             Message::IoCrashed => return false,
         }
         true
+    }
+
+    fn listener_received(&mut self, event: ListenerEvent) {
+        match event {
+            ListenerEvent::Nothing => {}
+            ListenerEvent::Listening => {
+                self.is_listening = true;
+                self.unsent.end_pause();
+                // Also on first subscribing: we may have missed a release since the first attempt.
+                self.call_all(&Input::NotificationsRestored);
+                if let Some(watcher) = &self.watcher {
+                    watcher(Ok(()));
+                }
+            }
+            ListenerEvent::Released(token) => match &self.watcher {
+                Some(watcher) => watcher(Ok(())),
+                None => self.call_all(&Input::ReleaseNotified { token }),
+            },
+            ListenerEvent::Named(token) => self.call_all(&Input::NamedSuccessor { token }),
+        }
+    }
+
+    fn listener_failed(&mut self, error: CallError) {
+        // A missing permission stays missing until somebody learns of it. All else passes, or fails the operations, too.
+        if (error.class(), error.outcome()) == (ErrorClass::Permanent, Outcome::Refused) {
+            match &self.watcher {
+                Some(watcher) => watcher(Err(error)),
+                None => {
+                    for election in self.elections.values_mut() {
+                        election.subscribe_failed(error.clone());
+                    }
+                }
+            }
+        }
+        if mem::take(&mut self.is_listening) {
+            self.call_all(&Input::NotificationsLost);
+        }
+    }
+
+    fn batch_answered(&mut self, results: Vec<Result<Answer, CallError>>) {
+        if results.iter().any(Result::is_ok) {
+            self.unsent.batch_succeeded();
+        } else {
+            self.unsent.batch_failed(moment());
+        }
+
+        let queued = self.io.current.take().map_or_else(Vec::new, |(queued, _)| queued);
+        for (operation, result) in queued.into_iter().zip(results) {
+            self.answer(operation, result);
+        }
     }
 
     /// Passes the result of an operation on.
@@ -404,9 +428,8 @@ impl Loop {
     /// Gives an election an input, and does what it orders.
     fn call(&mut self, number: ElectionId, input: Input) {
         let Some(election) = self.elections.get_mut(&number) else { return };
-        let moment = Moment { at: Instant::now(), dice: rand::random() };
         self.alarms.remove(&(election.wake_at(), number));
-        let orders = election.handle(moment, input);
+        let orders = election.handle(moment(), input);
         if election.is_lagging() {
             self.lagging.insert(number);
         }
@@ -417,9 +440,9 @@ impl Loop {
         }
         for order in orders {
             match order {
-                StoreOrder::Send(operation) => self.waiting.push(operation),
+                StoreOrder::Send(operation) => self.unsent.waiting.push(operation),
                 StoreOrder::Shorten { op, until } => self.shorten(number, op, until),
-                StoreOrder::Resubscribe => self.listener.reconnect(),
+                StoreOrder::Resubscribe => self.listener.missed_notification(Instant::now()),
             }
         }
     }
@@ -430,7 +453,7 @@ impl Loop {
             operation.election == election
                 && matches!(operation.purpose, Purpose::Machine { op } if op == wanted)
         };
-        if let Some(operation) = self.waiting.iter_mut().find(is_it) {
+        if let Some(operation) = self.unsent.waiting.iter_mut().find(is_it) {
             operation.until = operation.until.min(until);
         }
         if let Some((queued, deadline)) = &mut self.io.current
@@ -450,16 +473,15 @@ impl Loop {
             return;
         }
         // Nothing is sent in the name of a stopped election. A waiting caller learns that from the drop.
-        self.waiting.retain(|operation| self.elections.contains_key(&operation.election));
-        if self.waiting.len() > LARGEST_BATCH {
-            // Taking over many shards must not cost this instance those that it holds.
-            self.waiting.sort_by_key(|it| !matches!(it.operation.action, Action::Renew { .. }));
-        }
+        self.unsent.waiting.retain(|operation| self.elections.contains_key(&operation.election));
+
         let now = Instant::now();
-        let late: Vec<_> = self.waiting.extract_if(.., |operation| operation.until <= now).collect();
-        if let count @ 1.. = self.waiting.len().min(LARGEST_BATCH) {
-            self.io.execute(self.waiting.drain(..count).collect());
+        let late = self.unsent.take_late(now);
+        let batch = self.unsent.take_batch(now);
+        if !batch.is_empty() {
+            self.io.execute(batch);
         }
+
         if !late.is_empty() {
             for operation in late {
                 self.answer(operation, Err(CallError::not_sent("the store was busy for too long")));
@@ -468,6 +490,10 @@ impl Loop {
             self.dispatch();
         }
     }
+}
+
+fn moment() -> Moment {
+    Moment { at: Instant::now(), dice: rand::random() }
 }
 
 impl Drop for Loop {

@@ -10,7 +10,8 @@ use super::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use super::commands::{Command, ElectionId};
 use super::events::EventSenders;
 use super::handle::ElectionHandle;
-use super::warnings::Warnings;
+use super::send_queue::{Purpose, QueuedOperation};
+use super::warnings::Topic;
 use crate::clock::Instant;
 use crate::election::leadership::{Event, Leadership, SharedState};
 use crate::election::model::{
@@ -55,7 +56,6 @@ pub(crate) struct Election {
     is_guarded: bool,
     /// How the last release ended.
     outcome: Result<(), Error>,
-    warnings: Warnings,
     /// For a shard: its last activity, and the function that reports a new one.
     activity: Option<(ElectionActivity, Box<ActivityReport>)>,
     has_begun: bool,
@@ -71,25 +71,8 @@ pub(super) enum StoreOrder {
     Send(QueuedOperation),
     /// End this operation by `until` at the latest.
     Shorten { op: u64, until: Instant },
-    /// Open a new connection for release notifications.
+    /// Open a new connection for release notifications, unless the missing one is only late.
     Resubscribe,
-}
-
-/// An operation for the store, and who wants its result.
-pub(super) struct QueuedOperation {
-    pub(super) election: ElectionId,
-    pub(super) purpose: Purpose,
-    pub(super) operation: LeaseOperation,
-    pub(super) until: Instant,
-}
-
-pub(super) enum Purpose {
-    /// The election's rules.
-    Machine { op: u64 },
-    /// Nobody: it records a failed term.
-    Record,
-    /// A user who asked who leads.
-    Look { done: Sender<Result<Inspection, Error>> },
 }
 
 impl Election {
@@ -122,7 +105,6 @@ impl Election {
             work_runs: false,
             is_guarded: false,
             outcome: Ok(()),
-            warnings: Warnings::new(timing.wait),
             activity: None,
             has_begun: false,
             has_stopped: false,
@@ -140,9 +122,8 @@ impl Election {
     }
 
     /// Makes this the election of a shard. `report` is called on the driver's thread, so it must not wait.
-    pub(crate) fn shard(mut self, uptime: Duration, warnings: Warnings, report: Box<ActivityReport>) -> Self {
+    pub(crate) fn shard(mut self, uptime: Duration, report: Box<ActivityReport>) -> Self {
         self.machine.start_as_shard(uptime);
-        self.warnings = warnings;
         self.activity = Some((ElectionActivity::Idle, report));
         self
     }
@@ -244,7 +225,7 @@ impl Election {
                 self.called.take_if(|term| term.leadership.token() == token).map(|_| Input::Tick)
             }
             Command::Report(error) => {
-                self.warn(error);
+                self.warn(Topic::WorkHeldUp, error);
                 None
             }
             Command::Announce(error) => {
@@ -275,7 +256,7 @@ impl Election {
         if self.term == Some(token) {
             self.failure = Some(error.clone());
         }
-        self.warn(error);
+        self.warn(Topic::FailedJob(error.kind()), error);
     }
 
     /// Tells the machine when the job last gave a sign of life.
@@ -301,10 +282,7 @@ impl Election {
             && let Some(took) = clean_up.late_after(&self.shared)
             && clean_up.take_turn_to_log()
         {
-            // An outage can make all shards late at once.
-            let message =
-                format!("group {:?}: {}", self.handle.group.name(), clean_up.error(Cleaner::Work, took));
-            self.warnings.log_as((None, ErrorKind::Overrun), &message);
+            self.handle.log_counted(Topic::LateWork, &clean_up.error(Cleaner::Work, took));
         }
     }
 
@@ -421,7 +399,7 @@ impl Election {
         let retried =
             goes_on.then(|| Error::store(Operation::Renew, self.handle.group.name(), error.clone()));
         if let Some(error) = &retried {
-            self.warnings.log(error);
+            self.handle.warnings.log(error);
         }
         self.shared.update_status(|status| {
             status.failing_since.get_or_insert(sent_at);
@@ -518,18 +496,18 @@ impl Election {
                 self.report(Error::misconfigured(operation, message));
             }
             Effect::TokenFarAhead { token, by } => {
-                log::warn!(
-                    "group {group:?}: token {token} is {by:?} ahead of the store's time; a clock was wrong once"
-                );
+                let message =
+                    format!("token {token} is {by:?} ahead of the store's time; a clock was wrong once");
+                self.handle.log_counted(Topic::TokenFarAhead, &message);
             }
             Effect::Resubscribe => orders.push(StoreOrder::Resubscribe),
             Effect::WorkOverran { token, .. } if self.shared.has_failed_clean_up() => {
-                self.warn(Error::clean_up_unfinished(token));
+                self.warn(Topic::UnfinishedCleanUp, Error::clean_up_unfinished(token));
                 return Some(Input::CleanUpFailed);
             }
             Effect::WorkOverran { token, ended_at } => {
                 self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-                self.warn(Error::overrun(token, ended_at.elapsed(), self.is_guarded));
+                self.warn(Topic::Overrun, Error::overrun(token, ended_at.elapsed(), self.is_guarded));
             }
             Effect::ReleaseFinished { unreleased } => self.release_finished(unreleased),
             Effect::Stopped => {
@@ -588,23 +566,26 @@ impl Election {
         let at = self.shared.end_term();
         let demotion = Demotion { token, reason, at, deadline: deadline.unwrap_or(at) };
         self.events.send(&Event::Demoted(demotion.clone()));
+        self.log_demotion(token, reason);
+        Some(demotion)
+    }
+
+    fn log_demotion(&self, token: u64, reason: Reason) {
         let group = self.handle.group.name();
+        let message = format_args!("demoted, token {token}: {reason}");
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
-                log::info!("group {group:?}: demoted, token {token}: {reason}");
+                log::info!("group {group:?}: {message}")
             }
+            _ if reason.is_failure() => self.handle.log_counted(Topic::DemotionByJob, &message),
             // An outage demotes all shards at once.
-            _ if self.handle.group.is_shard() => {
-                let message = format!("group {group:?}: demoted, token {token}: {reason}");
-                self.warnings.log_as((None, ErrorKind::NotLeading), &message);
-            }
+            _ if self.handle.group.is_shard() => self.handle.log_counted(Topic::DemotionByStore, &message),
             _ => {
-                log::warn!("group {group:?}: demoted, token {token}: {reason}");
+                log::warn!("group {group:?}: {message}");
                 // The error that caused it comes next.
-                self.warnings.reset();
+                self.handle.warnings.reset();
             }
         }
-        Some(demotion)
     }
 
     /// Returns whether the callbacks skip the term instead.
@@ -650,17 +631,18 @@ impl Election {
         }
     }
 
+    /// Reports an error of the store.
     fn report(&mut self, error: Error) {
         if self.machine.needs_intervention() && error.kind() == ErrorKind::Permanent {
             self.shared.set_obstacle(Some(error.clone()));
         }
-        self.warnings.log(&error);
+        self.handle.warnings.log(&error);
         self.send_error(error);
     }
 
-    /// Logs an error that does not repeat itself.
-    fn warn(&mut self, error: Error) {
-        self.handle.log(&error);
+    /// Reports an error of the user's code.
+    fn warn(&mut self, topic: Topic, error: Error) {
+        self.handle.log_counted(topic, &error);
         self.send_error(error);
     }
 

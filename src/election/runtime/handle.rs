@@ -1,10 +1,12 @@
 //! How any thread reaches one election.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use super::commands::{Command, Commands, ElectionId};
 use super::leader_work::LeaderWork;
 use super::reports::Reports;
+use super::warnings::{Topic, Warnings};
 use crate::clock::Instant;
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Group};
@@ -22,16 +24,18 @@ pub(crate) struct ElectionHandle {
     /// its writes, and for the command line, whose keepers stop a command in time.
     pub(crate) ignores_late_work: bool,
     pub(crate) reports: Reports,
+    pub(super) warnings: Warnings,
 }
 
 impl ElectionHandle {
-    /// Reports an error from a thread other than the driver's. Only the event needs the driver, which may have ended.
-    pub(super) fn warn(self: &Arc<Self>, error: Error) {
-        self.log(&error);
+    /// Logs and announces the panic of a callback.
+    pub(super) fn callback_panicked(self: &Arc<Self>, callback: &'static str, panic: &str) {
+        let error = Error::panicked(callback, panic);
+        self.log_counted(Topic::Panic(callback), &error);
         self.announce(error);
     }
 
-    /// Like [`warn`](Self::warn), without the log.
+    /// Reports an error from a thread other than the driver's. Only the event needs the driver, which may have ended.
     pub(super) fn announce(self: &Arc<Self>, error: Error) {
         self.record(&error);
         self.commands.send(Command::Announce(error));
@@ -39,6 +43,11 @@ impl ElectionHandle {
 
     pub(super) fn log(&self, error: &Error) {
         log::warn!("group {:?}: {error}", self.group.name());
+    }
+
+    /// Logs what can happen in every term, or to every shard. Repetitions are only counted.
+    pub(super) fn log_counted(&self, topic: Topic, message: &impl Display) {
+        self.warnings.log_as(topic, &format_args!("group {:?}: {message}", self.group.name()));
     }
 
     /// Shows an error in the status, and passes it to `on_error`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
+use super::backoff::{Backoff, LONGEST_PAUSE};
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
 use crate::election::model::{Error, Group};
@@ -13,9 +14,9 @@ use crate::log;
 use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Waker};
 
-/// The first pause after the connection was lost. It doubles with each further failure.
-const FIRST_BACKOFF: Duration = Duration::from_millis(50);
-const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
+/// How much later than the next term a notification may arrive. It travels on another connection, and the successor gets
+/// a head start.
+const LATE_NOTIFICATION: Duration = Duration::from_millis(100);
 
 enum Change {
     /// Comes first.
@@ -28,6 +29,8 @@ enum Change {
 pub(super) struct ListenerThread {
     changes: Sender<Change>,
     wait: Arc<Wait>,
+    /// When to replace the connection, unless something arrives on it first. Never if no notification is missing.
+    pub(super) reconnect_at: Instant,
 }
 
 /// The wait that the thread is in, so that changes can interrupt it.
@@ -68,7 +71,7 @@ impl ListenerThread {
         let body =
             ListenerLoop { listener, wait: Arc::clone(&wait), changes: of_thread, report: Box::new(report) };
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
-        Ok((Self { changes, wait }, thread))
+        Ok((Self { changes, wait, reconnect_at: Instant::NEVER }, thread))
     }
 
     /// Listens for the releases in a group. Without the right to, it tries again after `retry_after`.
@@ -76,9 +79,21 @@ impl ListenerThread {
         self.change(Change::Listen(group.clone(), retry_after));
     }
 
-    /// Opens a new connection, for the present one may be half open.
-    pub(super) fn reconnect(&self) {
-        self.change(Change::Reconnect);
+    /// Notes that a notification is missing, so the connection may be half open.
+    pub(super) fn missed_notification(&mut self, now: Instant) {
+        self.reconnect_at = self.reconnect_at.min(now + LATE_NOTIFICATION);
+    }
+
+    /// Notes that the thread has received something, or has lost its connection by itself.
+    pub(super) fn has_reported(&mut self) {
+        self.reconnect_at = Instant::NEVER;
+    }
+
+    pub(super) fn reconnect_if_due(&mut self, now: Instant) {
+        if now >= self.reconnect_at {
+            self.reconnect_at = Instant::NEVER;
+            self.change(Change::Reconnect);
+        }
     }
 
     fn change(&self, change: Change) {
@@ -109,8 +124,8 @@ struct ListenerLoop {
 impl ListenerLoop {
     fn run(mut self) {
         let Ok(Change::Listen(group, retry_after)) = self.changes.recv() else { return };
-        let mut failures = 0_u32;
-        let mut connected_at = Instant::now();
+        let mut backoff = Backoff::at_start(Instant::now());
+        let mut listening_since = None;
         loop {
             // In this order: a change that comes after the look into the channel ends the wait.
             let deadline = self.wait.begin();
@@ -125,19 +140,15 @@ impl ListenerLoop {
                 Ok(event) => event,
                 Err(error) => {
                     log::debug!("release notifications: {error}");
-                    // A connection that breaks at once is no success.
-                    if connected_at.elapsed() > LONGEST_BACKOFF {
-                        failures = 0;
+                    let now = Instant::now();
+                    // A connection that breaks at once has not ended the outage.
+                    if listening_since.take().is_some_and(|since| now >= since + LONGEST_PAUSE) {
+                        backoff = Backoff::after_loss(now);
                     }
                     let pause = match error.class() {
                         ErrorClass::Permanent => retry_after,
-                        // Random, so that instances do not come back together.
-                        _ => FIRST_BACKOFF
-                            .saturating_mul(1 << failures.min(10))
-                            .min(LONGEST_BACKOFF)
-                            .mul_f64(rand::random()),
+                        _ => backoff.pause(now, rand::random()),
                     };
-                    failures = failures.saturating_add(1);
                     if !(self.report)(Err(error)) || !self.pause(pause) {
                         return;
                     }
@@ -145,7 +156,7 @@ impl ListenerLoop {
                 }
             };
             if matches!(event, ListenerEvent::Listening) {
-                connected_at = Instant::now();
+                listening_since.get_or_insert_with(Instant::now);
             }
             if !(self.report)(Ok(event)) {
                 return;

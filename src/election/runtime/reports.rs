@@ -41,10 +41,12 @@ impl ReportCallbacks {
                     Some(election),
                 ),
             };
-            match (result.map_err(|panic| Error::panicked(name, &panic)), election) {
+            match (result, election) {
                 (Ok(_), _) => {}
-                (Err(error), Some(election)) => election.warn(error),
-                (Err(error), None) => log::warn!("group {:?}: {error}", group.name()),
+                (Err(panic), Some(election)) => election.callback_panicked(name, &panic),
+                (Err(panic), None) => {
+                    log::warn!("group {:?}: {}", group.name(), Error::panicked(name, &panic))
+                }
             }
         }
     }

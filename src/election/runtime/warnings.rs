@@ -9,14 +9,31 @@ use crate::election::model::{Error, ErrorKind, Operation};
 use crate::log::{self, WarningLimit};
 use crate::panics::locked;
 
-/// Errors that come closer together belong to one outage of the store.
+/// Errors that come closer together belong to one outage.
 const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 
-type Kind = (Option<Operation>, ErrorKind);
+/// What a warning is about. Each topic is counted by itself, so that one cannot hide another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Topic {
+    Store(Option<Operation>, ErrorKind),
+    DemotionByStore,
+    TokenFarAhead,
+    FailedJob(ErrorKind),
+    DemotionByJob,
+    /// Leader work waits for `on_promote`.
+    WorkHeldUp,
+    /// A clean-up has outlasted its lease.
+    LateWork,
+    /// A clean-up has outlasted the grace period.
+    Overrun,
+    UnfinishedCleanUp,
+    /// The callback with this name has panicked.
+    Panic(&'static str),
+}
 
-/// Logs each kind of error at once, and then once a minute with the count. The shards of an instance share one.
+/// Logs each topic at once, and then once a minute with the count. The shards of an instance share one.
 #[derive(Clone)]
-pub(crate) struct Warnings(Arc<Mutex<WarningLimit<Kind>>>);
+pub(crate) struct Warnings(Arc<Mutex<WarningLimit<Topic>>>);
 
 impl Warnings {
     /// While the store is unreachable, errors come at most `wait` apart.
@@ -24,12 +41,13 @@ impl Warnings {
         Self(Arc::new(Mutex::new(WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * wait)))))
     }
 
+    /// Logs an error of the store.
     pub(crate) fn log(&self, error: &Error) {
-        self.log_as((error.operation(), error.kind()), error);
+        self.log_as(Topic::Store(error.operation(), error.kind()), error);
     }
 
-    pub(super) fn log_as(&self, kind: Kind, message: &impl Display) {
-        let warning = locked(&self.0).count(kind, Instant::now());
+    pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
+        let warning = locked(&self.0).count(topic, Instant::now());
         log::repeated(warning, message);
     }
 

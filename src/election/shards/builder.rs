@@ -15,8 +15,7 @@ use crate::clock::Instant;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict};
 use crate::election::runtime::{
-    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, Warnings, WorkResult,
-    service_work,
+    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, WorkResult, service_work,
 };
 use crate::election::store::LeaseStore;
 
@@ -260,7 +259,6 @@ impl ShardsBuilder {
             balancer,
             session: store.open_membership().map_err(Error::session)?,
             state: state.clone(),
-            warnings: Warnings::new(runtime.timing.wait),
             reports: unbounded(),
             draining: Vec::new(),
             waiting: Vec::new(),

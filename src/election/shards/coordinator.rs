@@ -14,7 +14,7 @@ use crate::clock::Instant;
 use crate::election::leadership::Event;
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::election::rules::machine::ElectionActivity;
-use crate::election::runtime::{Command, EventSenders, Runtime, Warnings};
+use crate::election::runtime::{Command, EventSenders, Runtime};
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
 
@@ -48,7 +48,6 @@ pub(super) struct Coordinator {
     pub(super) balancer: Balancer,
     pub(super) session: Box<dyn MembershipSession>,
     pub(super) state: SharedShards,
-    pub(super) warnings: Warnings,
     /// Unbounded, because the driver must never wait. Each round empties it.
     pub(super) reports: (Sender<ShardReport>, Receiver<ShardReport>),
     /// The callers of `set_candidate(false)` that are still waiting.
@@ -257,12 +256,12 @@ impl Coordinator {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
         });
         let (group, uptime) = (self.runtime.group.shard(&name), self.started_at.elapsed());
-        self.runtime.add(group, name, events, |it| it.shard(uptime, self.warnings.clone(), report));
+        self.runtime.add(group, name, events, |it| it.shard(uptime, report));
     }
 
     fn report(&self, error: Error) {
         self.state.lock().totals.status.last_error = Some((error.clone(), Instant::now()));
-        self.warnings.log(&error);
+        self.runtime.warnings.log(&error);
         self.runtime.reports.error(None, error);
     }
 }

@@ -2,6 +2,7 @@
 
 mod hosted;
 pub(crate) mod logins;
+mod outages;
 mod recovery;
 mod scripts;
 mod switchover;

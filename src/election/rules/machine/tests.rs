@@ -556,6 +556,14 @@ mod contending {
     }
 
     #[test]
+    fn terms_that_pass_between_two_attempts_cause_no_new_subscription() {
+        let mut scene = following(TIMING);
+        scene.at(100, Input::ReleaseNotified { token: 5 }, &["acquire attempt 2 floor 5 by 600"]);
+        scene.at(101, Input::ReleaseNotified { token: 6 }, &[]);
+        scene.answer(102, held("third", 7, 999), &["leader third 7", "acquire attempt 3 floor 7 by 602"]);
+    }
+
+    #[test]
     fn a_notifications_token_does_not_raise_the_floor() {
         following(TIMING).at(
             100,

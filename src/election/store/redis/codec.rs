@@ -8,7 +8,7 @@ use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, parse_token,
 };
-use crate::log;
+use crate::log::{self, WarnOnce};
 use crate::redis::{CallError, Reply, shortened};
 
 #[cfg(test)]
@@ -129,10 +129,7 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
         (Action::Release { .. }, "handed", []) => Some(Answer::HandedOver.into()),
         (Action::Release { .. } | Action::Withdraw { .. }, "released", []) => Some(Answer::Released.into()),
         (Action::Release { .. }, "released", [error]) => {
-            let (group, error) = (operation.group.name(), shortened(text(error)?));
-            log::warn!(
-                "group {group:?}: the lease was released, but PUBLISH failed, so followers notice it later: {error}"
-            );
+            warn_of_failed_publish(operation.group.name(), text(error)?);
             Some(Answer::Released.into())
         }
         (Action::RecordFailure { .. } | Action::ForgetReplica { .. }, "recorded", []) => {
@@ -157,6 +154,16 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
             Some(Answer::Held(HeldLease { token, strict, ..held }).into())
         }
         _ => None,
+    }
+}
+
+fn warn_of_failed_publish(group: &str, error: &str) {
+    static REPORTED: WarnOnce = WarnOnce::new();
+    if REPORTED.is_first(group) {
+        let error = shortened(error);
+        log::warn!(
+            "group {group:?}: the lease was released, but PUBLISH failed, so followers notice it later: {error}"
+        );
     }
 }
 

@@ -66,11 +66,7 @@ impl RedisSession {
         let Some(first) = batch.first() else { return (Vec::new(), None) };
         let first_acquire = batch.iter().position(|it| matches!(it.action, Action::Acquire { .. }));
         let reads_policy = first_acquire.filter(|_| !self.has_read_policy);
-        let mut request = Request::about(first.group.lease());
-        // A failure must be recorded before its release. All other operations of a batch are independent.
-        if !batch.iter().any(|it| matches!(it.action, Action::RecordFailure { .. })) {
-            request = request.in_any_order();
-        }
+        let mut request = Request::about(first.group.lease()).in_any_order();
         for (position, operation) in batch.iter().enumerate() {
             request.add(&command(operation, reads_policy == Some(position)));
         }

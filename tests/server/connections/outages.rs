@@ -1,0 +1,168 @@
+//! An outage makes an instance quieter, whether Redis is down or a service that the job needs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use taskrunner::election::{Builder, Elector, Shards, ShardsBuilder};
+
+use crate::support::electors::{LONG, MS, builder, expect_listeners, leads, side_by_side, term_of};
+use crate::support::warnings::warnings;
+use crate::support::{Proxy, Server, in_own_process, wait_until};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn feeds(url: &str, count: usize) -> ShardsBuilder {
+    Shards::builder(url, "feeds", (0..count).map(|number| format!("feed {number}")))
+}
+
+/// A group whose job fails at once in every term.
+#[derive(Clone, Default)]
+struct FailingJob {
+    terms: Arc<AtomicU64>,
+}
+
+impl FailingJob {
+    fn fail(&self) -> taskrunner::election::WorkResult {
+        self.terms.fetch_add(1, Ordering::Relaxed);
+        Err("the database is down".into())
+    }
+
+    fn elector(&self, url: &str) -> Builder {
+        let job = self.clone();
+        builder(url, "failing").ttl(LONG).wait(50 * MS).lead(move |_| job.fail())
+    }
+
+    fn shards(&self, url: &str) -> ShardsBuilder {
+        let job = self.clone();
+        feeds(url, 30).ttl(LONG).wait(50 * MS).lead(move |_, _| job.fail())
+    }
+
+    fn terms(&self) -> u64 {
+        self.terms.load(Ordering::Relaxed)
+    }
+
+    /// Waits for at least this many further terms, and returns how many there were.
+    fn fails(&self, times: u64) -> u64 {
+        let before = self.terms();
+        wait_until(|| self.terms() >= before + times);
+        self.terms() - before
+    }
+}
+
+#[test]
+fn failing_shards_send_each_script_only_at_first() {
+    let (server, job) = (Server::start(), FailingJob::default());
+    let mut admin = server.admin();
+    let _shards = job.shards(&server.url()).start().expect("good options");
+    job.fails(150);
+
+    let in_full = admin.calls("eval");
+    job.fails(150);
+    assert_eq!(admin.calls("eval"), in_full);
+}
+
+#[test]
+fn a_failure_is_recorded_before_its_release_on_a_server_that_has_lost_its_scripts() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let failing = builder(&server.url(), "order").ttl(LONG).wait(10 * MS).start().expect("good options");
+    for _ in 0..3 {
+        let leadership = leads(&failing);
+        leadership.fail("the database is down");
+        wait_until(|| leads(&failing).token() > leadership.token());
+    }
+
+    // Another group brings back the script of a release, but not that of a failure.
+    assert_eq!(admin.command(&["SCRIPT", "FLUSH"]).text(), "OK");
+    let other = builder(&server.url(), "other").ttl(LONG).start().expect("good options");
+    leads(&other);
+    other.stop().expect("released");
+
+    let mut commands = server.monitor(crate::support::CAP);
+    leads(&failing).fail("the cache is down");
+    let is_write = |line: &String| line.contains("the cache is down") && line.contains("HSET");
+    let first = commands.find(|line| is_write(line) || line.contains("\"DEL\"")).expect("the term ends");
+    assert!(is_write(&first) && first.contains(&term_of(failing.key())), "{first}");
+}
+
+#[test]
+fn electors_whose_job_keeps_failing_keep_their_subscriptions() {
+    let (server, job) = (Server::start(), FailingJob::default());
+    let mut admin = server.admin();
+    let electors = Vec::from_iter((0..10).map(|_| job.elector(&server.url()).start().expect("good options")));
+    expect_listeners(&mut admin, electors[0].key(), 10);
+
+    let before = admin.calls("subscribe");
+    let terms = job.fails(200);
+    let subscriptions = admin.calls("subscribe") - before;
+    assert!(subscriptions <= terms / 10, "{subscriptions} subscriptions in {terms} terms");
+}
+
+#[test]
+fn a_job_that_keeps_failing_is_logged_once_and_on_error_gets_every_failure() {
+    in_own_process(|| {
+        let (logged, server) = (warnings(), Server::start());
+        let (job, errors) = (FailingJob::default(), Arc::new(AtomicU64::new(0)));
+        let counted = Arc::clone(&errors);
+        let elector =
+            job.elector(&server.url()).on_error(move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
+        let elector = elector.start().expect("good options");
+        job.fails(5);
+        elector.stop().expect("released");
+
+        let counted = Arc::clone(&errors);
+        let shards =
+            job.shards(&server.url()).on_error(move |_, _| _ = counted.fetch_add(1, Ordering::Relaxed));
+        let shards = shards.start().expect("good options");
+        job.fails(60);
+        shards.stop().expect("released");
+
+        assert_eq!(errors.load(Ordering::Relaxed), job.terms());
+        // One of each for the elector, and one for all shards.
+        assert_eq!(logged.with("the database is down").len(), 2, "{:#?}", logged.lock());
+        assert_eq!(logged.with("demoted").len(), 2, "{:#?}", logged.lock());
+    });
+}
+
+/// A slow machine opens fewer connections, so it cannot fail this test.
+#[test]
+fn ten_seconds_into_an_outage_an_instance_opens_at_most_five_connections_a_second() {
+    type Start = fn(&str) -> Box<dyn Fn() -> bool>;
+    fn leader(builder: Builder) -> Box<dyn Fn() -> bool> {
+        let elector = builder.start().expect("good options");
+        Box::new(move || elector.is_leader())
+    }
+    let instances: [(&str, Start); 3] = [
+        ("an elector", |url| leader(Elector::builder(url, "outage"))),
+        ("an elector that keeps trying to release", |url| {
+            leader(Elector::builder(url, "outage").ttl(16 * SECOND))
+        }),
+        ("shards", |url| {
+            let shards = feeds(url, 100).start().expect("good options");
+            Box::new(move || shards.held().len() == 100)
+        }),
+    ];
+
+    side_by_side(instances, |(name, start)| {
+        let (server, mut dead) = (Server::start(), Server::start());
+        dead.kill();
+        let proxy = Proxy::to(&server);
+        let works = start(&proxy.url());
+        wait_until(&works);
+
+        // The proxy accepts each connection, and drops it.
+        proxy.retarget(dead.address());
+        proxy.reset_all();
+        thread::sleep(10 * SECOND);
+        let (from, before) = (Instant::now(), proxy.traffic().connections);
+        thread::sleep(3 * SECOND);
+        let opened = proxy.traffic().connections - before;
+        let took = from.elapsed();
+        assert!(opened as f64 <= 5.0 * took.as_secs_f64(), "{name}: {opened} connections in {took:?}");
+
+        proxy.retarget(server.address());
+        wait_until(&works);
+    });
+}
