@@ -9,6 +9,7 @@
 //! no renewal, because a lease always outlasts its term by that much.
 
 mod backoff;
+mod callback_rules;
 mod callbacks;
 mod calls;
 mod clean_up;
@@ -18,9 +19,11 @@ mod election;
 mod events;
 mod handle;
 mod inbox;
+mod late_callbacks;
 mod leader_work;
 mod listener;
 mod reports;
+mod running_call;
 mod send_queue;
 mod service;
 mod stop;
@@ -31,9 +34,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+pub(crate) use callback_rules::CallbackWait;
 use callbacks::Callbacks;
 use calls::CallQueue;
-pub(crate) use calls::CallbackWait;
 pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
 pub(crate) use driver::PING_LIMIT;

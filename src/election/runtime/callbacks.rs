@@ -1,32 +1,29 @@
 //! The thread that calls `on_promote` and `on_demote`, for an elector or for all shards of an instance.
+//!
+//! Calls come in pairs, and in order. `running_call.rs` judges a call that does not return, and `late_callbacks.rs` reports one
+//! that has returned too late.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::calls::{Call, CallQueue, CallbackRules, CallbackWait, TermCall};
-use super::clean_up::{CleanUp, Cleaner};
+use super::callback_rules::{CallbackRules, CallbackWait};
+use super::calls::{Call, CallQueue, TermCall};
+use super::clean_up::CleanUp;
 use super::commands::Command;
-use super::handle::ElectionHandle;
+use super::late_callbacks::LateCallbacks;
 use crate::clock::Instant;
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Timing};
 use crate::panics::caught;
 
-thread_local! {
-    /// Whether a callback on this thread has waited for a release, which in turn waited for the callback.
-    pub(crate) static HAS_WAITED_FOR_RELEASE: Cell<bool> = const { Cell::new(false) };
-}
-
 /// Gets the shard's name.
-type Callback<T> = Box<dyn FnMut(&str, T) + Send>;
+type CallbackFunction<T> = Box<dyn FnMut(&str, T) + Send>;
 
 /// The callbacks that a builder was given.
 #[derive(Default)]
 pub(crate) struct Callbacks {
-    pub(crate) on_promote: Option<Callback<Leadership>>,
-    pub(crate) on_demote: Option<Callback<Demotion>>,
+    pub(crate) on_promote: Option<CallbackFunction<Leadership>>,
+    pub(crate) on_demote: Option<CallbackFunction<Demotion>>,
     pub(crate) wait: CallbackWait,
 }
 
@@ -39,7 +36,8 @@ impl Callbacks {
 
     /// Calls the callbacks until the queue is closed and empty.
     pub(crate) fn run(self, queue: &CallQueue) {
-        let mut caller = Caller { callbacks: self, queue, started: BTreeMap::new(), slowest: None };
+        let mut caller =
+            Caller { callbacks: self, queue, started: BTreeMap::new(), late: LateCallbacks::default() };
         while let Some(call) = queue.pop() {
             match call {
                 Call::Promote(term, guard) => caller.promote(&term, guard),
@@ -48,13 +46,9 @@ impl Callbacks {
                     election.reports.new_leader(Arc::clone(&election), leader);
                 }
             }
-            // Shards that end together get one report, with the time that covers them all.
-            let is_pending = caller.slowest.is_some() || HAS_WAITED_FOR_RELEASE.get();
-            if is_pending && !queue.has_demotion() {
-                HAS_WAITED_FOR_RELEASE.set(false);
-                if let Some(late) = caller.slowest.take() {
-                    late.report();
-                }
+
+            if caller.late.is_pending() && !queue.has_demotion() {
+                caller.late.report();
             }
         }
     }
@@ -65,52 +59,20 @@ struct Caller<'a> {
     queue: &'a CallQueue,
     /// The terms whose clean-up has not finished, by their place in the queue.
     started: BTreeMap<u64, Option<ReleaseGuard>>,
-    /// The longest clean-up that has outlasted its lease and is not reported yet.
-    slowest: Option<LateCallbacks>,
-}
-
-/// Callbacks whose clean-up has outlasted its lease.
-struct LateCallbacks {
-    election: Arc<ElectionHandle>,
-    took: Duration,
-    error: Error,
-    /// False if the job's guard was late too, and that is in the log already.
-    must_log: bool,
-    reaches_on_error: bool,
-}
-
-impl LateCallbacks {
-    fn report(self) {
-        if self.must_log {
-            self.election.log(&self.error);
-        }
-        if self.reaches_on_error {
-            self.election.announce(self.error);
-        }
-    }
+    late: LateCallbacks,
 }
 
 impl Caller<'_> {
     fn promote(&mut self, term: &TermCall, guard: Option<ReleaseGuard>) {
-        let TermCall { election, leadership, .. } = term;
-        let rules = self.queue.rules;
-        // Its term ended before the calls ahead of it had turned out to be slow.
-        let is_outdated = election.group.is_shard()
-            && !leadership.is_valid()
-            && term.queued_at.elapsed() > rules.slow_after();
-        // The job would start only to be stopped, or while another instance may already run it.
-        if rules.starts_job() && (is_outdated || !leadership.is_protected()) {
+        if self.must_skip(term) {
             return self.finish(term);
         }
+
         self.started.insert(term.place, guard);
-        if let Some(on_promote) = &mut self.callbacks.on_promote {
-            leadership.with_heartbeat(|it| it.begin_start(rules.timing.grace_period));
-            match caught(|| on_promote(&election.shard, leadership.clone())) {
-                Ok(()) => leadership.set_started(),
-                Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
-            }
-        }
-        if self.callbacks.on_demote.is_none() && leadership.is_valid() {
+        self.call_on_promote(term);
+
+        // Without `on_demote`, the release has nothing more to wait for.
+        if self.callbacks.on_demote.is_none() && term.leadership.is_valid() {
             self.finish(term);
         }
     }
@@ -122,58 +84,47 @@ impl Caller<'_> {
         }
 
         let called_at = Instant::now();
-        let ended_at = demotion.at;
-        if let Some(on_demote) = &mut self.callbacks.on_demote
-            && let Err(panic) = caught(|| on_demote(&term.election.shard, demotion))
-        {
-            if self.queue.rules.wait == CallbackWait::GracePeriod {
-                term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
-                // The rest of the grace period is not the job's time.
-                clean_up.take_turn_to_log();
-            }
-            let panic = format!("{panic}; if it was to stop a job, that may still run");
-            term.election.callback_panicked("on_demote", &panic);
-        }
-
-        self.note_if_late(term, clean_up, called_at.elapsed());
+        self.call_on_demote(term, demotion, clean_up);
+        self.late.note(&term.election, clean_up, called_at.elapsed(), &self.queue.rules);
         self.finish(term);
     }
 
-    /// Notes a clean-up that has outlasted its lease. `in_on_demote` is the part of it that its own `on_demote` took.
-    fn note_if_late(&mut self, term: &TermCall, clean_up: &CleanUp, in_on_demote: Duration) {
-        let election = &term.election;
-        let rules = self.queue.rules;
-        let Some(took) = clean_up.late_after(&election.shared) else { return };
+    /// Whether the job would start only to be stopped, or while another instance may already run it.
+    fn must_skip(&self, term: &TermCall) -> bool {
+        let rules = &self.queue.rules;
+        // Its term ended before the calls ahead of it had turned out to be slow.
+        let is_outdated = term.election.group.is_shard()
+            && !term.leadership.is_valid()
+            && term.queued_at.elapsed() > rules.slow_after();
+        rules.starts_job() && (is_outdated || !term.leadership.is_protected())
+    }
 
-        let reaches_on_error = match rules.wait {
-            CallbackWait::Never => return,
-            // Otherwise nothing says that the callbacks run the job.
-            CallbackWait::SafetyMargin => rules.has_on_promote && !election.leader_work.is_used(),
-            // After the grace period, the machine has reported an overrun.
-            CallbackWait::GracePeriod => took < rules.timing.grace_period,
-        };
-        let in_queue = took.saturating_sub(in_on_demote);
-        let cleaner = if HAS_WAITED_FOR_RELEASE.get() {
-            Cleaner::ReleasingCallbacks
-        } else if rules.wait == CallbackWait::SafetyMargin && !reaches_on_error {
-            Cleaner::Notifications
-        } else if election.group.is_shard() && in_queue > rules.slow_after().max(in_on_demote / 2) {
-            Cleaner::QueuedCallbacks
-        } else {
-            Cleaner::Callbacks
-        };
+    /// A panic fails the term.
+    fn call_on_promote(&mut self, term: &TermCall) {
+        let Some(on_promote) = &mut self.callbacks.on_promote else { return };
+        let TermCall { election, leadership, .. } = term;
 
-        let must_log = clean_up.take_turn_to_log();
-        let earlier = self.slowest.take();
-        let reaches_on_error = reaches_on_error || earlier.as_ref().is_some_and(|late| late.reaches_on_error);
-        let slowest = earlier.filter(|late| late.took >= took).unwrap_or_else(|| LateCallbacks {
-            election: Arc::clone(election),
-            took,
-            error: clean_up.error(cleaner, took),
-            must_log,
-            reaches_on_error,
-        });
-        self.slowest = Some(LateCallbacks { reaches_on_error, ..slowest });
+        let grace_period = self.queue.rules.timing.grace_period;
+        leadership.with_heartbeat(|heartbeat| heartbeat.begin_start(grace_period));
+        match caught(|| on_promote(&election.shard, leadership.clone())) {
+            Ok(()) => leadership.set_started(),
+            Err(panic) => leadership.report_failure(Error::panicked("on_promote", &panic)),
+        }
+    }
+
+    /// A panic is reported. If the call is awaited, it also holds back the release and fails `health()`.
+    fn call_on_demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
+        let Some(on_demote) = &mut self.callbacks.on_demote else { return };
+        let ended_at = demotion.at;
+        let Err(panic) = caught(|| on_demote(&term.election.shard, demotion)) else { return };
+
+        if self.queue.rules.is_awaited() {
+            term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
+            // The release now waits out the grace period, which must not be logged as a slow clean-up.
+            clean_up.take_turn_to_log();
+        }
+        let panic = format!("{panic}; if it was to stop a job, that may still run");
+        term.election.callback_panicked("on_demote", &panic);
     }
 
     /// Lets the term's release go ahead.

@@ -26,12 +26,14 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::calls::{CallProgress, CallQueue, CallbackWait};
+use super::callback_rules::CallbackWait;
+use super::calls::CallQueue;
 use super::commands::{Command, Commands, ElectionId};
 use super::election::{Election, StoreOrder};
 use super::inbox::{Inbox, Messages, inbox};
 use super::listener::ListenerThread;
 use super::reports::ReportsOpen;
+use super::running_call::CallProgress;
 use super::send_queue::{Purpose, QueuedOperation, SendQueue};
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
@@ -260,9 +262,11 @@ impl Loop {
 
     /// Reports a callback that is stuck, and makes all elections yield until it returns.
     fn check_callbacks(&mut self) {
-        let Some(calls) = self.calls.as_ref().filter(|it| it.rules.wait != CallbackWait::Never) else {
+        let Some(calls) = &self.calls else { return };
+        if calls.rules.wait == CallbackWait::Never {
             return;
-        };
+        }
+
         let CallProgress { is_pending, is_stuck, report } = calls.check_progress();
         self.has_pending_calls = is_pending;
         if let Some((election, error)) = report {
@@ -270,13 +274,26 @@ impl Loop {
             election.record(&error);
             self.handle_message(Message::Command(election.number, Command::Announce(error)));
         }
-        if std::mem::replace(&mut self.is_blocked, is_stuck) != is_stuck {
-            self.call_all(&Input::SetBlocked(is_stuck));
-            let yielding =
-                self.elections.values_mut().filter_map(|it| Some((it.number(), it.yield_unstarted_term()?)));
-            Vec::from_iter(yielding).into_iter().for_each(|(number, input)| self.call(number, input));
-            self.dispatch();
+        if is_stuck != self.is_blocked {
+            self.set_blocked(is_stuck);
         }
+    }
+
+    /// Stops or resumes contending, and gives up the terms whose job has not started.
+    fn set_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
+        self.call_all(&Input::SetBlocked(is_blocked));
+
+        let mut yielding = Vec::new();
+        for (number, election) in &mut self.elections {
+            if let Some(input) = election.yield_unstarted_term() {
+                yielding.push((*number, input));
+            }
+        }
+        for (number, input) in yielding {
+            self.call(number, input);
+        }
+        self.dispatch();
     }
 
     /// How long there is nothing to do.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::calls::{CallQueue, CallbackWait, TermCall};
+use super::callback_rules::CallbackWait;
+use super::calls::{CallQueue, TermCall};
 use super::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use super::commands::{Command, ElectionId};
 use super::events::EventSenders;

@@ -1,0 +1,89 @@
+//! Reports callbacks whose clean-up has outlasted its lease. Shards that end together get one report, with the time that
+//! covers them all.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::callback_rules::{CallbackRules, CallbackWait};
+use super::clean_up::{CleanUp, Cleaner};
+use super::handle::ElectionHandle;
+use crate::election::model::Error;
+
+thread_local! {
+    /// Whether a callback on this thread has waited for a release, which in turn waited for the callback.
+    pub(crate) static HAS_WAITED_FOR_RELEASE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The late clean-ups since the last report.
+#[derive(Default)]
+pub(super) struct LateCallbacks {
+    slowest: Option<Slowest>,
+    /// Whether any of them is an error, and not only worth a warning.
+    reaches_on_error: bool,
+}
+
+struct Slowest {
+    election: Arc<ElectionHandle>,
+    took: Duration,
+    error: Error,
+    /// False if the job's guard was late too, and that is in the log already.
+    must_log: bool,
+}
+
+impl LateCallbacks {
+    /// Notes a clean-up that has just ended, if it is late. `in_on_demote` is the part of it that its own `on_demote` took.
+    pub(super) fn note(
+        &mut self,
+        election: &Arc<ElectionHandle>,
+        clean_up: &CleanUp,
+        in_on_demote: Duration,
+        rules: &CallbackRules,
+    ) {
+        let Some(took) = clean_up.late_after(&election.shared) else { return };
+        let reaches_on_error = match rules.wait {
+            CallbackWait::Never => return,
+            // Otherwise nothing says that the callbacks run the job.
+            CallbackWait::SafetyMargin => rules.has_on_promote && !election.leader_work.is_used(),
+            // After the grace period, the machine has reported an overrun.
+            CallbackWait::GracePeriod => took < rules.timing.grace_period,
+        };
+        self.reaches_on_error |= reaches_on_error;
+
+        let must_log = clean_up.take_turn_to_log();
+        if self.slowest.as_ref().is_some_and(|slowest| slowest.took >= took) {
+            return;
+        }
+
+        let in_queue = took.saturating_sub(in_on_demote);
+        let cleaner = if HAS_WAITED_FOR_RELEASE.get() {
+            Cleaner::ReleasingCallbacks
+        } else if !rules.is_awaited() && !reaches_on_error {
+            Cleaner::Notifications
+        } else if election.group.is_shard() && in_queue > rules.slow_after().max(in_on_demote / 2) {
+            Cleaner::QueuedCallbacks
+        } else {
+            Cleaner::Callbacks
+        };
+        let error = clean_up.error(cleaner, took);
+        self.slowest = Some(Slowest { election: Arc::clone(election), took, error, must_log });
+    }
+
+    /// Whether [`report`](Self::report) has anything to do.
+    pub(super) fn is_pending(&self) -> bool {
+        self.slowest.is_some() || HAS_WAITED_FOR_RELEASE.get()
+    }
+
+    /// Reports the slowest clean-up, and forgets all of them.
+    pub(super) fn report(&mut self) {
+        HAS_WAITED_FOR_RELEASE.set(false);
+        let Self { slowest: Some(slowest), reaches_on_error } = std::mem::take(self) else { return };
+
+        if slowest.must_log {
+            slowest.election.log(&slowest.error);
+        }
+        if reaches_on_error {
+            slowest.election.announce(slowest.error);
+        }
+    }
+}
