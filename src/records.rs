@@ -25,7 +25,7 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, forget_records, has_shards, machine_seen, read_roster},
+    monitoring::{failed_shards, forget_records, has_shards, machine_seen, read_roster, recent_history},
     roster::Roster,
     streak::FailedTerms,
 };

@@ -36,6 +36,8 @@ fields! { of_group:
     /// The terms that made the group unstable: `last` is when the latest term began, and `lasted` is their average.
     UNSTABLE: FailedTerms = "unstable",
     TERMS: u64 = "terms",
+    /// Only strict mode sets it.
+    REPLICAS: u64 = "replicas",
 
     // Only the latest term may write these.
     /// Counts the writes, so that one that arrives late is refused. A crontab's record has it too.

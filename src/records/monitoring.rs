@@ -1,13 +1,16 @@
 //! What only a monitor does with records.
 
+use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use super::fields;
+use super::groups::{history, read};
 use super::roster::Roster;
-use super::snapshot::GroupStatus;
+use super::snapshot::{GroupStatus, History};
 use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
-use crate::election::store::LeaseStore;
+use crate::election::store::record::KEPT;
+use crate::election::store::{LeaseStore, RedisStore};
 use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.
@@ -27,6 +30,28 @@ impl GroupStatus {
         record.mark_sharded(self.label().to_owned());
         Self { now: self.now, ..record.status(&self.lease.key, None) }
     }
+}
+
+/// Reads a group's status again, with its latest term and, if they are wanted, its runs. Older terms may be missing.
+pub(crate) fn recent_history(
+    store: &RedisStore,
+    name: &str,
+    status: &GroupStatus,
+    with_runs: bool,
+) -> Result<History, Error> {
+    let count = status.term_count;
+    let mut names = fields::of_status();
+    // The latest term is hidden while strict mode has not confirmed it.
+    names.extend([count, count.saturating_sub(1)].map(|number| fields::term(number).name.into_owned()));
+    if with_runs {
+        let runs = (0..KEPT).flat_map(|number| [fields::run(number).name, fields::output(number).name]);
+        names.extend(runs.map(Cow::into_owned));
+    }
+
+    let (lease, record) = read(store, &Group::new(name)?, &names, "read the history of")?;
+    let found = record.history(&lease, name);
+    let has_newer_term = found.status.term_count != count;
+    if has_newer_term { history(store, name) } else { Ok(found) }
 }
 
 /// Whether a sharded group has this name. False if that cannot be read.

@@ -37,6 +37,10 @@ pub struct GroupStatus {
     pub last_failure: Option<TermFailure>,
     pub(crate) failed_terms: Option<FailedTerms>,
     pub(crate) unstable_terms: Option<FailedTerms>,
+    /// How many terms have been recorded, which is the number of the latest.
+    pub(crate) term_count: u64,
+    /// Whether the last leader used strict mode.
+    pub(crate) is_strict: bool,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -148,6 +152,8 @@ impl RawRecord {
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
             unstable_terms: self.get(fields::UNSTABLE),
+            term_count: self.get(fields::TERMS).unwrap_or(0),
+            is_strict: self.text(fields::REPLICAS).is_some(),
             last_failure: self.get(fields::FAILURE),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.
@@ -170,9 +176,10 @@ impl RawRecord {
         self.fields.extend([fields::NAME.set(name), fields::KIND.set(GroupKind::Shards.to_string())]);
     }
 
-    /// A group that was forgotten has only its token.
+    /// A group that was forgotten has only its token, and strict mode notes its replicas before anybody has led.
     pub(crate) fn exists(&self) -> bool {
-        self.holder.is_some() || self.fields.keys().any(|name| *name != fields::TOKEN.name)
+        let is_record = |name: &String| *name != fields::TOKEN.name && *name != fields::REPLICAS.name;
+        self.holder.is_some() || self.fields.keys().any(is_record)
     }
 
     pub(crate) fn history(&self, key: &str, name: &str) -> History {

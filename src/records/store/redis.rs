@@ -21,8 +21,12 @@ const WRITE_AS_HOLDER: &str = lua!("records/store/scripts/write_as_holder.lua");
 const FORGET: &str = lua!("records/store/scripts/forget.lua");
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// How many groups are read in one round trip.
+/// How many scripts that each read one group go into one round trip.
 const BATCH: usize = 100;
+/// How many groups one script reads. With 32 standbys each and the longest metadata, their reply has under 3 MB.
+const GROUPS_PER_SCRIPT: usize = 50;
+/// How many groups such scripts read in one round trip.
+const GROUPS_PER_REQUEST: usize = 10 * GROUPS_PER_SCRIPT;
 
 static USAGE: Usage = Usage {
     longest_reply: 4 << 20,
@@ -46,6 +50,25 @@ struct RedisRecords {
     is_cluster: bool,
 }
 
+/// What to read of each group.
+#[derive(Clone, Copy)]
+struct RecordQuery<'a> {
+    fields: &'a [String],
+    for_update: bool,
+}
+
+impl RecordQuery<'_> {
+    fn command(self, leases: &[String]) -> Cmd {
+        let mut command = cmd("EVAL");
+        command.arg(READ).arg(2 * leases.len());
+        for lease in leases {
+            command.arg(lease).arg(Group::term_of(lease));
+        }
+        command.arg(u8::from(self.for_update)).arg(self.fields);
+        command
+    }
+}
+
 impl RecordSession for RedisRecords {
     fn read(
         &mut self,
@@ -53,25 +76,14 @@ impl RecordSession for RedisRecords {
         fields: &[String],
         for_update: bool,
     ) -> Vec<Result<RawRecord, CallError>> {
-        let mut records: Vec<Result<RawRecord, CallError>> = Vec::with_capacity(leases.len());
-        for batch in leases.chunks(if self.is_cluster { 1 } else { BATCH }) {
-            let mut request = Request::about(&batch[0]).in_any_order();
-            for lease in batch {
-                request.add(script(READ, lease).arg(u8::from(for_update)).arg(fields));
-            }
-            for reply in self.send(&request) {
-                records.push(self.parse_record(reply, fields));
-            }
-            // A server that does not answer would cost the time limit again for every batch.
-            if let Some(Err(error)) = records.last()
-                && error.outcome() != Outcome::Refused
-            {
-                let error = error.clone();
-                records.resize_with(leases.len(), || Err(error.clone()));
-                break;
-            }
-        }
-        records
+        let query = RecordQuery { fields, for_update };
+        let mut records = self.read_together(leases, query);
+        records.resize_with(leases.len(), || None);
+
+        let unread = leases.iter().zip(&records).filter(|(_, record)| record.is_none());
+        let unread = Vec::from_iter(unread.map(|(lease, _)| lease.clone()));
+        let mut others = self.read_each(&unread, query).into_iter();
+        records.into_iter().filter_map(|record| record.map(Ok).or_else(|| others.next())).collect()
     }
 
     fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
@@ -140,6 +152,60 @@ impl RecordSession for RedisRecords {
 }
 
 impl RedisRecords {
+    /// Reads many groups with each script, since the script and the names of the fields are far longer than most records.
+    ///
+    /// A group that this leaves out has to be read alone: one key that is forbidden or has the wrong type fails the whole
+    /// script, and a sharded proxy may refuse it, or run it on the first key's server, where the other groups look empty.
+    fn read_together(&mut self, leases: &[String], query: RecordQuery<'_>) -> Vec<Option<RawRecord>> {
+        let is_in_other_slot = |lease: &String| slot(lease.as_bytes()) != slot(leases[0].as_bytes());
+        let mut records = Vec::new();
+        if leases.len() < 2 || self.is_cluster && leases.iter().any(is_in_other_slot) {
+            return records;
+        }
+
+        let unless_empty =
+            |record: RawRecord| (record.exists() || !record.fields.is_empty()).then_some(record);
+        for batch in leases.chunks(GROUPS_PER_REQUEST) {
+            let mut request = Request::about(&batch[0]).in_any_order();
+            for groups in batch.chunks(GROUPS_PER_SCRIPT) {
+                request.add(&query.command(groups));
+            }
+            for (groups, reply) in batch.chunks(GROUPS_PER_SCRIPT).zip(self.send(&request)) {
+                match self.parse_records(reply, groups.len()) {
+                    Ok(found) => records.extend(found.into_iter().map(unless_empty)),
+                    Err(error) if error.outcome() == Outcome::Refused => {
+                        records.extend(groups.iter().map(|_| None));
+                    }
+                    Err(_) => return records,
+                }
+            }
+        }
+        records
+    }
+
+    /// Reads each group with a script of its own, so that each has its own error.
+    fn read_each(&mut self, leases: &[String], query: RecordQuery<'_>) -> Vec<Result<RawRecord, CallError>> {
+        let mut records = Vec::with_capacity(leases.len());
+        for batch in leases.chunks(if self.is_cluster { 1 } else { BATCH }) {
+            let mut request = Request::about(&batch[0]).in_any_order();
+            for group in batch.chunks(1) {
+                request.add(&query.command(group));
+            }
+            for reply in self.send(&request) {
+                records.push(self.parse_records(reply, 1).map(|mut found| found.remove(0)));
+            }
+            // A server that does not answer would cost the time limit again for every batch.
+            if let Some(Err(error)) = records.last()
+                && error.outcome() != Outcome::Refused
+            {
+                let error = error.clone();
+                records.resize_with(leases.len(), || Err(error.clone()));
+                break;
+            }
+        }
+        records
+    }
+
     /// Scans the node that serves this key.
     fn scan_node(&mut self, route: &str, scan: &mut LeaseScan) -> Result<(), CallError> {
         if self.is_cluster {
@@ -196,13 +262,21 @@ impl RedisRecords {
         Ok(found.collect())
     }
 
-    fn parse_record(&self, reply: Reply, names: &[String]) -> Result<RawRecord, CallError> {
-        type Bytes = Option<Vec<u8>>;
-        let (time, holder, left, values): (Option<u64>, Bytes, i64, Vec<Bytes>) = self.parse(reply)?;
+    /// The reply to a [`RecordQuery`] for this many groups.
+    fn parse_records(&self, reply: Reply, count: usize) -> Result<Vec<RawRecord>, CallError> {
+        type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>);
+        let (time, groups): (Option<u64>, Vec<Value>) = self.parse(reply)?;
+        if groups.len() != count {
+            return Err(self.connection.unexpected_reply());
+        }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let values = values.into_iter().map(|value| value.map(text)).collect();
-        let remaining = u64::try_from(left).ok().map(Duration::from_millis);
-        Ok(RawRecord { time, holder: holder.map(text), remaining, ..record_of(names, values) })
+        let parse_group = |group| {
+            let (holder, left, fields): GroupReply = self.parse(Ok(group))?;
+            let remaining = u64::try_from(left).ok().map(Duration::from_millis);
+            let fields = fields.into_iter().map(|(name, value)| (name, text(value))).collect();
+            Ok(RawRecord { time, holder: holder.map(text), remaining, fields })
+        };
+        groups.into_iter().map(parse_group).collect()
     }
 
     fn call<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {

@@ -211,7 +211,7 @@ impl GroupSnapshot {
             .as_ref()
             .is_some_and(|run| run.outcome != RunOutcome::Succeeded || self.status.is_in_background(run));
         if self.status.exists && (self.status.lease.leader.is_none() || needs_runs) {
-            let history = election::history(store, name)?;
+            let history = records::recent_history(store, name, &self.status, needs_runs)?;
             (self.status, self.runs) = (history.status, history.runs);
             self.last_term = history.terms.into_iter().next();
         }
@@ -228,10 +228,13 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
     let mut readable = groups
         .iter()
         .filter(|group| group.error.is_none() && !group.is_skipped && group.status.name.is_some());
-    let leases = Vec::from_iter(readable.clone().filter_map(|group| match &group.shards {
-        Some(found) => found.shards.iter().find(|shard| shard.leader.is_some()).map(|shard| &*shard.key),
-        None => Some(&*group.status.lease.key),
-    }));
+    // Each lease costs a round trip. One election is enough to tell whether all of them are strict.
+    let unsharded = readable.clone().filter(|group| group.shards.is_none()).map(|group| &group.status);
+    let least_strict = unsharded.min_by_key(|status| status.is_strict).map(|status| &*status.lease.key);
+    let sharded = readable.clone().filter_map(|group| group.shards.as_ref());
+    let held = sharded.filter_map(|found| found.shards.iter().find(|shard| shard.leader.is_some()));
+    let leases = Vec::from_iter(least_strict.into_iter().chain(held.map(|shard| &*shard.key)));
+
     // The settings of a group that was shut down may be out of date.
     let is_stopped = |group: &GroupSnapshot| {
         let end: Option<TermEnd> = group.last_term.as_ref().and_then(|term| term.end);
@@ -243,7 +246,7 @@ fn with_server(store: &RedisStore, groups: Vec<GroupSnapshot>) -> Snapshot {
     let elections = readable.clone().filter_map(|group| match &group.shards {
         Some(found) if found.members.is_empty() => None,
         Some(found) => Some((group.name(), Some(&*found.shards.first()?.name))),
-        None => (!is_stopped(group)).then_some((group.name(), None)),
+        None => (group.status.is_strict && !is_stopped(group)).then_some((group.name(), None)),
     });
     let has_queues =
         groups.iter().any(|group| group.status.kind == Some(GroupKind::Queue) || !group.queues.is_empty());

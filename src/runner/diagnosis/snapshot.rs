@@ -57,9 +57,9 @@ pub struct GroupSnapshot {
     /// For the command line: whether the time ran out before more than its status was read.
     #[doc(hidden)]
     pub is_skipped: bool,
-    /// Read only if nobody leads or the last run has not succeeded, like `runs`.
+    /// Read only if nobody leads or the last run has not succeeded.
     pub(crate) last_term: Option<TermRecord>,
-    /// The newest first.
+    /// The newest first. Read only if the last run has not succeeded, or goes on in the background.
     pub(crate) runs: Vec<RunRecord>,
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
     pub(crate) unheld_since: Option<SystemTime>,
