@@ -16,7 +16,7 @@ pub(super) enum GroupAction {
     Resign,
     HandOver,
 
-    /// Deletes the history and the schedules. It refuses a group that has an instance or a task.
+    // This deletes the alarm, the history, the pauses and the record of which runs are due, so only the text offers it.
     Forget,
 }
 

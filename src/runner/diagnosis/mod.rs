@@ -79,9 +79,9 @@ impl Snapshot {
     ///
     /// # Suggested commands
     ///
-    /// Only three lose tasks or records. `queue cancel` is for an unusually slow run without progress that has outlasted a
+    /// Only two lose tasks or records. `queue cancel` is for an unusually slow run without progress that has outlasted a
     /// [`hung_after`](crate::runner::Builder::hung_after) below the default, and for a batch whose members are gone.
-    /// `queue purge` asks first, and `forget` refuses a group that has an instance or a task.
+    /// `queue purge` asks first. `forget` appears only in the advice, since a group that has crashed looks like one that is gone.
     ///
     /// A requeue covers one task name, back through its streak and then to an hour without a dead letter with the latest one's
     /// error. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.

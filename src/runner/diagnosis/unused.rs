@@ -16,7 +16,9 @@ impl Snapshot {
         self.groups.iter().filter(|group| group.name() == name).flat_map(uses).collect()
     }
 
-    /// Adds the advice to forget a group to one of its own problems, if that would clear it.
+    /// Offers to forget a group in the advice of one of its own problems, if that would clear it.
+    ///
+    /// That is never the problem's command: a group that is gone for good looks like one that has crashed or whose deploy has failed.
     pub(super) fn suggest_forgetting(&self, group: &GroupSnapshot, mut problem: Problem) -> Problem {
         // A job that is checked on its own says nothing about the rest of its crontab.
         let name: &str = group.crontab_name().filter(|_| self.groups.len() > 1).unwrap_or(group.name());
@@ -29,15 +31,17 @@ impl Snapshot {
         if !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }
-        let command = GroupAction::Forget.command(name);
+        let forget = GroupAction::Forget.command(name);
+        let offer =
+            format!("If it is gone for good, run {forget} to delete its history, schedules and pauses.");
         if problem.command.is_some() {
-            // The last sentence introduces that other command.
+            // The last sentence introduces that command.
             let at = problem.advice.rfind(". ").map_or(0, |end| end + 2);
-            problem.advice.insert_str(at, &format!("If it is gone for good, run {command}. "));
-            return problem;
+            problem.advice.insert_str(at, &format!("{offer} "));
+        } else {
+            problem.advice += &format!(" {offer}");
         }
-        problem.advice += " If it is gone for good, forget it:";
-        problem.command(command)
+        problem
     }
 }
 

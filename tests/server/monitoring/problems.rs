@@ -3,6 +3,7 @@
 mod failing;
 mod gone;
 mod groups;
+mod jobs;
 mod older;
 mod outputs;
 mod paste;
@@ -20,6 +21,17 @@ use taskrunner::runner::{Builder, Client, Context, Stats, TaskRunner};
 use crate::support::{CAP, Server, eventually, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
+/// Each look starts a process.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The commands that may refuse, and with which words. Each must soon succeed, or no longer be printed.
+const PASSING_REFUSALS: [(&str, &str); 4] = [
+    // The task has moved on since its instance last reported.
+    ("taskrunner queue show ", "it has finished"),
+    ("taskrunner queue cancel ", "these tasks have ended"),
+    ("taskrunner queue retry ", "are not waiting for a retry"),
+    // The last worker with these limits has only just stopped.
+    ("taskrunner queue hand-over ", "within the last 3 s"),
+];
 
 /// The group `shop` on a server without a problem of its own.
 struct Shop {
@@ -76,17 +88,40 @@ impl Shop {
     fn looks<T>(&self, find: impl Fn(&[Value]) -> Option<T>) -> T {
         eventually(CAP, || {
             let problems = self.problems("--stuck-after 1s");
-            // Each look starts a process.
-            find(&problems).ok_or(problems).inspect_err(|_| std::thread::sleep(Duration::from_millis(200)))
+            find(&problems).ok_or(problems).inspect_err(|_| std::thread::sleep(LOOK_EVERY))
         })
     }
 
-    /// Runs a problem's command.
+    /// The commands in the text of `taskrunner problems`.
+    fn printed_commands(&self) -> Vec<String> {
+        let (status, text, err) = self.shell("taskrunner problems --stuck-after 1s");
+        assert!(matches!(status, 0 | 3), "{err}");
+        text.lines().filter_map(|line| line.strip_prefix("     ")).map(str::to_owned).collect()
+    }
+
+    /// Runs a printed command. It has to succeed, unless it asks for a confirmation or its advice is out of date.
     #[track_caller]
-    fn follow(&self, problem: &Value, more_options: &str) {
-        let line = format!("{} {more_options}", problem["command"].as_str().expect("a command"));
-        let (status, _, err) = self.shell(&line);
-        assert_eq!(status, 0, "{line}: {err}");
+    fn paste(&self, command: &str) {
+        let line = format!("{command} </dev/null");
+        if command.starts_with("taskrunner queue purge ") {
+            let (status, _, err) = self.shell(&line);
+            assert!(status == 2 && err.contains("confirm with --yes"), "{command}: {err}");
+            return;
+        }
+        eventually(CAP, || {
+            let (status, _, err) = self.shell(&line);
+            if status == 0 {
+                return Ok(());
+            }
+            let is_expected =
+                |(start, words): &(&str, &str)| command.starts_with(start) && err.contains(words);
+            assert!(status == 1 && PASSING_REFUSALS.iter().any(is_expected), "{command}: {err}");
+            if self.printed_commands().iter().all(|printed| printed != command) {
+                return Ok(());
+            }
+            std::thread::sleep(LOOK_EVERY);
+            Err(format!("{command}: {err}"))
+        });
     }
 
     /// Runs every command that the text prints, until the commands stop changing. Returns the problems that are left.
@@ -94,16 +129,12 @@ impl Shop {
     fn paste_everything(&self) -> Vec<Value> {
         let mut pasted = Vec::new();
         for _ in 0..20 {
-            let (_, text, _) = self.shell("taskrunner problems --stuck-after 1s");
-            let commands =
-                Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("     ")).map(str::to_owned));
+            let commands = self.printed_commands();
             if commands == pasted {
                 return self.problems("--stuck-after 1s");
             }
             for command in &commands {
-                // A command can find that its work is done already, and a purge wants a confirmation.
-                let (status, _, err) = self.shell(&format!("{command} </dev/null"));
-                assert!(status <= 1 || err.contains("confirm with --yes"), "{command}: {err}");
+                self.paste(command);
             }
             pasted = commands;
         }
@@ -113,13 +144,28 @@ impl Shop {
     /// Checks that pasting everything makes the problems go away.
     #[track_caller]
     fn recovers(&self) {
-        eventually(CAP, || match self.paste_everything() {
-            left if left.is_empty() => Ok(()),
-            left => Err(left),
+        self.pastes_until(<[Value]>::is_empty);
+    }
+
+    /// Checks that pasting everything does not silence a problem whose cause is still there.
+    #[track_caller]
+    fn keeps_reporting(&self, kind: &str) {
+        self.pastes_until(|left| left.iter().any(|problem| problem["kind"] == kind));
+    }
+
+    #[track_caller]
+    fn pastes_until(&self, is_expected: impl Fn(&[Value]) -> bool) {
+        eventually(CAP, || {
+            let left = self.paste_everything();
+            if is_expected(&left) {
+                return Ok(());
+            }
+            std::thread::sleep(LOOK_EVERY);
+            Err(left)
         });
     }
 
-    /// Follows advice that only shows a task or a batch, and then takes the choice to cancel it.
+    /// Pastes everything, which only shows this task or batch. Then takes the choice to cancel it.
     #[track_caller]
     fn look_and_cancel(&self, problem: &Value) {
         let command = problem["command"].as_str().expect("a command");
@@ -127,8 +173,18 @@ impl Shop {
             command.contains("queue show") && problem["advice"].to_string().contains("queue cancel"),
             "{problem}"
         );
-        self.follow(problem, "");
+        self.keeps_reporting(problem["kind"].as_str().expect("a kind"));
         assert_eq!(self.shell(&command.replace("queue show", "queue cancel")).0, 0);
+    }
+
+    /// Takes the choice to forget a group, which only a problem's text offers.
+    #[track_caller]
+    fn choose_to_forget(&self, problem: &Value) {
+        let advice = problem["advice"].as_str().expect("a text");
+        let command =
+            advice.split_once("gone for good, run ").and_then(|(_, rest)| rest.split_once(" to delete"));
+        let (status, _, err) = self.shell(command.expect(advice).0);
+        assert_eq!(status, 0, "{advice}: {err}");
     }
 
     #[track_caller]
@@ -154,4 +210,13 @@ fn hang_on_zero(context: &Context, number: u32) -> Result<(), taskrunner::runner
 
 fn succeed(_: &Context, _: u32) -> Result<(), Infallible> {
     Ok(())
+}
+
+/// Waits until this instance has run exactly this many tasks with success.
+#[track_caller]
+fn completes(runner: &TaskRunner, count: u64) {
+    eventually(CAP, || match runner.activity().done {
+        done if done == count => Ok(()),
+        done => Err(done),
+    });
 }

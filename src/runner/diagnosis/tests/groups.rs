@@ -73,7 +73,7 @@ fn sharded() -> GroupSnapshot {
 
 #[test]
 fn a_group_has_no_leader_only_once_a_handover_would_be_over() {
-    assert_eq!(verdicts(stopped(group(GroupKind::Election), 10)), ["critical no_leader: forget"]);
+    assert_eq!(verdicts(stopped(group(GroupKind::Election), 10)), ["critical no_leader"]);
     assert_eq!(verdicts(stopped(group(GroupKind::Election), 9)), NOTHING);
     assert_eq!(verdicts(stopped(command(&[(Succeeded, 600)]), 500)), NOTHING, "cron starts it again");
 }
@@ -85,7 +85,7 @@ fn the_job_of_a_stopped_crontab_gets_the_same_time() {
         job.status.lease.leader = None;
         verdicts(job)
     };
-    assert_eq!(after(10), ["critical no_leader: forget"]);
+    assert_eq!(after(10), ["critical no_leader"]);
     assert_eq!(after(9), NOTHING);
 }
 
@@ -196,7 +196,7 @@ fn shards_are_unheld_only_once_a_handover_would_be_over() {
         };
         [verdicts(free), verdicts(deserted)].concat()
     };
-    assert_eq!(both(10), ["critical unheld_shards", "critical unheld_shards: forget"]);
+    assert_eq!(both(10), ["critical unheld_shards"; 2]);
     assert_eq!(both(9), NOTHING);
 }
 

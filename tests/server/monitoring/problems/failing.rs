@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use taskrunner::election::{Elector, Leadership, Shards, group_status};
 use taskrunner::runner::{Context, HistorySpan, Task};
 
-use super::{HOUR, Shop};
+use super::{HOUR, Shop, completes, succeed};
 use crate::monitoring::dashboard::Dashboard;
 use crate::support::electors::{key_of, term_of};
 use crate::support::{CAP, wait_until};
@@ -36,6 +36,14 @@ impl Shop {
         runner.stop(CAP).expect("it stops");
     }
 
+    /// Deploys a handler that works, and pastes everything. Then this many tasks have run.
+    #[track_caller]
+    fn recovers_with_a_fix(&self, task: &Task<u32>, count: u64) {
+        let runner = self.instance().task(task, succeed).start().expect("it starts");
+        self.recovers();
+        completes(&runner, count);
+    }
+
     #[track_caller]
     fn stops_reporting(&self, kind: &str) {
         self.looks(|problems| problems.iter().all(|it| it["kind"] != kind).then_some(()));
@@ -60,12 +68,14 @@ fn neither_old_successes_nor_a_deploy_hide_a_broken_task_and_its_commonest_error
 
 #[test]
 fn tasks_without_retries_are_critical_also_if_an_older_release_runs_them() {
-    let (shop, mail) = (Shop::new(), Task::new("mail").retries(0));
+    let (shop, mail) = (Shop::with_old_letters(), Task::new("mail").retries(0));
     shop.deploy(&mail, &[&[1000; 20]]);
     let words = ["critical", "20 of 20 runs", "disk full", "dead requeue"];
     shop.reports("failing", &words);
     assert_eq!(shop.server.command(&["HDEL", HISTORY, "streaks:mail"]).int(), 1);
-    shop.follow(&shop.reports("failing", &words), "");
+    shop.reports("failing", &words);
+    shop.recovers_with_a_fix(&mail, 20);
+    shop.has_only_unrelated_letters(3);
 }
 
 #[test]
@@ -91,6 +101,7 @@ fn a_coalescing_key_that_always_fails_is_named_among_healthy_ones_unless_payload
     shop.reports("failing", &["critical", "sync for 1 key", "12 of 12 runs", "tenant-7", "no route"]);
     let dashboard = Dashboard::start(&shop.server.url(), None, &["--hide-payloads"]);
     assert!(!dashboard.shows("/", &["sync for 1 key"]).text.contains("tenant-7"));
+    shop.keeps_reporting("failing");
     shop.deploy(&sync, &[&[7]]);
     shop.stops_reporting("failing");
 }
@@ -106,6 +117,8 @@ fn expired_tasks_are_reported_and_are_no_runs() {
     shop.wait_until(|stats| stats.length == 0);
     runner.stop(CAP).expect("it stops");
     shop.reports("expiring", &["most tasks of mail", "19 of 20 tasks"]);
+    // No command brings them back.
+    shop.keeps_reporting("expiring");
     let mail = shop.client.history(HistorySpan::Hour).expect("a history").tasks.remove(0);
     assert_eq!((mail.succeeded, mail.failed, mail.expired, mail.average), (1, 0, 19, mail.longest));
     assert!(shop.client.stats().expect("stats").average >= MOMENT);
@@ -126,11 +139,10 @@ fn leader_work_that_fails_everywhere_is_critical_until_a_term_lasts() {
             .start()
             .expect("it starts")
     });
-    let problem =
-        shop.reports("failing", &["critical", "work of group relay", "terms failed", "no table outbox"]);
-    shop.follow(&problem, "");
+    shop.reports("failing", &["critical", "work of group relay", "terms failed", "no table outbox"]);
+    shop.keeps_reporting("failing");
     is_fixed.store(true, Ordering::SeqCst);
-    shop.has_no_problem();
+    shop.recovers();
 
     // The next deploy must not bring the streak back.
     let term = term_of(&group_status(&shop.server.url(), "relay").expect("a status").lease.key);
@@ -186,7 +198,7 @@ fn leader_work_that_fails_every_ten_minutes_is_reported_across_a_deploy() {
     pass(9);
     shop.reports("failing", &["3 of 3 terms failed, most recently ", "no table outbox"]);
     pass(30);
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -197,8 +209,25 @@ fn a_shard_that_always_fails_is_named_until_it_is_removed() {
     let dashboard = Dashboard::start(&shop.server.url(), None, &[]);
     dashboard.shows("/shards?group=feeds", &["keeps failing on 1 shard: bad", "no table outbox"]);
     shop.reports("failing_shards", &["critical"]);
+    shop.keeps_reporting("failing_shards");
     shards.remove("bad").expect("it runs");
-    shop.has_no_problem();
+    shop.recovers();
+}
+
+#[test]
+fn an_instance_that_fails_where_others_succeed_is_named_until_it_stops() {
+    let shop = Shop::new();
+    let builder = || {
+        let builder = Shards::builder(shop.server.url(), "feeds", ["a", "b", "c", "d"]);
+        builder.ttl(Duration::from_millis(500)).wait(Duration::from_millis(200))
+    };
+    let healthy = builder().start().expect("it starts");
+    let canary = builder().name("canary").lead(|_, it| relay(&it, false)).start().expect("it starts");
+    shop.reports("failing_instance", &["keeps failing on canary", "fix or stop it"]);
+    shop.keeps_reporting("failing_instance");
+    drop(canary);
+    wait_until(|| healthy.held().len() == 4);
+    shop.recovers();
 }
 
 #[test]

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
-use taskrunner::election::{Elector, RedisStore, Shards, group_status, groups};
+use taskrunner::election::{Elector, RedisStore, Shards, group_status, groups, history};
 use taskrunner::runner::{Monitor, Schedule, TaskRunner, TaskState};
 
 use super::{HOUR, Shop, succeed};
 use crate::support::cluster::Cluster;
 use crate::support::command_line::taskrunner;
-use crate::support::electors::{key_of, term_of};
+use crate::support::electors::{LONG, expire_soon, key_of, leads, term_of};
 use crate::support::{CAP, Process, Proxy, eventually, wait_until};
 
 impl Shop {
@@ -61,6 +61,7 @@ fn a_queue_that_is_scaled_to_zero_needs_a_leader_only_while_it_has_work() {
     let rarely = Schedule::cron("0 3 29 2 *", "UTC");
     run(shop.instance().task("mail", succeed).periodic("mail", &1, rarely), 1);
     shop.reports("no_leader", &["taskrunner forget --group shop"]);
+    shop.keeps_reporting("no_leader");
     shop.forget("shop", 0, "its history, 1 empty queue, 1 schedule");
     assert!(shop.problems("").is_empty() && shop.client.schedules().expect("a list").is_empty());
     shop.forget("shop", 1, "there is no group");
@@ -83,6 +84,7 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
     let _cut_off = join(format!("redis://{}", proxy.address()), Duration::from_secs(2));
     drop(proxy);
     shop.reports("unheld_shards", &["critical", "crashed, hung or was cut off", "forget --group feeds"]);
+    shop.keeps_reporting("unheld_shards");
     shop.server.command(&["HSET", &format!("{{{}}}:roster", key_of("feeds")), "seen", "1"]);
     let page = Monitor::new(RedisStore::open(&shop.server.url()).expect("a URL")).metrics().expect("a page");
     for series in [r#"kind="unheld_shards",severity="critical"} 1"#, r#"state="unheld"} 2"#] {
@@ -102,7 +104,8 @@ fn a_crontab_without_machines_is_one_problem_in_text_and_one_for_each_job_in_jso
     }
     wait_until(|| group_status(&shop.server.url(), "cron/kept").is_ok_and(|it| it.lease.leader.is_none()));
     let problem = shop
-        .reports("unheld_shards", &["Group cron has no instances", "its 1 job.", "forget --group cron\""]);
+        .reports("unheld_shards", &["Group cron has no instances", "its 1 job.", "forget --group cron to"]);
+    shop.keeps_reporting("unheld_shards");
     for options in ["--stuck-after 1s", "--stuck-after 1s --group cron"] {
         assert_eq!(
             Vec::from_iter(shop.problems(options).iter().map(|it| &it["group"])),
@@ -120,8 +123,41 @@ fn a_crontab_without_machines_is_one_problem_in_text_and_one_for_each_job_in_jso
     let listed = groups(&shop.server.url()).expect("a list");
     assert_eq!(Vec::from_iter(listed.iter().flat_map(|it| &it.name)), ["cron", "cron/kept"]);
     shop.forget("cron/removed", 0, "its history");
-    shop.follow(&problem, "");
+    shop.choose_to_forget(&problem);
     assert_eq!(groups(&shop.server.url()).expect("a list"), []);
+}
+
+#[test]
+fn a_crontab_that_has_crashed_keeps_its_alarm_and_its_requests_until_it_is_back() {
+    let shop = Shop::new();
+    shop.cron(&["backup"], "2s").kill();
+    shop.reports("unheld_shards", &["critical", "crashed, hung or was cut off", "forget --group cron"]);
+    let status = || group_status(&shop.server.url(), "cron/backup").expect("a status");
+    wait_until(|| status().lease.leader.is_none());
+    assert_eq!(shop.shell("taskrunner job run --group cron/backup").0, 0);
+    shop.keeps_reporting("unheld_shards");
+
+    let _machine = shop.cron(&["backup"], "2m");
+    shop.recovers();
+    wait_until(|| status().last_success.is_some());
+}
+
+#[test]
+fn an_election_that_has_crashed_keeps_its_alarm_and_its_history_until_it_is_back() {
+    let shop = Shop::new();
+    let url = shop.server.url();
+    let proxy = Proxy::to(&shop.server);
+    let cut_off = Elector::builder(proxy.url(), "billing").ttl(LONG).start().expect("it starts");
+    leads(&cut_off);
+    drop(proxy);
+    expire_soon(&mut shop.server.admin(), cut_off.key());
+    shop.reports("no_leader", &["critical", "crashed, hung or was cut off", "forget --group billing"]);
+    shop.keeps_reporting("no_leader");
+
+    let next = Elector::builder(&url, "billing").ttl(LONG).start().expect("it starts");
+    leads(&next);
+    shop.recovers();
+    assert_eq!(history(&url, "billing").expect("a history").terms.len(), 2);
 }
 
 #[test]

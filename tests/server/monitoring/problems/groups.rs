@@ -17,12 +17,10 @@ fn a_failed_job_is_reported_until_it_succeeds() {
         shop.shell(&format!("taskrunner run --group 'a b' --name db-1 --once-per 1h -- sh -c '{script}'"))
     };
     job("exit 3");
-    shop.follow(
-        &shop.reports("job_failed", &["Job a b failed on db-1", "exit status 3", "forget --group 'a b'"]),
-        "",
-    );
+    shop.reports("job_failed", &["Job a b failed on db-1", "exit status 3", "forget --group 'a b'"]);
+    shop.keeps_reporting("job_failed");
     job("true");
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -66,6 +64,7 @@ fn a_strict_group_without_its_replicas_is_critical() {
         .expect("it starts");
     let problem = shop.reports("server", &["group billing", "needs 1 of 1", "Restore the missing replicas"]);
     assert_eq!(problem["severity"], "critical");
+    shop.keeps_reporting("server");
 }
 
 #[test]
@@ -100,7 +99,7 @@ fn one_command_waits_to_tell_an_unheld_shard_from_a_handover() {
         "{problems:?}"
     );
     let _second = join();
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use taskrunner::runner::{Context, Queue, Schedule, Task};
 
-use super::{HOUR, Shop, hang_on_zero, succeed};
-use crate::support::{CAP, eventually};
+use super::{HOUR, Shop, completes, hang_on_zero, succeed};
+use crate::support::CAP;
 
 /// Leaves two held-back tasks, a failing one, and delayed ones of each kind that Go cannot see.
 fn strand_tasks(shop: &Shop) {
@@ -35,12 +35,12 @@ fn payloads(shop: &Shop, stream: &str) -> Vec<u64> {
     payloads
 }
 
-/// The command waits for limits that were declared in the last 3 s.
-fn hand_over(shop: &Shop, command: &serde_json::Value) -> String {
-    eventually(CAP, || match shop.shell(command.as_str().expect("a command")) {
-        (0, _, notes) => Ok(notes),
-        failure => Err(failure),
-    })
+/// Returns the command's notes.
+#[track_caller]
+fn hand_over(shop: &Shop) -> String {
+    let (status, _, notes) = shop.shell("taskrunner queue hand-over --group shop");
+    assert_eq!(status, 0, "{notes}");
+    notes
 }
 
 #[test]
@@ -48,10 +48,9 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
     let shop = Shop::new();
     strand_tasks(&shop);
     shop.let_go_lead();
-    let problem =
-        shop.reports("stranded", &["Only Go", "2 held-back tasks, 2 delayed tasks, 1 failing task"]);
+    shop.reports("stranded", &["Only Go", "2 held-back tasks, 2 delayed tasks, 1 failing task"]);
     shop.reports("stranded", &["shop / bulk", "2 delayed tasks"]);
-    let notes = hand_over(&shop, &problem["command"]);
+    shop.keeps_reporting("stranded");
     assert_eq!(
         (payloads(&shop, "shop:queue"), payloads(&shop, "shop:bulk")),
         (vec![0, 1, 2, 10, 11], vec![13])
@@ -59,6 +58,7 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
     let shared = shop.server.command(&["ZRANGE", "taskrunner:shop:delayed_tasks", "0", "-1"]);
     assert!(matches!(shared.list(), [only] if only.text().contains(r#""payload":12"#)), "{shared:?}");
     // A Go leader would move it to the main queue.
+    let notes = hand_over(&shop);
     assert!(notes.contains(r#"some tasks of queue "bulk" are left"#), "{notes}");
     shop.reports("no_workers", &["shop / bulk", "Go instances are not counted"]);
 
@@ -68,10 +68,10 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
         "1",
         "shop:bulk:delayed:shop",
     ]);
-    assert_eq!(hand_over(&shop, &problem["command"]), "");
+    assert_eq!(hand_over(&shop), "");
     assert_eq!(payloads(&shop, "shop:bulk"), [13, 14]);
     shop.server.command(&["DEL", "shop:queue", "shop:bulk"]);
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -83,17 +83,18 @@ fn after_a_rollback_only_the_retries_that_are_due_are_handed_over() {
         shop.server.command(&["HSET", "taskrunner:shop:instances", "old", &record]);
     };
     report();
-    let problem = shop.reports("stranded", &["Only older releases", "2 held-back tasks, 2 delayed tasks."]);
+    shop.reports("stranded", &["Only older releases", "2 held-back tasks, 2 delayed tasks."]);
     report();
-    hand_over(&shop, &problem["command"]);
+    shop.paste_everything();
     assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 11]);
     shop.wait_until(|stats| (stats.failing, stats.limited) == (1, 0));
 
     // Release 39bf2e0 does not move them.
     shop.client.retry_now(None).expect("a count");
     report();
-    let problem = shop.reports("stranded", &["1 failing task"]);
-    hand_over(&shop, &problem["command"]);
+    shop.reports("stranded", &["1 failing task"]);
+    report();
+    shop.paste_everything();
     assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 10, 11]);
 }
 
@@ -102,7 +103,7 @@ fn a_hand_over_to_nobody_or_beside_a_current_instance_changes_no_limit_backoff_o
     let shop = Shop::new();
     strand_tasks(&shop);
     let changes_nothing = |why: &str| {
-        assert!(hand_over(&shop, &"taskrunner queue hand-over --group shop".into()).contains(why));
+        assert!(hand_over(&shop).contains(why));
         shop.wait_until(|stats| (stats.limited, stats.failing, stats.delayed) == (2, 1, 1));
         assert_eq!(shop.server.command(&["EXISTS", "taskrunner:shop:delayed_tasks"]).int(), 0);
     };
@@ -130,7 +131,9 @@ fn follow_ups_are_handed_over_and_a_later_member_keeps_its_batch() {
     shop.wait_until(|stats| (stats.outbox, stats.delayed, stats.length) == (1, 3, 0));
     runner.stop(Duration::from_secs(1)).ok();
     shop.server.command(&["DEL", "shop:other"]);
-    hand_over(&shop, &shop.reports("stranded", &["3 delayed tasks, 1 follow-up"])["command"]);
+    shop.reports("stranded", &["3 delayed tasks, 1 follow-up"]);
+    // The member stays until it is due.
+    shop.keeps_reporting("stranded");
     assert_eq!(payloads(&shop, "shop:other"), [1, 2]);
     for (set, payload) in [("taskrunner:shop:delayed_tasks", 3), ("shop:queue:workflow-delayed:shop", 4)] {
         let tasks = shop.server.command(&["ZRANGE", set, "0", "-1"]);
@@ -155,6 +158,29 @@ fn schedules_and_delayed_follow_ups_are_reported_while_go_leads() {
     for what in ["periodic tasks", "delayed tasks"] {
         shop.reports("overdue", &[what, "A Go instance leads", "restart the Go leader"]);
     }
+    shop.keeps_reporting("overdue");
     shop.server.command(&["DEL", &lease]);
-    shop.has_no_problem();
+    shop.recovers();
+}
+
+#[test]
+fn held_back_tasks_that_no_worker_knows_keep_their_order_until_one_is_back() {
+    let shop = Shop::new();
+    let sync = Task::<u32>::new("sync").concurrency(1);
+    let new = shop.instance().task(&sync, hang_on_zero).start().expect("it starts");
+    assert!(sync.dispatch_many(&shop.client, 0..3).iter().all(Result::is_ok));
+    shop.wait_until(|stats| (stats.running, stats.limited) == (1, 2));
+    new.stop(CAP).expect("it stops");
+
+    let _old = shop.instance().start().expect("it starts");
+    let backdate = r#"local name, limit = unpack(redis.call('HGETALL', KEYS[1]))
+        return redis.call('HSET', KEYS[1], name, (limit:gsub('"declared":%d+', '"declared":1000')))"#;
+    assert_eq!(shop.server.command(&["EVAL", backdate, "1", "shop:queue:limits:shop"]).int(), 0);
+    shop.reports("stranded", &["critical", "No worker can see the held-back tasks of sync"]);
+    shop.keeps_reporting("stranded");
+    assert_eq!(shop.client.stats().expect("stats").limited, 2);
+
+    let fixed = shop.instance().task(&sync, succeed).start().expect("it starts");
+    shop.recovers();
+    completes(&fixed, 3);
 }

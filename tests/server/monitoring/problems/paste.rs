@@ -65,7 +65,7 @@ fn hang(context: &Context) -> TaskResult {
 
 impl Shop {
     /// A shop that has given up a task of each name two days ago.
-    fn with_old_letters() -> Self {
+    pub(super) fn with_old_letters() -> Self {
         let shop = Self::new();
         for (hours, task) in [(50, "export"), (49, "mail"), (48, "sync")] {
             shop.add_letter(hours * HOUR, "shop", task, UNRELATED);
@@ -82,7 +82,7 @@ impl Shop {
     }
 
     #[track_caller]
-    fn has_only_unrelated_letters(&self, count: usize) {
+    pub(super) fn has_only_unrelated_letters(&self, count: usize) {
         let letters = self.client.dead_letters(&DeadLetterFilter::all(), 100).expect("a list");
         let payloads = Vec::from_iter(letters.into_iter().filter_map(|letter| letter.payload));
         assert_eq!(payloads, vec![UNRELATED.to_string(); count]);
@@ -139,6 +139,22 @@ fn failing_tasks_and_dead_letters_all_run() {
         shop.dispatch(&mail, 12);
         shop.survives("failing", &vendor, 12);
     }
+}
+
+#[test]
+fn a_line_that_grows_behind_a_failed_task_drains_in_order() {
+    let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
+    let webhook = Task::new("sync").concurrency(1).retries(50).backoff(|_| HOUR);
+    shop.dispatch(&webhook, 40);
+    let _runner = shop.start_with(&webhook, &vendor, fail);
+    shop.wait_until(|stats| (stats.failing, stats.limited) == (1, 39));
+    let now = UNIX_EPOCH.elapsed().expect("a clock").as_secs() / 60;
+    for (step, minute) in (1..).zip(now - 6..=now) {
+        let point = format!("{} 0 0 {}", minute * 60, step * 5);
+        shop.server.command(&["HSET", "shop:queue:history:shop", &format!("hour:{}", minute % 60), &point]);
+    }
+    shop.survives("growing", &vendor, 40);
+    assert!(vendor.accepted.lock().expect("no panic").is_sorted());
 }
 
 #[test]
@@ -229,9 +245,9 @@ fn an_outage_reaches_back_past_its_streak_but_not_into_a_trickle_of_other_errors
     shop.add_letter(30 * MINUTE, "shop", "mail", 13);
     let _runner = shop.start_with(&mail, &vendor, fail);
     shop.dispatch(&mail, 12);
-    let problem = shop.reports("failing", &["12 of 12", "dead requeue"]);
+    shop.reports("failing", &["12 of 12", "dead requeue"]);
     vendor.set_up(true);
-    shop.follow(&problem, "");
+    shop.paste_everything();
     vendor.accepts(0..14);
     shop.has_only_unrelated_letters(3);
 }
@@ -252,13 +268,13 @@ fn letters_that_no_command_can_select_alone_are_only_listed() {
 }
 
 #[test]
-fn a_name_with_control_characters_survives_the_paste() {
+fn a_name_with_control_characters_survives_the_shell() {
     let (shop, name) = (Shop::new(), "it's\\\t\u{85}billing\r");
     let elector = Elector::builder(shop.server.url(), name).start().expect("it starts");
     leads(&elector);
     elector.stop().expect("it stops");
     // Without the time of the stop, this is no handover.
     shop.server.command(&["HDEL", &term_of(&key_of(name)), "terms"]);
-    shop.reports("no_leader", &["forget"]);
-    shop.recovers();
+    shop.choose_to_forget(&shop.reports("no_leader", &["forget"]));
+    shop.has_no_problem();
 }

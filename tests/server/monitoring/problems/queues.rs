@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use taskrunner::election::Strict;
 use taskrunner::runner::{Context, Queue, Retry, Schedule, Task, TaskRunner};
 
-use super::{HOUR, Shop, hang_on_zero, succeed};
+use super::{HOUR, Shop, completes, hang_on_zero, succeed};
 use crate::monitoring::dashboard::Dashboard;
 use crate::support::{CAP, Proxy, eventually, wait_until};
 
@@ -29,8 +29,8 @@ fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {
     let task = shop.client.inspector().task("queue", &hung).expect("a reply").expect("the task");
     assert!(task.started >= task.since && task.since.is_some());
     shop.look_and_cancel(&problem);
-    shop.has_no_problem();
-    shop.wait_until(|stats| stats.limited + stats.length == 0);
+    shop.recovers();
+    completes(&runner, 50);
 }
 
 #[test]
@@ -45,20 +45,21 @@ fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_qu
     let problem = shop.reports("blocked", &["critical", "longest recent success", "2 at a time per key"]);
     assert_eq!(shop.problems("--stuck-after 1s").len(), 1, "a rate's backlog is no problem");
     shop.look_and_cancel(&problem);
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
 fn a_hung_run_does_not_make_the_next_one_look_normal() {
     let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
-    let _runner = shop.instance().task(&sync, hang_on_zero).start().expect("it starts");
+    let runner = shop.instance().task(&sync, hang_on_zero).start().expect("it starts");
     let ids = Vec::from_iter(sync.dispatch_many(&shop.client, [1, 0, 0, 2]).into_iter().flatten());
     for hung in &ids[1..3] {
         let problem = shop.reports("blocked", &[hung, "critical"]);
         assert!(problem["cause"].as_str().is_some_and(|it| it.contains("ms. The limit")), "{problem}");
         shop.look_and_cancel(&problem);
     }
-    shop.has_no_problem();
+    shop.recovers();
+    completes(&runner, 2);
 }
 
 #[test]
@@ -79,11 +80,11 @@ fn a_failing_task_that_keeps_its_turn_is_named() {
     let fail_once = |context: &Context, number: u32| {
         if number == 0 && context.attempt() == 1 { Err("no route") } else { Ok(()) }
     };
-    let _runner = shop.instance().task(&sync, fail_once).start().expect("it starts");
+    let runner = shop.instance().task(&sync, fail_once).start().expect("it starts");
     let failed = sync.dispatch_many(&shop.client, 0..3).remove(0).expect("an id");
     shop.reports("blocked", &[&failed, "keeps its turn until its retry in 59m"]);
     shop.recovers();
-    shop.wait_until(|stats| stats.limited + stats.length + stats.failing == 0);
+    completes(&runner, 3);
 }
 
 #[test]
@@ -91,7 +92,7 @@ fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
     let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
     let postpone =
         |_: &Context, number: u32| if number == 0 { Err(Retry::postpone(HOUR / 1800)) } else { Ok(()) };
-    let _runner = shop.instance().task(&sync, postpone).start().expect("it starts");
+    let runner = shop.instance().task(&sync, postpone).start().expect("it starts");
     assert!(sync.dispatch_many(&shop.client, 0..3).iter().all(Result::is_ok));
     // That is longer than each postponement.
     let problem = eventually(CAP, || shop.problems("--stuck-after 3s").pop().ok_or("none"));
@@ -100,6 +101,7 @@ fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
     assert_eq!(shop.client.stats().expect("stats").limited, 2, "it keeps its turn");
     shop.client.cancel(problem["task_id"].as_str().expect("an id")).expect("a reply");
     shop.recovers();
+    completes(&runner, 2);
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn a_task_that_ignores_its_cancellation_needs_a_restart() {
     shop.client.cancel(&id).expect("a reply");
     assert!(shop.reports("hung", &["ignores its cancellation", "Restart web-7"])["command"].is_null());
     drop(release);
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -122,7 +124,7 @@ fn a_task_that_outlives_its_instances_is_named() {
     let id = orphans(&shop, 1, "3").remove(0);
     let _runner = shop.instance().task("export", hang_on_zero).start().expect("it starts");
     shop.look_and_cancel(&shop.reports("crashing", &[&id, "delivered 4 times"]));
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -131,7 +133,7 @@ fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payl
     let works = Arc::clone(&is_fixed);
     let sync = Task::new("sync").backoff(|attempt| if attempt == 1 { Duration::ZERO } else { HOUR });
     let send = move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or("no route");
-    let _runner = shop.instance().task(sync, send).task("mail", succeed).start().expect("it starts");
+    let runner = shop.instance().task(sync, send).task("mail", succeed).start().expect("it starts");
     for (task, count) in [("mail", 200), ("sync", 30)] {
         assert!(shop.client.dispatch_many(task, 0..count).iter().all(Result::is_ok));
     }
@@ -140,6 +142,7 @@ fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payl
     shop.reports("failing", &["every run of sync", "no route"]);
     is_fixed.store(true, Ordering::SeqCst);
     shop.recovers();
+    completes(&runner, 230);
 }
 
 #[test]
@@ -159,15 +162,19 @@ fn waiting_tasks_are_reported_while_their_queue_is_paused_unserved_or_busy() {
     let (odd, export) = ("a b:-it's; exit 7", Task::<u32>::new("export"));
     assert!(export.clone().queue(odd).dispatch_many(&shop.client, [0, 1]).iter().all(Result::is_ok));
     shop.reports("no_workers", &["critical", "2 unfinished tasks", "Start an instance"]);
+    shop.keeps_reporting("no_workers");
 
     shop.client.inspector().pause(odd).expect("it pauses");
     let instance =
         || shop.instance().queue(Queue::named(odd)).workers(1).batch(1).task(&export, hang_on_zero).start();
     let _busy = instance().expect("it starts");
-    shop.follow(&shop.reports("paused", &["2 tasks are waiting"]), "");
-    shop.follow(&shop.reports("backlog", &["too much for 1 worker", "Add workers"]), "");
-    let _second = instance().expect("it starts");
-    shop.has_no_problem();
+    shop.reports("paused", &["2 tasks are waiting"]);
+    shop.paste_everything();
+    shop.reports("backlog", &["too much for 1 worker", "Add workers"]);
+    shop.keeps_reporting("backlog");
+    let second = instance().expect("it starts");
+    shop.recovers();
+    completes(&second, 1);
 }
 
 #[test]
@@ -198,18 +205,18 @@ fn a_stall_names_a_task_to_cancel() {
         let message = format!(r#"{{"task_name":"export","payload":{number}}}"#);
         shop.server.command(&["XADD", "shop:queue", id, "payload", &message]);
     }
-    let _runner =
-        shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
+    let runner = shop.instance().workers(1).batch(1).task("export", hang_on_zero).start().expect("it starts");
     shop.look_and_cancel(&shop.reports("stalled", &["warning", "One is export", "show 1-0"]));
-    shop.has_no_problem();
+    shop.recovers();
+    completes(&runner, 1);
 }
 
 #[test]
 fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_deleted() {
-    let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
+    let (shop, is_fixed) = (Shop::with_old_letters(), Arc::<AtomicBool>::default());
     let works = Arc::clone(&is_fixed);
     let send = move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or("no route");
-    let _runner = shop
+    let runner = shop
         .instance()
         .task(Task::new("sync").backoff(|_| HOUR), send.clone())
         .task(Task::new("mail").retries(0), send)
@@ -219,14 +226,16 @@ fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_dele
     for task in ["mail", "typo"] {
         shop.client.dispatch(task, &1).expect("an id");
     }
-    let failing = shop.reports("failing", &["10 of 10 runs failed", "\"no route\""]);
-    let dead = shop.reports("dead_letters", &["The latest is mail", "\"no route\""]);
+    shop.reports("failing", &["10 of 10 runs failed", "\"no route\""]);
+    shop.reports("dead_letters", &["The latest is mail", "\"no route\""]);
     let unhandled = shop.reports("unhandled", &["1 task without a handler", "such as typo"]);
     is_fixed.store(true, Ordering::SeqCst);
-    [(failing, ""), (dead, ""), (unhandled, "--yes")]
-        .iter()
-        .for_each(|(problem, more)| shop.follow(problem, more));
+    shop.pastes_until(|left| matches!(left, [only] if only["kind"] == "unhandled"));
+    completes(&runner, 11);
+
+    assert_eq!(shop.shell(&format!("{} --yes", unhandled["command"].as_str().expect("a command"))).0, 0);
     shop.has_no_problem();
+    shop.has_only_unrelated_letters(3);
 }
 
 #[test]
@@ -241,8 +250,10 @@ fn delayed_tasks_and_retries_are_reported_while_no_instance_runs() {
     sync.dispatch_after(&shop.client, &2, Duration::from_millis(1)).expect("it is stored");
     shop.reports("overdue", &["overdue delayed tasks", "no leader", "Start an instance"]);
     shop.reports("no_workers", &["1 unfinished task"]);
-    let _runner = shop.instance().task(&sync, succeed).start().expect("it starts");
-    shop.has_no_problem();
+    shop.keeps_reporting("overdue");
+    let runner = shop.instance().task(&sync, succeed).start().expect("it starts");
+    shop.recovers();
+    completes(&runner, 2);
 }
 
 #[test]
@@ -258,8 +269,9 @@ fn a_schedule_is_reported_while_it_is_paused_or_redis_is_full() {
     shop.reports("server", &["critical", "Raise maxmemory"]);
     shop.reports("overdue", &["Schedule often is late. Redis is full."]);
     assert!(shop.shell("taskrunner queue stats --group shop").1.contains("at or near its memory limit"));
+    shop.keeps_reporting("server");
     shop.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -271,7 +283,7 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
     shop.server.command(&["DEL", "shop:other"]);
     shop.reports("stuck_batch", &["critical", "waits for 1 task that no queue has"]);
     shop.recovers();
-    eventually(CAP, || (runner.activity().done == 1).then_some(()).ok_or("the final task has not run"));
+    completes(&runner, 1);
 
     let unsealed = shop.client.batch(&step, &0).expect("a batch");
     shop.has_no_problem();
@@ -286,7 +298,7 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
         &format!("final:{}", unsealed.id()),
     ]);
     shop.look_and_cancel(&shop.reports("stuck_batch", &["warning", unsealed.id(), "was never sealed"]));
-    shop.has_no_problem();
+    shop.recovers();
 }
 
 #[test]
@@ -298,10 +310,12 @@ fn an_outbox_is_reported_while_its_target_refuses_it() {
     shop.client.dispatch("first", &1).expect("an id");
     shop.reports("overdue", &["overdue follow-ups or batch counts", "does not take them"]);
     shop.reports("unreadable", &["shop / other", "no other program uses them"]);
+    shop.keeps_reporting("unreadable");
     shop.server.command(&["DEL", "shop:other"]);
-    let _other =
+    let other =
         shop.instance().queue(Queue::named("other")).task("last", succeed).start().expect("it starts");
-    shop.has_no_problem();
+    shop.recovers();
+    completes(&other, 1);
 }
 
 /// Leaves tasks with a dead instance, each after this many deliveries. Returns their ids.
@@ -506,6 +520,8 @@ fn strict_mode_does_not_excuse_a_queue_without_an_append_only_file() {
     shop.has_no_problem();
     shop.server.command(&["CONFIG", "SET", "appendonly", "no"]);
     assert_eq!(shop.reports("server", &["warning", "can lose tasks"])["advice"], "Set appendonly to yes.");
+    shop.server.command(&["CONFIG", "SET", "appendonly", "yes"]);
+    shop.recovers();
 }
 
 #[test]

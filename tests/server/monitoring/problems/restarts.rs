@@ -21,8 +21,8 @@ fn a_restart_loop_is_reported_until_a_term_lasts() {
     let _lasting = start(&shop);
     let problem = shop.problems("").pop().expect("a problem");
     assert_eq!(problem["summary"], "Group billing keeps changing its leader");
-    shop.follow(&problem, "");
-    shop.has_no_problem();
+    shop.paste(problem["command"].as_str().expect("a command"));
+    shop.recovers();
 }
 
 #[test]
