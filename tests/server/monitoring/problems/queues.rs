@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use taskrunner::election::Strict;
+use taskrunner::election::{Elector, Strict};
 use taskrunner::runner::{Context, Queue, Retry, Schedule, Task, TaskRunner};
 
 use super::{HOUR, Shop, completes, hang_on_zero, succeed};
 use crate::monitoring::dashboard::Dashboard;
+use crate::support::electors::leads;
 use crate::support::{CAP, Proxy, eventually, wait_until};
 
 #[test]
@@ -254,6 +255,19 @@ fn delayed_tasks_and_retries_are_reported_while_no_instance_runs() {
     let runner = shop.instance().task(&sync, succeed).start().expect("it starts");
     shop.recovers();
     completes(&runner, 2);
+}
+
+#[test]
+fn delayed_tasks_run_once_a_leader_that_does_not_move_them_has_resigned() {
+    let shop = Shop::new();
+    let stranger = Elector::builder(shop.server.url(), "shop").name("db-1").ttl(Duration::from_secs(4));
+    let stranger = stranger.wait(CAP).start().expect("it starts");
+    leads(&stranger);
+    let runner = shop.instance().task("mail", succeed).start().expect("it starts");
+    shop.client.dispatch_after("mail", &1, Duration::from_millis(1)).expect("it is stored");
+    shop.reports("overdue", &["db-1, has not moved them", "taskrunner resign"]);
+    shop.recovers();
+    completes(&runner, 1);
 }
 
 #[test]
