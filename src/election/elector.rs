@@ -45,6 +45,7 @@ pub use observer::Observer;
 /// | `tr-sentinel` | Polls one Sentinel every 200 ms for a failover. Clones of a store share these threads. | when no connection needs it |
 /// | `tr-lookup` | Resolves a host name when connecting, and every 5 s while the connection is in use | after the lookup, which cannot be interrupted |
 /// | `tr-credentials`, `tr-authorities` | Call the credentials closure, and load the system's CA certificates | when that is done |
+/// | `tr-tls-files` | Reads certificates and keys again for a new connection. Clones of a `Tls` share this thread, and a stop does not wait for it. | when that is done |
 ///
 /// # Examples
 ///

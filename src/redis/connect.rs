@@ -332,6 +332,7 @@ impl Connector {
     ) -> Result<Stream, CallError> {
         const DOING: &str = "the TLS handshake with";
         let tls = &self.endpoint.tls;
+        tls.renew(deadline);
         let verification = self.endpoint.verification(address);
         if matches!(verification, Verification::On { .. }) && !tls.is_loaded() {
             let (doing, of_thread) = ("reading the certificate authorities of this system", tls.clone());
@@ -341,12 +342,18 @@ impl Connector {
                 failed(Outcome::NotSent, DOING, address, Misconfigured::error(why), deadline)
             })?;
         }
-        let stream = tls.connect(socket, host, &verification).map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut | io::ErrorKind::UnexpectedEof => CallError::not_sent(format!(
-                "{address} did not answer the TLS handshake; is this port plaintext? Then use redis://"
-            ))
-            .with_source(failed(Outcome::NotSent, DOING, address, error, deadline)),
-            _ => failed(Outcome::NotSent, DOING, address, error, deadline),
+        let stream = tls.connect(socket, host, &verification).map_err(|error| {
+            let kind = error.kind();
+            let error = failed(Outcome::NotSent, DOING, address, error, deadline);
+            let what = match kind {
+                io::ErrorKind::TimedOut => "did not answer the TLS handshake;",
+                io::ErrorKind::UnexpectedEof => {
+                    "closed the connection during the TLS handshake, as a proxy does while it has no server; or"
+                }
+                _ => return error,
+            };
+            CallError::not_sent(format!("{address} {what} is this port plaintext? Then use redis://"))
+                .with_source(error)
         })?;
         Ok(Stream::with_tls(stream, LONGEST_GREETING))
     }

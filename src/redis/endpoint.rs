@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::cluster::ClusterMap;
@@ -14,6 +14,8 @@ use super::server::{Address, Credentials, Server};
 #[cfg(feature = "tls")]
 use super::tls::{TlsSettings, Verification};
 use super::url::{SENTINEL_PORT, Url, invalid};
+use crate::deferred::defer_on_this_thread;
+use crate::log;
 
 /// How often each Sentinel is asked for the primary. Polling needs no permission beyond those for connecting, and cannot
 /// miss an announcement as a subscription can.
@@ -175,10 +177,6 @@ impl Endpoint {
     /// How to check the certificate of this server. Trusted certificates override the URL's opt-out, which is logged once.
     #[cfg(feature = "tls")]
     pub(super) fn verification(&self, address: &Address) -> Verification<'_> {
-        use std::sync::atomic::Ordering;
-
-        use crate::log;
-
         let is_off = self.server.insecure && !self.tls.has_authorities();
         if self.server.insecure && !self.has_warned_of_opt_out.swap(true, Ordering::Relaxed) {
             match is_off {
@@ -211,6 +209,20 @@ impl Endpoint {
         self,
         source: impl Fn() -> io::Result<Credentials> + Send + Sync + 'static,
     ) -> Self {
+        // After a success, a failure reaches no caller, because the last credentials are used.
+        let has_just_succeeded = AtomicBool::new(false);
+        let source = move || {
+            let result = source();
+            if has_just_succeeded.swap(result.is_ok(), Ordering::Relaxed)
+                && let Err(error) = &result
+            {
+                let _defers = defer_on_this_thread();
+                log::warn!(
+                    "getting the credentials failed, so the last ones are used where there are any: {error}"
+                );
+            }
+            result
+        };
         Self { credentials: Some(CredentialSource(Arc::new(source))), ..self }
     }
 

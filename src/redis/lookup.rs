@@ -125,7 +125,8 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
         }
     }
 
-    fn run(
+    /// Like [`get`](Self::get), without falling back on the last good result.
+    pub(super) fn run(
         &self,
         thread: &str,
         doing: &str,
@@ -182,7 +183,13 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
         Ok(running)
     }
 
-    fn is_running(&self) -> bool {
+    /// Drops the result of a look-up that nobody has waited for to its end, so that the next call starts another.
+    #[cfg(feature = "tls")]
+    pub(super) fn forget_late_result(&self) {
+        self.state().running.take_if(|running| running.result.get().is_some());
+    }
+
+    pub(super) fn is_running(&self) -> bool {
         self.state().running.as_ref().is_some_and(|running| running.result.get().is_none())
     }
 

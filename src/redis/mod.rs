@@ -49,4 +49,4 @@ pub use server::Credentials;
 pub(crate) use server_error::{Usage, shortened};
 pub(crate) use subscription::{PubSubEvent, Subscription};
 #[cfg(feature = "tls")]
-pub(crate) use tls::TlsSettings;
+pub(crate) use tls::{Pem, TlsSettings};

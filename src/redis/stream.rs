@@ -20,7 +20,7 @@ use super::deadline::Deadline;
 use super::error::Misconfigured;
 use super::resp::{ReplyReader, TLS_RECORD};
 #[cfg(feature = "tls")]
-use super::tls::{self, TlsStream};
+use super::tls::TlsStream;
 
 /// How long after a Unix socket's full backlog to try again: such a connect is refused instead of queued, and nothing
 /// says when there is room.
@@ -85,9 +85,7 @@ impl Stream {
         let sent = match &mut self.transport {
             Transport::Plain(socket) => socket.write_all(bytes),
             #[cfg(feature = "tls")]
-            Transport::Tls(stream) => {
-                stream.write_all(bytes).and_then(|()| stream.flush()).map_err(tls::explain)
-            }
+            Transport::Tls(stream) => stream.send(bytes),
         };
         sent.map_err(|error| (self.socket().sent, error))
     }
@@ -153,7 +151,7 @@ impl Stream {
         match &mut self.transport {
             Transport::Plain(socket) => socket.read(buffer),
             #[cfg(feature = "tls")]
-            Transport::Tls(stream) => stream.read(buffer).map_err(tls::explain),
+            Transport::Tls(stream) => stream.read(buffer),
         }
     }
 
@@ -161,7 +159,7 @@ impl Stream {
         match &mut self.transport {
             Transport::Plain(socket) => socket,
             #[cfg(feature = "tls")]
-            Transport::Tls(stream) => &mut stream.sock,
+            Transport::Tls(stream) => stream.socket(),
         }
     }
 

@@ -1,37 +1,51 @@
 //! TLS settings, and the handshake that applies them.
 
 mod advice;
+mod files;
 mod pem;
+mod renewal;
+mod system;
 mod verifier;
 
 use std::fmt;
-use std::io;
+use std::io::{self, Read, Write};
 use std::sync::{Arc, OnceLock};
 
-pub(super) use advice::explain;
-use advice::{explain_handshake, explain_own};
-use pem::{certificates, unusable};
+use advice::{explain, explain_handshake};
+pub(crate) use files::Pem;
+use files::{Authorities, Identity};
+use renewal::Reader;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use system::SystemAuthorities;
 use verifier::{Trust, Verifier};
 
+use super::deadline::Deadline;
 use super::error::Misconfigured;
 use super::stream::Socket;
 
 /// A socket whose bytes are encrypted.
-pub(super) type TlsStream = StreamOwned<ClientConnection, Socket>;
+pub(super) struct TlsStream {
+    stream: StreamOwned<ClientConnection, Socket>,
+    /// Whether we have a client certificate. With TLS 1.3, a server refuses it only after the handshake.
+    has_certificate: bool,
+}
 
 /// Whose certificates are trusted, and which one is shown. The default trusts the authorities that the system trusts.
+///
+/// Clones share what was read from files.
 #[derive(Clone, Default)]
 pub(crate) struct TlsSettings {
     /// Trusted instead of the system's, if there are any: as issuers, and as a server's own certificate.
-    authorities: Vec<CertificateDer<'static>>,
-    client: Option<Arc<SingleCertAndKey>>,
-    /// Made for the first connection, and shared by the clones.
-    roots: Arc<OnceLock<Arc<RootCertStore>>>,
+    authorities: Vec<Arc<Authorities>>,
+    client: Option<Arc<Identity>>,
+    /// Read for the first connection that needs them.
+    system: Arc<OnceLock<SystemAuthorities>>,
+    /// Shared only by settings that have the same files.
+    reader: Arc<Reader>,
 }
 
 /// How one connection checks the server's certificate.
@@ -44,32 +58,42 @@ pub(super) enum Verification<'a> {
 }
 
 impl TlsSettings {
-    /// Trusts the authorities of this PEM text, too, and those of the system no more.
-    pub(crate) fn with_ca(mut self, pem: &[u8]) -> Result<Self, String> {
-        const WHAT: &str = "the certificate authority";
-        let certificates = certificates(pem, WHAT)?;
-        let mut roots = RootCertStore::empty();
-        for certificate in &certificates {
-            roots.add(certificate.clone()).map_err(|error| unusable(WHAT, &explain_own(&error)))?;
-        }
-        self.authorities.extend(certificates);
-        self.roots = Arc::default();
+    /// Trusts these authorities, too, and those of the system no more.
+    pub(crate) fn with_ca(mut self, source: Pem) -> Result<Self, String> {
+        self.authorities.push(Arc::new(Authorities::new(source)?));
+        self.system = Arc::default();
+        self.reader = Arc::default();
         Ok(self)
     }
 
     /// Shows this certificate to servers that ask for one.
-    pub(crate) fn with_client_certificate(
-        mut self,
-        certificate_pem: &[u8],
-        key_pem: &[u8],
-    ) -> Result<Self, String> {
-        const WHAT: &str = "the client certificate";
-        let chain = certificates(certificate_pem, WHAT)?;
-        let key = pem::key(key_pem)?;
-        let certified = CertifiedKey::from_der(chain, key, &provider())
-            .map_err(|error| unusable(WHAT, &explain_own(&error)))?;
-        self.client = Some(Arc::new(certified.into()));
+    pub(crate) fn with_client_certificate(mut self, chain: Pem, key: Pem) -> Result<Self, String> {
+        self.client = Some(Arc::new(Identity::new(chain, key)?));
+        self.reader = Arc::default();
         Ok(self)
+    }
+
+    /// Reads the files again for a new connection. What is bad or late leaves the last good version in use.
+    pub(super) fn renew(&self, deadline: &Deadline) {
+        let has_work = self.client.as_ref().is_some_and(|client| client.has_file())
+            || self.authorities.iter().any(|authorities| authorities.has_file())
+            || self.system.get().is_some_and(SystemAuthorities::is_outdated);
+        if has_work {
+            let settings = self.clone();
+            self.reader.run(move || settings.read_again(), deadline);
+        }
+    }
+
+    fn read_again(&self) {
+        if let Some(client) = &self.client {
+            client.renew();
+        }
+        for authorities in &self.authorities {
+            authorities.renew();
+        }
+        if let Some(system) = self.system.get() {
+            system.renew();
+        }
     }
 
     /// Encrypts a connection to this host. With verification, call it once [`is_loaded`](Self::is_loaded).
@@ -86,18 +110,20 @@ impl TlsSettings {
             Verification::On { url_hosts } => {
                 let is_announced_ip = matches!(name, ServerName::IpAddress(_)) && !url_hosts.contains(&host);
                 let hosts = if is_announced_ip { &url_hosts[..] } else { &[] };
+                let pinned = Vec::from_iter(self.authorities.iter().flat_map(|it| it.certificates()));
                 Trust::Only {
-                    roots: self.roots().map_err(Misconfigured::error)?,
-                    pinned: self.authorities.clone(),
+                    roots: self.roots(&pinned).map_err(Misconfigured::error)?,
+                    pinned,
                     other_names: hosts.iter().filter_map(|&host| host.to_owned().try_into().ok()).collect(),
                 }
             }
         };
         let mut connection = ClientConnection::new(self.config(trust), name).map_err(io::Error::other)?;
+        let has_certificate = self.client.is_some();
         while connection.is_handshaking() {
-            connection.complete_io(&mut socket).map_err(explain_handshake)?;
+            connection.complete_io(&mut socket).map_err(|error| explain_handshake(error, has_certificate))?;
         }
-        Ok(StreamOwned::new(connection, socket))
+        Ok(TlsStream { stream: StreamOwned::new(connection, socket), has_certificate })
     }
 
     /// Whether the user has named the certificates to trust.
@@ -105,14 +131,14 @@ impl TlsSettings {
         !self.authorities.is_empty()
     }
 
-    /// Whether the trusted authorities are known, so that connecting reads no files.
+    /// Whether the trusted authorities are known, so that connecting can do without reading files.
     pub(super) fn is_loaded(&self) -> bool {
-        self.has_authorities() || self.roots.get().is_some()
+        self.has_authorities() || self.system.get().is_some()
     }
 
     /// Reads the authorities that the system trusts. That takes as long as its files do.
     pub(super) fn load(&self) -> Result<(), String> {
-        self.roots().map(drop)
+        self.system().map(drop)
     }
 
     /// Not cached: stores with different URLs may share these settings, and must not share an opt-out.
@@ -125,37 +151,48 @@ impl TlsSettings {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.client {
-            Some(client) => config.with_client_cert_resolver(Arc::clone(client) as _),
+            Some(client) => {
+                config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client.certified())))
+            }
             None => config.with_no_client_auth(),
         };
-        // Connections are long-lived, so resuming one without checking the certificate would save little.
+        // Connections are long-lived, so resuming would save little. It would also skip the certificates of both sides,
+        // and so hide their renewal.
         config.resumption = Resumption::disabled();
         Arc::new(config)
     }
 
-    fn roots(&self) -> Result<Arc<RootCertStore>, String> {
-        if let Some(roots) = self.roots.get() {
-            return Ok(Arc::clone(roots));
+    /// The issuers to trust: the certificates that the user has named, or else the system's.
+    fn roots(&self, named: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, String> {
+        if !self.has_authorities() {
+            return Ok(self.system()?.roots());
         }
-        let roots = self.read_roots()?;
-        Ok(Arc::clone(self.roots.get_or_init(|| Arc::new(roots))))
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(named.iter().cloned());
+        Ok(Arc::new(roots))
     }
 
-    fn read_roots(&self) -> Result<RootCertStore, String> {
-        let mut roots = RootCertStore::empty();
-        if !self.authorities.is_empty() {
-            roots.add_parsable_certificates(self.authorities.iter().cloned());
-            return Ok(roots);
+    fn system(&self) -> Result<&SystemAuthorities, String> {
+        if let Some(system) = self.system.get() {
+            return Ok(system);
         }
-        let found = rustls_native_certs::load_native_certs();
-        roots.add_parsable_certificates(found.certs);
-        if roots.is_empty() {
-            let errors = found.errors.iter().map(|error| format!(": {error}")).collect::<String>();
-            return Err(format!(
-                "this system has no certificate authorities (install them, or pass one to --tls-ca or Tls::with_ca){errors}"
-            ));
-        }
-        Ok(roots)
+        let system = SystemAuthorities::new()?;
+        Ok(self.system.get_or_init(|| system))
+    }
+}
+
+impl TlsStream {
+    pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let sent = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
+        sent.map_err(|error| explain(error, self.has_certificate))
+    }
+
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer).map_err(|error| explain(error, self.has_certificate))
+    }
+
+    pub(super) fn socket(&mut self) -> &mut Socket {
+        &mut self.stream.sock
     }
 }
 
@@ -163,7 +200,7 @@ impl TlsSettings {
 impl fmt::Debug for TlsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls")
-            .field("authorities", &self.authorities.len())
+            .field("authorities", &self.authorities.iter().map(|it| it.certificates().len()).sum::<usize>())
             .field("client_certificate", &self.client.is_some())
             .finish_non_exhaustive()
     }

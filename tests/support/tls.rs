@@ -149,7 +149,11 @@ impl TlsServer {
     /// Starts a sentinel with a configuration file of these lines. It listens for TLS only, and uses TLS to reach the
     /// servers.
     pub(crate) fn sentinel(authority: &Authority, lines: &str) -> Self {
-        let args = [&ONLY_TLS[..], &["--sentinel"]].concat();
+        Self::sentinel_with(authority, lines, &[])
+    }
+
+    pub(crate) fn sentinel_with(authority: &Authority, lines: &str, args: &[&str]) -> Self {
+        let args = [&ONLY_TLS[..], args, &["--sentinel"]].concat();
         let start = |args: &[&str]| Server::configured(lines, args);
         Self::by(start, authority, &authority.sign(&["127.0.0.1", "sentinel.test"], Validity::Now), &args)
     }

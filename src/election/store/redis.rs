@@ -276,8 +276,8 @@ impl RedisStore {
     /// you change it on the server, or at the same time. Existing connections stay logged in.
     ///
     /// It is called on a thread of its own, and never twice at once for one elector. If it fails, panics or takes too
-    /// long, its last result is used. Its time counts towards the limit of the operation that connects, so cache a
-    /// result that comes from another service.
+    /// long, its last result is used; the first error after a success is logged. Its time counts towards the limit of the
+    /// operation that connects, so cache a result that comes from another service.
     ///
     /// # Examples
     ///
@@ -286,7 +286,11 @@ impl RedisStore {
     ///
     /// let store = RedisStore::open("redis://leases.internal")?.with_credentials(|| {
     ///     let password = std::fs::read_to_string("/run/secrets/leases")?;
-    ///     Ok(Credentials::new(Some("leases"), password.trim_end()))
+    ///     match password.trim_end() {
+    ///         // The file is being rewritten.
+    ///         "" => Err(std::io::Error::other("the password file is empty")),
+    ///         password => Ok(Credentials::new(Some("leases"), password)),
+    ///     }
     /// });
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```

@@ -6,6 +6,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
+use crate::redis::Pem;
 use crate::redis::error::Misconfigured;
 use crate::redis::stream::{Socket, Stream};
 
@@ -39,7 +40,8 @@ fn connect<T: Send + 'static>(serve: impl FnOnce(Served) -> T + Send + 'static) 
         }
         serve(StreamOwned::new(connection, stream))
     });
-    let tls = TlsSettings::default().with_ca(certificate.pem().as_bytes()).expect("a good certificate");
+    let tls =
+        TlsSettings::default().with_ca(Pem::Text(certificate.pem().into())).expect("a good certificate");
     let socket = Socket::connect_tcp(address, &deadline(LONG)).expect("it listens");
     let verification = crate::redis::tls::Verification::On { url_hosts: Vec::new() };
     (

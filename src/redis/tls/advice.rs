@@ -13,6 +13,12 @@ const NEEDS_VERSION_3: &str = "it is X.509 version 1 and must be version 3; sign
 const UNTRUSTED: &str = "no trusted certificate authority has signed the server's certificate: pass the authority's \
     certificate, or the server's own, to --tls-ca or Tls::with_ca";
 
+const CERTIFICATE_MISSING: &str = "the server wants a client certificate that it trusts: pass one to --tls-cert and \
+    --tls-key, or Tls::with_client_certificate";
+
+const CERTIFICATE_REFUSED: &str = "the server refused the client certificate: it must be valid now, meant for clients, \
+    and signed by an authority that the server trusts, with any intermediate certificates after it";
+
 /// What is wrong with a certificate or key that the user supplied.
 pub(super) fn explain_own(error: &rustls::Error) -> String {
     match error {
@@ -28,17 +34,17 @@ pub(super) fn explain_own(error: &rustls::Error) -> String {
 }
 
 /// Says what to do if somebody who does not speak TLS answered the handshake, else the same as [`explain`].
-pub(super) fn explain_handshake(error: io::Error) -> io::Error {
+pub(super) fn explain_handshake(error: io::Error, has_certificate: bool) -> io::Error {
     match cause(&error) {
         Some(cause @ rustls::Error::InvalidMessage(_)) => Misconfigured::error(format!(
             "{cause}; the server does not speak TLS on this port: name its port for TLS, or begin the URL with redis://"
         )),
-        _ => explain(error),
+        _ => explain(error, has_certificate),
     }
 }
 
-/// Adds what to do to an error that does not pass by itself.
-pub(in crate::redis) fn explain(error: io::Error) -> io::Error {
+/// Adds what to do to an error that does not pass by itself. `has_certificate` says whether we have a client certificate.
+pub(super) fn explain(error: io::Error, has_certificate: bool) -> io::Error {
     let Some(cause) = cause(&error) else { return error };
     let advice = match cause {
         cause if is_version_1(cause) => {
@@ -52,7 +58,7 @@ pub(in crate::redis) fn explain(error: io::Error) -> io::Error {
             );
         }
         rustls::Error::InvalidCertificate(bad) => explain_certificate(bad),
-        rustls::Error::AlertReceived(alert) => match explain_alert(*alert) {
+        rustls::Error::AlertReceived(alert) => match explain_alert(*alert, has_certificate) {
             Some(advice) => advice,
             None => return error,
         },
@@ -87,9 +93,12 @@ fn explain_certificate(bad: &CertificateError) -> &'static str {
 }
 
 /// What to do about an alert of the server; `None` if it may pass by itself.
-fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
+fn explain_alert(alert: AlertDescription, has_certificate: bool) -> Option<&'static str> {
     use AlertDescription as Alert;
     match alert {
+        Alert::CertificateExpired if has_certificate => Some(
+            "the client certificate or one of its issuers has expired: renew it, or check the server's clock",
+        ),
         Alert::CertificateRequired
         | Alert::NoCertificate
         | Alert::BadCertificate
@@ -99,10 +108,15 @@ fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
         | Alert::CertificateUnknown
         | Alert::UnknownCA
         | Alert::AccessDenied
-        | Alert::DecryptError => Some(
-            "the server wants a client certificate that it trusts: pass one to --tls-cert and --tls-key, or Tls::with_client_certificate",
-        ),
+        | Alert::DecryptError => {
+            Some(if has_certificate { CERTIFICATE_REFUSED } else { CERTIFICATE_MISSING })
+        }
         // A server of TLS 1.2 says no more than this, also where it misses a certificate.
+        Alert::HandshakeFailure | Alert::ProtocolVersion | Alert::InsufficientSecurity if has_certificate => {
+            Some(
+                "the server has no version or cipher in common with TLS 1.2 and 1.3 as spoken here, or refused the client certificate",
+            )
+        }
         Alert::HandshakeFailure | Alert::ProtocolVersion | Alert::InsufficientSecurity => Some(
             "the server has no version or cipher in common with TLS 1.2 and 1.3 as spoken here, or wants a client certificate",
         ),

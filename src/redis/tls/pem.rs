@@ -5,6 +5,11 @@ use std::fmt;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+/// What errors call the three kinds of text.
+pub(super) const AUTHORITY: &str = "the certificate authority";
+pub(super) const CERTIFICATE: &str = "the client certificate";
+pub(super) const KEY: &str = "the client certificate's key";
+
 /// All certificates in the text, at least one. `what` names the text in errors.
 pub(super) fn certificates(bytes: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = normalized(bytes);
@@ -20,14 +25,13 @@ pub(super) fn certificates(bytes: &[u8], what: &str) -> Result<Vec<CertificateDe
 
 /// The first private key in the text.
 pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    const WHAT: &str = "the client certificate's key";
     let text = normalized(bytes);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         _ if text.contains("ENCRYPTED") => {
-            format!("{WHAT} is protected by a password; decrypt it with `openssl pkey -in FILE -out NEW`")
+            format!("{KEY} is protected by a password; decrypt it with `openssl pkey -in FILE -out NEW`")
         }
-        pem::Error::NoItemsFound => format!("{WHAT} has no private key in PEM; {}", describe(&text)),
-        error => unusable(WHAT, &explain_pem(&error)),
+        pem::Error::NoItemsFound => format!("{KEY} has no private key in PEM; {}", describe(&text)),
+        error => unusable(KEY, &explain_pem(&error)),
     })
 }
 
@@ -75,7 +79,7 @@ fn explain_pem(error: &pem::Error) -> &'static str {
             "a section begins with a malformed line; if the lines were joined, keep the line ends"
         }
         pem::Error::MissingSectionEnd { .. } => {
-            "a section has no end; if the lines were joined, keep the line ends"
+            "a section has no end, so the text may be cut off; if the lines were joined, keep the line ends"
         }
         pem::Error::Base64Decode(_) => "a section is not in Base64",
         pem::Error::SectionTooLarge => "a section is too large",

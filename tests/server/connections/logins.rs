@@ -14,7 +14,8 @@ use crate::support::electors::{
     MS, SAFE_TTL, builder, demotion, expect_configuration_errors, expect_listeners, expiring, follows,
     holder, leads, long_lease, next, patient, renews, renews_now, side_by_side,
 };
-use crate::support::{Admin, CAP, Server, eventually, unique_group, wait_until};
+use crate::support::warnings::warnings;
+use crate::support::{Admin, CAP, Server, eventually, in_own_process, unique_group, wait_until};
 
 pub(crate) const OF_STRICT: [&str; 2] = ["+info", "+wait"];
 
@@ -362,6 +363,32 @@ fn a_function_for_credentials_that_fails_panics_or_hangs_is_bounded_and_its_last
         running => Err(running),
     });
     elector.stop().expect("the thread has ended, and the lease was released");
+}
+
+#[test]
+fn a_function_for_credentials_that_starts_to_fail_is_logged_once() {
+    in_own_process(|| {
+        let log = warnings();
+        let server = Server::start();
+        set_user(&server, "svc", &rights());
+        let vault = Arc::new(Mutex::new(Some("svc")));
+        let known = Arc::clone(&vault);
+        let store = RedisStore::open(&server.url()).expect("a good url").with_credentials(move || {
+            let password = known.lock().expect("no panic").ok_or(io::Error::other("the vault is sealed"))?;
+            Ok(Credentials::new(Some("svc"), password))
+        });
+        let elector = Elector::builder(store, "g").wait(100 * MS).start().expect("good options");
+        leads(&elector);
+        expect_listeners(&mut server.admin(), elector.key(), 1);
+
+        *vault.lock().expect("no panic") = None;
+        for _ in 0..2 {
+            server.command(&["CLIENT", "KILL", "USER", "svc"]);
+            expect_listeners(&mut server.admin(), elector.key(), 1);
+        }
+        wait_until(|| !log.with("the vault is sealed").is_empty());
+        assert_eq!(log.with("the vault is sealed").len(), 1);
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod hosted;
 pub(crate) mod logins;
 mod recovery;
+mod rotation;
 mod scripts;
 mod switchover;
 mod tls;

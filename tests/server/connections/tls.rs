@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Instant;
 use std::{process, thread};
 
-use taskrunner::election::{Builder, Elector, ErrorKind, Event, Operation, RedisStore, Tls};
+use taskrunner::election::{Builder, Elector, ErrorKind, Event, Operation, RedisStore, Tls, inspect};
 
 use crate::support::electors::{LONG, MS, expect_listeners, leads, next, patient, renews_now};
 use crate::support::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
@@ -104,6 +104,55 @@ fn a_client_certificate_is_shown_and_one_that_is_missing_or_not_trusted_is_told(
         let advice = &["client certificate"][..];
         expect_refused("none", &server.url(), trusting(&authority), advice);
         expect_refused("of another authority", &server.url(), shows(&Authority::new()), advice);
+    }
+}
+
+#[test]
+fn the_error_for_a_refused_client_certificate_does_not_ask_for_one() {
+    if !is_here() {
+        return;
+    }
+    let authority = Authority::new();
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let server = TlsServer::start(&authority, &["--tls-auth-clients", "yes", "--tls-protocols", version]);
+        for (signer, validity, cause) in [
+            (&authority, Validity::Past, "has expired: renew it"),
+            (&authority, Validity::Future, "refused the client certificate"),
+            (&Authority::new(), Validity::Now, "refused the client certificate"),
+        ] {
+            let (certificate, key) = signer.sign(&["client"], validity);
+            let tls = trusting(&authority).with_client_certificate(certificate, key).expect("they match");
+            let store = RedisStore::open(&server.url()).expect("a good url").with_tls(tls);
+            let error = eventually(CAP, || match inspect(&store, "g") {
+                Err(error) if error.kind() == ErrorKind::Permanent => Ok(error.to_string()),
+                other => Err(other),
+            });
+            assert!(error.contains(cause) && !error.contains("--tls-cert"), "{version}: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_connection_that_is_closed_during_the_handshake_may_be_a_proxys() {
+    // Like a proxy without a server, it accepts connections and closes them.
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+    let address = listener.local_addr().expect("it is bound");
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            // The client may have disconnected.
+            _ = stream.read(&mut [0; 16 << 10]);
+        }
+    });
+    for (url, fact) in [
+        (format!("redis://{address}"), "closed the connection during the handshake"),
+        (format!("rediss://{address}#insecure"), "closed the connection during the TLS handshake"),
+    ] {
+        let error = eventually(CAP, || match inspect(&url, "g") {
+            Err(error) if error.to_string().contains(fact) => Ok(error),
+            other => Err(other),
+        });
+        assert_eq!(error.kind(), ErrorKind::Transient);
+        assert!(error.to_string().contains("a proxy"), "{error}");
     }
 }
 

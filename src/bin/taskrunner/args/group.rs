@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use taskrunner::election::{RedisStore, Tls};
 
-use super::values::pem_file;
+use super::values::check_pem_file;
 use crate::output::{CliError, usage};
 
 // Without `Debug`, because the URL can contain a password.
@@ -44,7 +44,7 @@ pub(crate) struct TlsOptions {
     #[arg(long = "tls-ca", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 
-    /// Client certificate (PEM file); enables TLS
+    /// Client certificate (PEM file, read again for each connection); enables TLS
     #[arg(long = "tls-cert", value_name = "FILE", requires = "key")]
     pub(crate) cert: Option<PathBuf>,
 
@@ -71,14 +71,14 @@ impl RedisOptions {
         }
         let mut tls = Tls::default();
         if let Some(ca) = ca {
-            let ca = pem_file("--tls-ca", ca).map_err(usage)?;
-            tls = tls.with_ca(ca).map_err(|error| usage(format!("--tls-ca: {error}")))?;
+            check_pem_file("--tls-ca", ca).map_err(usage)?;
+            tls = tls.with_ca_file(ca).map_err(|error| usage(format!("--tls-ca: {error}")))?;
         }
         if let (Some(cert), Some(key)) = (cert, key) {
-            let cert = pem_file("--tls-cert", cert).map_err(usage)?;
-            let key = pem_file("--tls-key", key).map_err(usage)?;
+            check_pem_file("--tls-cert", cert).map_err(usage)?;
+            check_pem_file("--tls-key", key).map_err(usage)?;
             tls = tls
-                .with_client_certificate(cert, key)
+                .with_client_certificate_files(cert, key)
                 .map_err(|error| usage(format!("--tls-cert and --tls-key: {error}")))?;
         }
         Ok(store.with_tls(tls))

@@ -1,7 +1,9 @@
 //! The TLS settings of a store.
 
+use std::path::Path;
+
 use crate::election::model::Error;
-use crate::redis::TlsSettings;
+use crate::redis::{Pem, TlsSettings};
 
 /// TLS settings: which certificate authorities to trust, and which client certificate to send.
 ///
@@ -12,14 +14,23 @@ use crate::redis::TlsSettings;
 /// one that a cluster node or Sentinel announces. A server announced by IP address may also have a certificate for a
 /// host in the URL. A rejected certificate is a `Permanent` error.
 ///
+/// # Renewed files
+///
+/// Files are read again for each new connection, and the system's authorities at most every 5 s. Open connections are
+/// not affected. A file that is missing, empty or cut off is logged once, and its last good version stays in use. So is a
+/// certificate that does not match its key. A file with fewer certificates than before is used once it has been
+/// unchanged for 10 s, since it may be half-written. A pipe is read only once.
+///
+/// A connection waits for the files for at most a quarter of its time limit, and never longer than 500 ms.
+///
 /// # Examples
 ///
 /// ```no_run
 /// use taskrunner::election::{RedisStore, Tls};
 ///
 /// let tls = Tls::default()
-///     .with_ca(std::fs::read("ca.pem")?)?
-///     .with_client_certificate(std::fs::read("client.pem")?, std::fs::read("client.key")?)?;
+///     .with_ca_file("ca.pem")?
+///     .with_client_certificate_files("client.pem", "client.key")?;
 /// let store = RedisStore::open("rediss://leases.internal")?.with_tls(tls);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -46,7 +57,16 @@ impl Tls {
     /// A [`Permanent`](crate::election::ErrorKind::Permanent) error if the text has no certificate, or one that cannot
     /// be read.
     pub fn with_ca(self, pem: impl AsRef<[u8]>) -> Result<Self, Error> {
-        self.0.with_ca(pem.as_ref()).map(Self).map_err(Error::options)
+        self.0.with_ca(Pem::Text(pem.as_ref().to_vec())).map(Self).map_err(Error::options)
+    }
+
+    /// Like [`with_ca`](Self::with_ca), but reads a file: now, and [again](Self#renewed-files) for each new connection.
+    ///
+    /// # Errors
+    ///
+    /// As `with_ca`; also if the file cannot be read.
+    pub fn with_ca_file(self, path: impl AsRef<Path>) -> Result<Self, Error> {
+        self.0.with_ca(Pem::File(path.as_ref().to_owned())).map(Self).map_err(Error::options)
     }
 
     /// Sends this certificate to servers that ask for one. The arguments are its chain and its private key, as PEM
@@ -61,7 +81,24 @@ impl Tls {
         certificate_pem: impl AsRef<[u8]>,
         key_pem: impl AsRef<[u8]>,
     ) -> Result<Self, Error> {
-        let tls = self.0.with_client_certificate(certificate_pem.as_ref(), key_pem.as_ref());
-        tls.map(Self).map_err(Error::options)
+        let chain = Pem::Text(certificate_pem.as_ref().to_vec());
+        let key = Pem::Text(key_pem.as_ref().to_vec());
+        self.0.with_client_certificate(chain, key).map(Self).map_err(Error::options)
+    }
+
+    /// Like [`with_client_certificate`](Self::with_client_certificate), but reads files: now, and
+    /// [again](Self#renewed-files) for each new connection. Both paths may name the same file.
+    ///
+    /// # Errors
+    ///
+    /// As `with_client_certificate`; also if a file cannot be read.
+    pub fn with_client_certificate_files(
+        self,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, Error> {
+        let chain = Pem::File(certificate.as_ref().to_owned());
+        let key = Pem::File(key.as_ref().to_owned());
+        self.0.with_client_certificate(chain, key).map(Self).map_err(Error::options)
     }
 }
