@@ -110,7 +110,8 @@ impl Handshake<'_> {
         let error =
             failed(Outcome::NotSent, "the handshake with", &self.server.address, error, self.deadline);
         if is_cut && !self.server.tls && matches!(self.server.address, Address::Tcp { .. }) {
-            let what = "closed the connection at the first command; does it expect TLS on this port? Then use rediss://";
+            let what = "closed the connection during the handshake; it may be a proxy that has no server just now or does not \
+                support our commands, or a port that expects TLS and needs rediss://";
             return Err(self.error(error.class(), what).with_source(error));
         }
         Err(error)
