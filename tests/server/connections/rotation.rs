@@ -89,11 +89,7 @@ impl Secrets {
 
     /// Makes the server reload its list, and drops its clients.
     fn enforce(&self, server: &Server) {
-        // Setting a value again has no effect, so the path must differ.
-        let copy = tempfile::NamedTempFile::new_in(&self.dir).expect("a writable directory");
-        let (_, path) = copy.keep().expect("it can be kept");
-        fs::copy(self.accepted(), &path).expect("a writable directory");
-        let reply = server.command(&["CONFIG", "SET", "tls-ca-cert-file", &path.display().to_string()]);
+        let reply = server.command(&["CONFIG", "SET", "tls-ca-cert-file", &self.accepted()]);
         assert_eq!(reply.text(), "OK");
         drop_clients(server);
     }
