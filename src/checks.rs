@@ -7,7 +7,7 @@ use crate::clock::Instant;
 use crate::election::model::{Answer, Error, Group, look, most_replicas};
 use crate::election::store::strict::recount_advice;
 use crate::election::store::{Listener, Probe, RedisStore, Session};
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
+use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
@@ -78,7 +78,7 @@ impl RedisStore {
             Ok(rights) => rights,
             Err(error) if is_refused(&error) => {
                 // The keys that it tries belong to no group. A user can have this group's keys alone.
-                let may_lead = error.to_string().contains(" key")
+                let may_lead = error.code() == Some(ErrorCode::NoKeyPermission)
                     && probe.session().execute_one(look(&group), &deadline).is_ok();
                 let text = "nothing could be tried, because this user may use only some keys";
                 let finding = Finding::problem("rights", text, "run this as another user");
@@ -91,7 +91,7 @@ impl RedisStore {
             Ok(_) => true,
             Err(error) if !is_refused(&error) => return Err(failed(error)),
             // Redis checks the rights before the memory.
-            Err(error) if error.to_string().contains("OOM ") => {
+            Err(error) if error.code() == Some(ErrorCode::OutOfMemory) => {
                 let text =
                     "Redis is at maxmemory and refuses SUBSCRIBE, so others may notice a clean stop late";
                 findings.push(Finding::problem("memory", text, MEMORY_ADVICE));

@@ -12,7 +12,7 @@ use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::election::store::{IntoLeaseStore, LeaseStore};
 use crate::election::{Error, Group};
 use crate::log;
-use crate::redis::CallError;
+use crate::redis::{CallError, ErrorCode};
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
 /// most five requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
@@ -171,8 +171,7 @@ fn unreadable(key: &str, error: &CallError) -> GroupStatus {
 }
 
 fn is_about_key(error: &CallError) -> bool {
-    let text = error.to_string();
-    text.contains("WRONGTYPE") || text.contains("NOPERM") && text.contains(" key")
+    matches!(error.code(), Some(ErrorCode::WrongType | ErrorCode::NoKeyPermission))
 }
 
 /// Returns the record with its lease key. If no group has the name, it may be that of a crontab's job.

@@ -14,6 +14,7 @@ use super::deadline::{Deadline, Waker};
 use super::digests::refuses_digest;
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
+use super::error_code::ErrorCode;
 use super::lookup::Lookups;
 use super::request::{Pipeline, Request};
 use super::server::Address;
@@ -364,7 +365,8 @@ impl Connection {
         match (result?, address) {
             (Value::ServerError(error), Some(address)) => {
                 let (class, text) = classify(&error, self.connector.usage.rights);
-                Err(CallError::new(Outcome::Refused, class, format!("{address} refused {what}: {text}")))
+                Err(CallError::new(Outcome::Refused, class, format!("{address} refused {what}: {text}"))
+                    .with_code(ErrorCode::of(&error)))
             }
             (value, _) => Ok(value),
         }
@@ -474,7 +476,8 @@ impl Connection {
             && size_limit::refuses(probe.stream, command, deadline)
         {
             let message = format!("{address} refused it: {TOO_LARGE}");
-            *result = Err(CallError::new(Outcome::Refused, ErrorClass::Permanent, message));
+            *result = Err(CallError::new(Outcome::Refused, ErrorClass::Permanent, message)
+                .with_code(ErrorCode::TooLarge));
         }
         attempt
     }

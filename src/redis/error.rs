@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::deadline::Deadline;
+use super::error_code::ErrorCode;
 use super::server::Address;
 use crate::causes::with_causes;
 
@@ -40,6 +41,7 @@ pub enum ErrorClass {
 pub struct CallError {
     outcome: Outcome,
     class: ErrorClass,
+    code: Option<ErrorCode>,
     is_login_refused: bool,
     /// Boxed to be small: errors are returned by value.
     message: Box<str>,
@@ -49,7 +51,7 @@ pub struct CallError {
 impl CallError {
     /// The message names what was done and, if one was reached, to which server, and never a password.
     pub(crate) fn new(outcome: Outcome, class: ErrorClass, message: impl Into<Box<str>>) -> Self {
-        Self { outcome, class, is_login_refused: false, message: message.into(), source: None }
+        Self { outcome, class, code: None, is_login_refused: false, message: message.into(), source: None }
     }
 
     /// An error before anything was sent, which may pass by itself.
@@ -63,6 +65,10 @@ impl CallError {
 
     pub(crate) fn with_outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }
+    }
+
+    pub(super) fn with_code(self, code: ErrorCode) -> Self {
+        Self { code: Some(code), ..self }
     }
 
     pub(super) fn with_login_refused(self, is_login_refused: bool) -> Self {
@@ -87,15 +93,26 @@ impl CallError {
         self.class
     }
 
+    /// The code of the server's error reply, if one has caused this.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        Self::code_in(self)
+    }
+
+    /// The same for any error that a call may have caused.
+    pub(crate) fn code_in(error: &(dyn Error + 'static)) -> Option<ErrorCode> {
+        let mut causes = std::iter::successors(Some(error), |&error| error.source());
+        causes.find_map(|cause| cause.downcast_ref::<Self>()?.code)
+    }
+
     /// Whether the server has refused a command for its size.
     pub(crate) fn is_too_large(&self) -> bool {
-        self.message.ends_with(TOO_LARGE)
+        self.code == Some(ErrorCode::TooLarge)
     }
 
     /// Whether the server has refused a command because it has reached `maxmemory`.
     #[cfg(feature = "runner")]
     pub(crate) fn is_out_of_memory(&self) -> bool {
-        self.outcome() == Outcome::Refused && self.to_string().contains("OOM ")
+        self.outcome() == Outcome::Refused && self.code() == Some(ErrorCode::OutOfMemory)
     }
 }
 

@@ -7,6 +7,7 @@ use redis::{Cmd, ServerError, Value, cmd};
 
 use super::deadline::Deadline;
 use super::error::{CallError, ErrorClass, Outcome, failed};
+use super::error_code::ErrorCode;
 use super::server::{Address, Credentials, Server};
 use super::server_error::{Rights, classify, is_login_refused, is_unknown_command, shortened};
 use super::stream::Stream;
@@ -194,10 +195,13 @@ impl Handshake<'_> {
     pub(super) fn refused(&self, command: &str, error: &ServerError) -> CallError {
         let (class, mut text) = classify(error, self.rights);
         let login = self.server.credentials.as_ref().or(self.servers_login);
-        if error.code() == "WRONGPASS" && login.is_some_and(Credentials::is_user_only) {
+        let code = ErrorCode::of(error);
+        if code == ErrorCode::WrongPass && login.is_some_and(Credentials::is_user_only) {
             text.push_str(" (the login has a user but no password; a password needs a colon before it, as in redis://:PASSWORD@HOST)");
         }
-        self.error(class, &format!("refused {command}: {text}")).with_login_refused(is_login_refused(error))
+        self.error(class, &format!("refused {command}: {text}"))
+            .with_code(code)
+            .with_login_refused(is_login_refused(error))
     }
 
     fn is_sentinel(&self) -> CallError {

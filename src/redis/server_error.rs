@@ -7,35 +7,10 @@ use redis::ServerError;
 #[cfg(feature = "runner")]
 use super::error::{CallError, Outcome};
 use super::error::{ErrorClass, TOO_LARGE};
-use super::size_limit;
+use super::error_code::ErrorCode;
 
 /// How many characters of a server's text are kept. Its own errors are shorter than 600.
 const MAX_TEXT: usize = 1000;
-
-/// The code is at the reply's beginning, or for an error within a script of Redis 6.2 somewhere in the text, as `-CODE` or
-/// `CODE`. All other codes are transient.
-const CODES: &[(&str, ErrorClass)] = &[
-    ("READONLY", ErrorClass::WrongNode),
-    ("MASTERDOWN", ErrorClass::WrongNode),
-    ("MOVED", ErrorClass::WrongNode),
-    ("ASK", ErrorClass::WrongNode),
-    ("LOADING", ErrorClass::Transient),
-    ("BUSY", ErrorClass::Transient),
-    ("TRYAGAIN", ErrorClass::Transient),
-    ("CLUSTERDOWN", ErrorClass::Transient),
-    ("OOM", ErrorClass::Transient),
-    ("NOREPLICAS", ErrorClass::Transient),
-    ("MISCONF", ErrorClass::Transient),
-    ("UNKILLABLE", ErrorClass::Transient),
-    ("NOAUTH", ErrorClass::Permanent),
-    ("WRONGPASS", ErrorClass::Permanent),
-    ("NOPERM", ErrorClass::Permanent),
-    ("WRONGTYPE", ErrorClass::Permanent),
-    ("CROSSSLOT", ErrorClass::Permanent),
-    ("NOPROTO", ErrorClass::Permanent),
-    // Our scripts answer this to data or settings that somebody has to repair.
-    ("INVALID", ErrorClass::Permanent),
-];
 
 /// Phrases that mean something if the code is only ERR, in lower case. A script that lacks a right never has the code
 /// NOPERM.
@@ -75,40 +50,50 @@ impl Usage {
     pub(crate) fn refused(&self, error: &ServerError) -> CallError {
         let (class, text) = classify(error, self.rights);
         CallError::new(Outcome::Refused, class, format!("the server refused it: {text}"))
+            .with_code(ErrorCode::of(error))
     }
 }
 
 /// Whether trying again can help, and the error's text as it may be shown.
 pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, String) {
-    if size_limit::is_refusal(error) {
+    let code = ErrorCode::of(error);
+    if code == ErrorCode::TooLarge {
         return (ErrorClass::Permanent, TOO_LARGE.to_owned());
     }
-    let code = error.code();
     let details = error.details().unwrap_or_default();
     let lower = details.to_lowercase();
-    let by_code = match code == "ERR" || code.starts_with('@') {
-        true => details.split_whitespace().find_map(|word| class_of(word.trim_start_matches('-'))),
-        false => class_of(code),
-    };
     let by_phrase = || PHRASES.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
-    let class = by_code.or_else(by_phrase).unwrap_or(ErrorClass::Transient);
-    let mut text = shown(code, details);
+    let class = class_of(code).or_else(by_phrase).unwrap_or(ErrorClass::Transient);
+
+    let mut text = shown(error.code(), details);
     let lacks_right =
-        code == "NOPERM" || ["can't ", "acl failure"].iter().any(|phrase| lower.contains(phrase));
+        code.is_denial() || ["can't ", "acl failure"].iter().any(|phrase| lower.contains(phrase));
     if let Some((_, needed)) = rights.iter().find(|(phrase, _)| lacks_right && lower.contains(phrase)) {
         text.push_str(&format!(" ({needed})"));
     }
-    if code == "OOM" || details.contains("OOM command") {
+    if code == ErrorCode::OutOfMemory {
         text.push_str(" (Redis is full; raise maxmemory or free memory)");
     }
-    if code == "CROSSSLOT" {
+    if code == ErrorCode::CrossSlot {
         text.push_str(" (this server is sharded; use RedisStore::cluster or a redis-cluster:// URL)");
     }
     (class, text)
 }
 
-fn class_of(code: &str) -> Option<ErrorClass> {
-    CODES.iter().find(|(name, _)| *name == code).map(|(_, class)| *class)
+/// `None` if only the text can tell.
+fn class_of(code: ErrorCode) -> Option<ErrorClass> {
+    use ErrorCode::*;
+
+    match code {
+        ReadOnly | MasterDown | Moved | Ask => Some(ErrorClass::WrongNode),
+        Loading | Busy | TryAgain | ClusterDown | OutOfMemory | NoReplicas | Misconf | Unkillable => {
+            Some(ErrorClass::Transient)
+        }
+        NoGroup | BusyGroup | Unblocked | IdTooSmall => Some(ErrorClass::Transient),
+        NoAuth | WrongPass | NoPermission | NoKeyPermission | WrongType | CrossSlot | NoProto | Invalid
+        | TooLarge => Some(ErrorClass::Permanent),
+        DeniedInScript | UnknownCommand | Generic | Other => None,
+    }
 }
 
 /// The text of an error. Servers repeat the arguments of an unknown command, which may be a password: they are left out.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::causes::with_causes;
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::{CallError, ErrorClass, ErrorCode};
 use cause::Cause;
 
 /// What went wrong, where, and (in its message) what to do about it.
@@ -221,25 +221,31 @@ impl Error {
     }
 
     pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
-        // Redis 6.2 gives every error inside a script the code ERR, and has the real code in the text.
-        let wrapped = error.detail().filter(|detail| detail.starts_with("Error running script"));
-        let code = wrapped.and_then(|detail| detail.split_once(": -")?.1.split(' ').next()).or(error.code());
+        let code = error.code().map(|code| ErrorCode::parse(code, error.detail().unwrap_or_default()));
         let is_permanent = error.kind() == redis::ErrorKind::Parse
             || !error.is_io_error()
-                && !matches!(code, Some("READONLY" | "OOM" | "BUSY" | "NOREPLICAS"))
+                && !matches!(
+                    code,
+                    Some(
+                        ErrorCode::ReadOnly
+                            | ErrorCode::OutOfMemory
+                            | ErrorCode::Busy
+                            | ErrorCode::NoReplicas
+                    )
+                )
                 && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
         let message = match code {
-            Some("CROSSSLOT") => {
+            Some(ErrorCode::CrossSlot) => {
                 "the fenced write spans several slots; give all keys the tag from Leadership::hash_tag(), \
                  or use Fence::by_key and one tag of your own"
             }
-            Some("READONLY" | "MASTERDOWN") => {
+            Some(ErrorCode::ReadOnly | ErrorCode::MasterDown) => {
                 "the fenced write reached a replica; after a failover, reconnect to the current primary"
             }
-            Some("NOREPLICAS") => {
+            Some(ErrorCode::NoReplicas) => {
                 "the fenced write reached a server with too few replicas; after a failover, reconnect to the current primary"
             }
-            Some("MOVED") => {
+            Some(ErrorCode::Moved) => {
                 "the fenced write reached the wrong node; after a failover or resharding, reconnect to the slot's primary"
             }
             _ if error.is_connection_dropped() => {

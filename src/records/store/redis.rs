@@ -12,7 +12,9 @@ use crate::clock::Instant;
 use crate::election::model::{Group, LEASE_PREFIX};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
-use crate::redis::{CallError, Connection, Deadline, Endpoint, Outcome, Reply, Request, Usage, slot};
+use crate::redis::{
+    CallError, Connection, Deadline, Endpoint, ErrorCode, Outcome, Reply, Request, Usage, slot,
+};
 
 const READ: &str = lua!("records/store/scripts/read_record.lua");
 const WRITE: &str = lua!("records/store/scripts/write_record.lua");
@@ -175,7 +177,9 @@ impl RedisRecords {
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
         let ranges = match ask(LEASE_PREFIX) {
             // A sharded proxy has no such command, and scans all its shards itself.
-            Err(error) if error.to_string().contains(": ERR ") => return Ok(single),
+            Err(error) if matches!(error.code(), Some(ErrorCode::UnknownCommand | ErrorCode::Generic)) => {
+                return Ok(single);
+            }
             // That node may be down. The node of an unused slot is unknown, so this goes to any that answers.
             Err(error) if error.outcome() != Outcome::Refused => ask("taskrunner:leader:any")?,
             ranges => ranges?,

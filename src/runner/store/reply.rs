@@ -4,22 +4,18 @@ use std::sync::Arc;
 
 use redis::{FromRedisValue, Value};
 
-use crate::redis::{CallError, ErrorClass, Outcome};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 use crate::runner::model::{Entry, Fields};
 
 /// Whether an error says that the stream or its group does not exist, or may not.
 pub(crate) fn may_lack_group(error: &CallError) -> bool {
     // A blocked fetch is ended with UNBLOCKED when the stream is deleted, and also at a failover.
-    let message = error.to_string();
-    message.contains("NOGROUP") || message.contains("UNBLOCKED")
+    matches!(error.code(), Some(ErrorCode::NoGroup | ErrorCode::Unblocked))
 }
 
-/// Whether the ACL refused a call, or a command in its script. The wording depends on the server's version.
+/// Whether the ACL refused a call, or a command in its script.
 pub(crate) fn is_denied(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string);
-    causes.any(|cause| {
-        ["NOPERM", "can't run this command", "ACL failure"].iter().any(|words| cause.contains(words))
-    })
+    CallError::code_in(error).is_some_and(ErrorCode::is_denial)
 }
 
 /// The error for a reply of another kind than the command's.

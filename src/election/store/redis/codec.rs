@@ -9,7 +9,7 @@ use crate::election::model::{
     ScriptReply, StrictHolder, Strictness, parse_token,
 };
 use crate::log;
-use crate::redis::{CallError, Reply, shortened};
+use crate::redis::{CallError, ErrorCode, Reply, shortened};
 
 #[cfg(test)]
 thread_local! {
@@ -91,7 +91,7 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
 
 /// If a key has the wrong type, puts the advice before the error.
 pub(super) fn explain_wrong_type(error: CallError, advice: String) -> CallError {
-    if !error.to_string().contains("WRONGTYPE") {
+    if error.code() != Some(ErrorCode::WrongType) {
         return error;
     }
     CallError::new(error.outcome(), error.class(), advice).with_source(error)

@@ -7,7 +7,7 @@ use super::session::RedisSession;
 use super::{RedisStore, USAGE};
 use crate::election::model::{Error, Group};
 use crate::election::store::{LentSession, Listener, Session};
-use crate::redis::{CallError, Deadline, Request};
+use crate::redis::{CallError, Deadline, ErrorCode, Request};
 
 const CHECK: &str = script!("check.lua");
 const INFO: &str = script!("info.lua");
@@ -76,7 +76,7 @@ impl Probe {
             cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys),
             deadline,
         );
-        reply.is_err_and(|error| error.to_string().contains("CROSSSLOT"))
+        reply.is_err_and(|error| error.code() == Some(ErrorCode::CrossSlot))
     }
 
     /// Sends one command to the server that has this key.

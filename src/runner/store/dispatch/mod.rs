@@ -15,7 +15,7 @@ use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
-use crate::redis::{CallError, Outcome, Reply};
+use crate::redis::{CallError, ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
 
@@ -98,7 +98,7 @@ impl QueueStore {
             self.xadd(&format!("{ms}-{}", numbers.next().unwrap_or(first)), tasks[0])
         });
         let is_overtaken =
-            |reply: &Reply| reply.as_ref().is_err_and(|error| error.to_string().contains("equal or smaller"));
+            |reply: &Reply| reply.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::IdTooSmall));
         let (refused, tasks): (Vec<_>, Vec<_>) =
             replies.iter_mut().zip(tasks).filter(|(reply, _)| is_overtaken(reply)).unzip();
         if !refused.is_empty() {
@@ -118,7 +118,7 @@ impl QueueStore {
             let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks| self.dispatch_script(tasks, seed));
             let lacks_scripts = |error: &CallError| {
                 error.outcome() == Outcome::Refused
-                    && (is_denied(error) || error.to_string().contains("unknown command"))
+                    && (is_denied(error) || error.code() == Some(ErrorCode::UnknownCommand))
             };
             if !replies.iter().all(|reply| reply.as_ref().is_err_and(lacks_scripts)) {
                 let first_of_last = replies.iter().step_by(MAX_TASKS_IN_SCRIPT).next_back();

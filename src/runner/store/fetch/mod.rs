@@ -10,7 +10,7 @@ use redis::{Value, cmd};
 
 use super::reply::{list, malformed, pairs, text, unexpected, unsigned};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
-use crate::redis::{CallError, Request};
+use crate::redis::{CallError, ErrorCode, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, millis};
 use crate::runner::settings::MAX_PLAIN_READ;
@@ -32,7 +32,7 @@ impl QueueStore {
         let QueueKeys { stream, group, .. } = &self.keys;
         match connection.send(stream, &CREATE_GROUP.eval_with(&[stream], &[group])) {
             Ok(_) => Ok(true),
-            Err(error) if error.to_string().contains("BUSYGROUP") => Ok(false),
+            Err(error) if error.code() == Some(ErrorCode::BusyGroup) => Ok(false),
             Err(error) => {
                 Err(Error::call(format!("create the group {group:?} of the stream {stream:?}"), error))
             }

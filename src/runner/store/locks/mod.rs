@@ -12,7 +12,7 @@ use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
 use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
-use crate::redis::{CallError, Reply};
+use crate::redis::{CallError, ErrorCode, Reply};
 use crate::runner::error::Error;
 use crate::runner::model::{UniqueLock, millis};
 
@@ -101,7 +101,9 @@ impl QueueStore {
             for (member, released) in members.iter().zip(self.release_locks(connection, &locks)) {
                 match released {
                     // With a key of another type, there is no lock to release.
-                    Err(error) if !error.to_string().contains("WRONGTYPE") => result = result.and(Err(error)),
+                    Err(error) if error.code() != Some(ErrorCode::WrongType) => {
+                        result = result.and(Err(error));
+                    }
                     _ => done.push(member),
                 }
             }
