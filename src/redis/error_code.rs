@@ -2,8 +2,6 @@
 
 use redis::ServerError;
 
-use super::size_limit;
-
 /// The code of an error reply. Where a server's code is too coarse, the text refines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
@@ -57,7 +55,7 @@ const PHRASES: &[(&str, ErrorCode)] = &[
 
 impl ErrorCode {
     pub(super) fn of(error: &ServerError) -> Self {
-        if size_limit::is_refusal(error) {
+        if error.details() == Some("Protocol error: invalid bulk length") {
             return Self::TooLarge;
         }
         Self::parse(error.code(), error.details().unwrap_or_default())

@@ -9,6 +9,7 @@ use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use redis::{ServerError, Value};
 
 use super::deadline::Deadline;
+use super::error_code::ErrorCode;
 use super::stream::Stream;
 
 /// Neither setting can be lower than this many bytes.
@@ -16,7 +17,7 @@ pub(super) const LOWEST_LIMIT: usize = 1 << 20;
 
 /// Whether this reply refuses a command for its size.
 pub(super) fn is_refusal(error: &ServerError) -> bool {
-    error.details() == Some("Protocol error: invalid bulk length")
+    ErrorCode::of(error) == ErrorCode::TooLarge
 }
 
 /// Whether the server answers a short PING, but refuses one that has this packed command as its arguments. If it can read

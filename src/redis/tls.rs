@@ -16,12 +16,11 @@ pub(crate) use files::Pem;
 use files::{Authorities, Identity};
 use renewal::Reader;
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use system::SystemAuthorities;
-use verifier::{Trust, Verifier};
+use verifier::{Trust, Verifier, provider};
 
 use super::deadline::Deadline;
 use super::error::Misconfigured;
@@ -204,9 +203,4 @@ impl fmt::Debug for TlsSettings {
             .field("client_certificate", &self.client.is_some())
             .finish_non_exhaustive()
     }
-}
-
-/// Named at each use: the process may have no default, or another library's.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }

@@ -12,8 +12,8 @@ use rustls::sign::CertifiedKey;
 
 use super::advice::explain_own;
 use super::pem::{self, AUTHORITY, CERTIFICATE, KEY, unusable};
-use super::provider;
 use super::renewal::LastGood;
+use super::verifier::provider;
 
 /// How long a file that has lost certificates must be unchanged before it is used. Only time tells a file that is written up to
 /// the end of one certificate from a file that is meant to be shorter.
