@@ -71,6 +71,13 @@ impl GroupStatus {
     /// The last success, the next due time and the standbys, in the text format of Prometheus.
     #[must_use]
     pub fn metrics(&self) -> String {
+        self.job_metrics() + &self.standby_metrics()
+    }
+
+    /// For the command line: the same without the standbys, which a job of a crontab does not record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn job_metrics(&self) -> String {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         let mut text = MetricsText::new(self.label());
         let (help, success) =
@@ -83,7 +90,7 @@ impl GroupStatus {
                 seconds(due),
             );
         }
-        text.text + &self.standby_metrics()
+        text.text
     }
 
     /// Empty for a sharded or unreadable group, where a count of zero would be wrong.

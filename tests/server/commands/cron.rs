@@ -9,6 +9,7 @@ mod isolation;
 mod jobs;
 mod operating;
 mod outages;
+mod probes;
 mod stale;
 
 use std::process::{Command, Stdio};

@@ -15,7 +15,7 @@ use super::{GroupOptions, LeaseOptions, RedisOptions};
     mut_arg("safety_margin", |arg| arg.help("Kill a job this long before its unrenewed lease expires [default: ttl/10]")),
     mut_arg("name", |arg| arg.help("Instance name, used as a prefix of its random id [default: the host name]")),
     mut_arg("on_renew_error", |arg| arg.default_value("retry")),
-    mut_arg("http", |arg| arg.hide(true)),
+    mut_arg("http", |arg| arg.long_help(HTTP)),
 )]
 pub(crate) struct CronOptions {
     /// The crontab
@@ -95,6 +95,12 @@ pub(crate) enum JobCommand {
     /// Stop a job's present run, which counts as failed and is not retried
     Abort(GroupOptions),
 }
+
+const HTTP: &str = "\
+Serve status and metrics over HTTP, for example on 127.0.0.1:9300
+
+/livez is a liveness probe, /metrics is for Prometheus, and / returns the state
+as JSON.";
 
 pub(super) const ABOUT: &str = "\
 Run a crontab on many machines, each job on one of them

@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use taskrunner::election::{Elector, Role, RunLog};
+use taskrunner::election::{Elector, Error, Role, RunLog, Shards};
 
 use super::job_metrics::JobMetrics;
 use super::message::{Request, Response};
@@ -35,36 +35,93 @@ impl BoundAddress {
 
     /// With `runs`, `/metrics` also has the job's last success, next due time and standbys.
     pub(crate) fn serve(self, elector: Arc<Elector>, runs: Option<RunLog>) -> Result<HttpServer, CliError> {
-        let start = || {
-            let job = runs.map(JobMetrics::watch).transpose()?.unwrap_or_default();
-            HttpServer::start(self.listener, 0, move |request| Reply::Now(respond(&request, &elector, &job)))
-        };
-        start().map_err(|error| io_error("cannot start the HTTP server", &error))
+        let jobs = runs.map(JobMetrics::of_command).transpose().map_err(cannot_start)?;
+        self.start(Instance::Elector(elector), jobs.unwrap_or_default())
+    }
+
+    /// For a machine of a crontab. `runs` is the log of the crontab's group.
+    pub(crate) fn serve_crontab(self, shards: Arc<Shards>, runs: RunLog) -> Result<HttpServer, CliError> {
+        let jobs = JobMetrics::of_crontab(&shards, runs).map_err(cannot_start)?;
+        self.start(Instance::Crontab(shards), jobs)
+    }
+
+    fn start(self, instance: Instance, jobs: JobMetrics) -> Result<HttpServer, CliError> {
+        let handler = move |request| Reply::Now(respond(&request, &instance, &jobs));
+        HttpServer::start(self.listener, 0, handler).map_err(cannot_start)
     }
 }
 
-fn respond(request: &Request, elector: &Elector, job: &JobMetrics) -> Response {
+enum Instance {
+    Elector(Arc<Elector>),
+    /// It has a lease for each job, so it is neither a leader nor a follower.
+    Crontab(Arc<Shards>),
+}
+
+impl Instance {
+    fn state(&self) -> String {
+        match self {
+            Self::Elector(elector) => elector_state(elector),
+            Self::Crontab(shards) => crontab_state(shards),
+        }
+    }
+
+    fn health(&self) -> Result<(), Error> {
+        match self {
+            Self::Elector(elector) => elector.health(),
+            Self::Crontab(shards) => shards.health(),
+        }
+    }
+
+    fn metrics(&self) -> String {
+        match self {
+            Self::Elector(elector) => elector.metrics(),
+            Self::Crontab(shards) => shards.metrics(),
+        }
+    }
+}
+
+fn cannot_start(error: io::Error) -> CliError {
+    io_error("cannot start the HTTP server", &error)
+}
+
+fn respond(request: &Request, instance: &Instance, jobs: &JobMetrics) -> Response {
     if !request.is_read() {
         return Response::text("405 Method Not Allowed", "only GET and HEAD are answered");
     }
-    match request.path.as_str() {
-        "/" => Response::new("200 OK", "application/json", state(elector) + "\n"),
+    match (request.path.as_str(), instance) {
+        ("/", _) => Response::new("200 OK", "application/json", instance.state() + "\n"),
         // Compared with the clock now, not when the request came in.
-        "/leader" => match elector.leadership() {
+        ("/leader", Instance::Elector(elector)) => match elector.leadership() {
             Some(leadership) => Response::text("200 OK", leadership.token().to_string()),
             None => Response::text("503 Service Unavailable", "this instance does not lead"),
         },
-        "/livez" => match elector.health() {
+        ("/livez", _) => match instance.health() {
             Ok(()) => Response::text("200 OK", "ok"),
             Err(error) => Response::text("503 Service Unavailable", error.to_string()),
         },
-        "/metrics" => Response::metrics(elector.metrics() + &job.text()),
-        _ => Response::text("404 Not Found", "there are /, /leader, /livez and /metrics"),
+        ("/metrics", _) => Response::metrics(instance.metrics() + &jobs.text()),
+        (_, Instance::Elector(_)) => {
+            Response::text("404 Not Found", "there are /, /leader, /livez and /metrics")
+        }
+        (_, Instance::Crontab(_)) => Response::text("404 Not Found", "there are /, /livez and /metrics"),
     }
 }
 
-/// The state of this instance as a JSON object.
-fn state(elector: &Elector) -> String {
+/// The state of a crontab's machine as a JSON object.
+fn crontab_state(shards: &Shards) -> String {
+    let status = shards.status();
+    let error = status.last_error.filter(|(_, at)| status.failing_since.is_some_and(|since| *at >= since));
+    JsonObject::new("group", shards.group())
+        .field("id", shards.id())
+        .field("jobs", status.known)
+        .field("held", status.held)
+        .field("failing_since_us", status.failing_since.map(|since| unix_us(since.to_system_time())))
+        .field("error", error.map(|(error, _)| error.to_string()))
+        .end()
+}
+
+/// The state of an elector as a JSON object.
+fn elector_state(elector: &Elector) -> String {
     let status = elector.status();
     let role = match status.role {
         Role::Leader => "leader",

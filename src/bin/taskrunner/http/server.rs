@@ -42,6 +42,9 @@ struct Service {
 }
 
 impl HttpServer {
+    /// The most files that a server without workers has open. It accepts new clients before it drops the surplus.
+    pub(crate) const MAX_OPEN_FILES: u64 = 2 * MAX_CLIENTS as u64 + 3;
+
     /// The handler must not block.
     pub(crate) fn start(
         listener: TcpListener,

@@ -32,7 +32,8 @@ use super::planner::Load;
 use super::protocol::now;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::args::CronOptions;
-use crate::output::{CliError, io_error, report, usage};
+use crate::http::BoundAddress;
+use crate::output::{CliError, io_error, report};
 use crate::text::counted;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.
@@ -56,19 +57,21 @@ fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i3
         .map_err(|error| io_error("cannot listen for signals", &error))?;
     let mut file = CrontabFile::new(options, Arc::clone(&keepers));
     let crontab = file.load()?;
-    if options.lease.http.is_some() {
-        return Err(usage("cron has no --http; `taskrunner dashboard` serves the metrics of all jobs"));
-    }
     let store = options.server.store()?;
+    let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let (sender, events) = unbounded();
     let (log, promotions) = (RunLog::open(&store, group)?, sender.clone());
     // The callback only notifies: a run holds its lease with a guard.
-    let builder = options.shards(store, group).wait_for_callbacks(false);
+    let builder = options.shards(store.clone(), group).wait_for_callbacks(false);
     let builder = builder.on_promote(move |name, leadership| {
         _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership));
     });
     let shards = Arc::new(builder.start()?);
+    let _http = match address {
+        Some(address) => Some(address.serve_crontab(Arc::clone(&shards), RunLog::open(&store, group)?)?),
+        None => None,
+    };
     let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());
     jobs.load(crontab, Load::Start);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)

@@ -129,7 +129,7 @@ impl<'a> Jobs<'a> {
         if let Err(error) = self.shards.set_names(crontab.names()) {
             report(&error.to_string());
         }
-        self.max_running = make_room(crontab.jobs.len() + self.running().count());
+        self.max_running = make_room(crontab.jobs.len() + self.running().count(), self.options);
         if self.max_running < crontab.jobs.len() {
             let most = self.max_running;
             report(&format!(
