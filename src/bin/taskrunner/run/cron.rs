@@ -8,6 +8,7 @@ mod file;
 mod jobs;
 mod lint;
 mod listing;
+mod local_zone;
 mod open_files;
 mod register;
 mod shell;

@@ -174,3 +174,33 @@ fn an_edit_that_nobody_reloads_is_logged() {
     job.fleet.write("crontab", "@daily true\n");
     machine.prints("send SIGHUP to reload it");
 }
+
+#[test]
+fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
+    let fleet = Fleet::new();
+    let check = |tz: &str, crontab: &str, flags: &[&str]| {
+        fleet.write("crontab", crontab);
+        let mut process =
+            Process::capture(fleet.command(&["cron", "--check", "crontab"]).args(flags).env("TZ", tz));
+        assert_eq!(process.exit_code(), 0);
+        process.stderr()
+    };
+
+    // At any time of the year, London or the Azores have the time of UTC.
+    for tz in ["Asia/Tokyo", ":Asia/Tokyo", "Europe/London", "Atlantic/Azores", "Etc/GMT-2", "JST-9"] {
+        let warning = format!("would use {}; choose with --zone", tz.trim_start_matches(':'));
+        assert_has(&check(tz, "@daily true", &[]), &["times are in UTC", &warning]);
+    }
+    for tz in ["", "UTC", ":UTC", "Etc/UTC", "GMT", "UTC0", "Africa/Abidjan", "Mars", "/dev/zero"] {
+        assert_eq!(check(tz, "@daily true", &[]), "", "{tz}");
+    }
+    assert_eq!(check("Asia/Tokyo", "CRON_TZ=Asia/Tokyo\n@daily true", &[]), "");
+    assert_eq!(check("Asia/Tokyo", "@daily true", &["--zone", "UTC"]), "");
+
+    // The smallest zone file: no transitions, and one local time that is nine hours ahead.
+    let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    let zone = [&b"TZif"[..], &[0; 16], &counts, &(9 * 3600_u32).to_be_bytes(), b"\0\0JST\0"].concat();
+    let path = fleet.dir.path().join("localtime");
+    fs::write(&path, zone).expect("a writable directory");
+    assert_has(&check(&format!(":{}", path.display()), "@daily true", &[]), &["would use the zone in /"]);
+}

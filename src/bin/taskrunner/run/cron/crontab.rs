@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::runner::{Missed, Schedule};
 
 use self::times::split_schedule;
+use super::local_zone::local_zone;
 use super::shell::is_known_shell;
 use super::syntax::{ends_in_background, in_foreground, mask_quoted};
 use crate::args::CronOptions;
@@ -444,11 +445,4 @@ fn unquote(text: &str) -> &str {
 
 fn check_zone(zone: &str) -> Result<(), String> {
     Schedule::cron("* * * * *", zone).validate(SystemTime::now()).map(drop).map_err(|error| error.to_string())
-}
-
-/// This machine's time zone, unless that is UTC or unknown.
-fn local_zone() -> Option<String> {
-    let link = fs::read_link("/etc/localtime").ok()?;
-    Some(link.to_str()?.split_once("zoneinfo/")?.1.to_owned())
-        .filter(|zone| !zone.ends_with("UTC") && !zone.ends_with("GMT"))
 }

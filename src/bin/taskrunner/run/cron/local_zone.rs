@@ -1,0 +1,47 @@
+//! The time zone in which this machine's cron would read a crontab.
+
+use std::path::Path;
+use std::{env, fs};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+const LOCALTIME: &str = "/etc/localtime";
+/// A zone's file has a few kB.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// The name of this machine's time zone, unless its times are those of UTC.
+///
+/// As in the C library, `TZ` overrides `/etc/localtime`, and an empty or unknown `TZ` means UTC.
+pub(super) fn local_zone() -> Option<String> {
+    let setting = env::var("TZ").unwrap_or_else(|_| LOCALTIME.to_owned());
+    let name = setting.strip_prefix(':').unwrap_or(&setting);
+    if name.starts_with('/') {
+        return zone_in_file(Path::new(name));
+    }
+
+    let zone = TimeZone::get(name).or_else(|_| TimeZone::posix(name)).ok()?;
+    differs_from_utc(&zone).then(|| name.to_owned())
+}
+
+/// The contents decide, because a container may have the host's zone mounted over a file that is named UTC.
+fn zone_in_file(path: &Path) -> Option<String> {
+    path.metadata().ok().filter(|file| file.is_file() && file.len() <= MAX_FILE_BYTES)?;
+    let zone = TimeZone::tzif("local", &fs::read(path).ok()?).ok()?;
+    if !differs_from_utc(&zone) {
+        return None;
+    }
+
+    let target = fs::read_link(path).unwrap_or_else(|_| path.to_owned());
+    match target.to_string_lossy().split_once("zoneinfo/") {
+        Some((_, name)) if !name.ends_with("UTC") => Some(name.to_owned()),
+        _ => Some(format!("the zone in {}", path.display())),
+    }
+}
+
+/// A zone such as Europe/London differs only for part of the year.
+fn differs_from_utc(zone: &TimeZone) -> bool {
+    let now = Timestamp::now();
+    let next_offset = zone.following(now).next().map(|transition| transition.offset());
+    !zone.to_offset(now).is_zero() || next_offset.is_some_and(|offset| !offset.is_zero())
+}
