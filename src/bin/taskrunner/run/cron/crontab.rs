@@ -233,8 +233,14 @@ struct JobOptions {
 
 impl Parser<'_> {
     fn line(&mut self, number: usize, line: &[u8]) -> Result<(), String> {
-        if line.contains(&0) || line.len() > MAX_LINE_BYTES {
+        if line.contains(&0) {
             return Err("this is not a line of a crontab; save the file as UTF-8 text".to_owned());
+        }
+        if line.len() > MAX_LINE_BYTES {
+            return Err(format!(
+                "this line is longer than {} KiB; move its command or value into a script",
+                MAX_LINE_BYTES >> 10
+            ));
         }
         if line.starts_with(b"#") {
             let Some(options) = options_in(line) else { return Ok(()) };

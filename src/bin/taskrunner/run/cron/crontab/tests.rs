@@ -111,6 +111,14 @@ fn an_error_has_its_line_and_says_what_to_do() {
 }
 
 #[test]
+fn a_line_that_is_too_long_is_told_from_one_in_another_encoding() {
+    let longest = format!("A={}", "x".repeat(MAX_LINE_BYTES - 2));
+    assert!(parse(&longest).is_ok());
+    let (_, error) = parse(longest + "x").err().expect("it is too long");
+    assert!(error.contains("longer than 64 KiB") && !error.contains("UTF-8"), "{error}");
+}
+
+#[test]
 fn the_spellings_of_other_crons_mean_the_same_here() {
     for (theirs, ours) in [
         ("0 0 * January,sept Sunday true", "0 0 * Jan,sep Sun true"),
