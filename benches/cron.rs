@@ -1,7 +1,8 @@
 //! What `taskrunner cron` costs each machine while its jobs are idle.
 //!
-//! `cargo bench --features cli --bench cron` prints a table, whose last row has the goals. It takes about four
-//! minutes. `-- --quick` watches each group for 15 s instead of a minute, so its CPU figures are rough.
+//! `cargo bench --features cli --bench cron` prints two tables with their goals. The second shows how memory grows with
+//! a crontab that sets a new variable for each job. It takes about four minutes. `-- --quick`
+//! watches each group for 15 s instead of a minute, so its CPU figures are rough.
 //!
 //! All options have their defaults. Processes, connections and memory are the highest of four samples a second.
 
@@ -25,6 +26,8 @@ use taskrunner::election::{RedisStore, inspect_shards};
 
 const GROUP: &str = "bench";
 const GOALS: Usage = Usage { processes: 1, connections: 4, memory_mib: 32.0, cpu_percent: 2.0 };
+/// For ten times the jobs.
+const MEMORY_GROWTH: Goal = Goal::AtMost(10.0);
 /// A machine reads the record of each job that it does not hold once a minute, so a shorter window can miss that.
 const WINDOW: Duration = Duration::from_secs(60);
 const QUICK_WINDOW: Duration = Duration::from_secs(15);
@@ -66,24 +69,50 @@ fn main() -> ExitCode {
         }
     }
     report::row("goal: at most", GOALS.cells());
+
+    report::header(&["jobs, each with a new variable", "peak resident memory, MiB"]);
+    let [few, many] = [300, 3000].map(|jobs| {
+        let memory_mib = peak_memory_with_variables(jobs);
+        report::row(&number(jobs as f64), [number(memory_mib)]);
+        memory_mib
+    });
+    report::row(&format!("ratio (goal: {MEMORY_GROWTH})"), [MEMORY_GROWTH.cell(many / few)]);
     report::verdict()
 }
 
-fn measure(jobs: usize, machines: usize, window: Duration) -> Vec<Usage> {
+/// In MiB, from the start until one machine holds all jobs.
+fn peak_memory_with_variables(jobs: usize) -> f64 {
+    let crontab =
+        String::from_iter((0..jobs).map(|job| format!("VARIABLE_{job}=value-{job}\n{}", entry(job))));
     let server = Server::start();
+    let processes = start_machines(&server, &crontab, 1);
+    wait_until_spread(&server, jobs, 1);
+    memory_mib(processes[0].pid(), "VmHWM")
+}
+
+fn start_machines(server: &Server, crontab: &str, machines: usize) -> Vec<Process> {
     let file = server.dir().join("crontab");
-    fs::write(&file, crontab(jobs)).expect("a file can be written");
-    let processes = Vec::from_iter((0..machines).map(|_| {
+    fs::write(&file, crontab).expect("a file can be written");
+    Vec::from_iter((0..machines).map(|_| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
         command.args(["cron", "--group", GROUP, "--redis", &server.url()]).arg(&file);
         Process::capture(command.env_remove("RUST_LOG").stdin(Stdio::null()))
-    }));
+    }))
+}
+
+fn wait_until_spread(server: &Server, jobs: usize, machines: usize) {
     let store = RedisStore::open(&server.url()).expect("a valid URL");
     eventually(STAGE_LIMIT, || {
         thread::sleep(SAMPLE_PAUSE);
         check_spread(&store, jobs, machines)
     });
     thread::sleep(SETTLE);
+}
+
+fn measure(jobs: usize, machines: usize, window: Duration) -> Vec<Usage> {
+    let server = Server::start();
+    let processes = start_machines(&server, &String::from_iter((0..jobs).map(entry)), machines);
+    wait_until_spread(&server, jobs, machines);
 
     let pids = Vec::from_iter(processes.iter().map(Process::pid));
     let mut usages = vec![Usage::default(); machines];
@@ -92,24 +121,24 @@ fn measure(jobs: usize, machines: usize, window: Duration) -> Vec<Usage> {
         for (usage, &pid) in usages.iter_mut().zip(&pids) {
             usage.processes = usage.processes.max(count_processes(pid));
             usage.connections = usage.connections.max(count_connections(pid, server.port()));
-            usage.memory_mib = usage.memory_mib.max(resident_mib(pid));
+            usage.memory_mib = usage.memory_mib.max(memory_mib(pid, "VmRSS"));
         }
         thread::sleep(SAMPLE_PAUSE);
     }
     for ((usage, &pid), before) in usages.iter_mut().zip(&pids).zip(cpu_before) {
         usage.cpu_percent = 100.0 * (cpu_seconds(pid) - before) / from.elapsed().as_secs_f64();
     }
+    let store = RedisStore::open(&server.url()).expect("a valid URL");
     check_spread(&store, jobs, machines).expect("the jobs are still spread");
     assert!(usages.iter().all(|usage| usage.connections > 0), "each machine's connections are found");
     usages
 }
 
-/// Daily jobs that are next due in about twelve hours.
-fn crontab(jobs: usize) -> String {
+/// A daily job that is next due in about twelve hours.
+fn entry(job: usize) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
     let hour = (now.as_secs() / 3600 + 12) % 24;
-    let entry = |job| format!("# taskrunner: name=job-{job}\n{} {hour} * * * echo report {job}\n", job % 60);
-    (0..jobs).map(entry).collect()
+    format!("# taskrunner: name=job-{job}\n{} {hour} * * * echo report {job}\n", job % 60)
 }
 
 /// Succeeds if every job has a machine, and the machines' shares differ by one at most.
@@ -143,10 +172,10 @@ fn count_connections(pid: u32, port: u16) -> usize {
     sockets.iter().filter(|socket| targets.iter().any(|target| target.as_os_str() == socket.as_str())).count()
 }
 
-/// This includes the program's code.
-fn resident_mib(pid: u32) -> f64 {
+/// A field of the process's status. Resident memory includes the program's code.
+fn memory_mib(pid: u32, name: &str) -> f64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let resident = field(&status, "VmRSS").expect("the process has not ended");
+    let resident = field(&status, name).expect("the process has not ended");
     resident.trim_end_matches(" kB").parse::<f64>().expect("a number of kB") / 1024.0
 }
 

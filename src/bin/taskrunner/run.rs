@@ -95,7 +95,7 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
             schedule::run(
                 &candidate,
                 &job,
-                Scheduler::new(line, &invocation, job.log.clone()),
+                Scheduler::new(line, String::new(), options.lease.ttl, job.log.clone()),
                 options.lease.wait,
             )
         }

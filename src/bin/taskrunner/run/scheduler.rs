@@ -8,7 +8,6 @@ use std::time::Duration;
 use taskrunner::cli::JobChange;
 use taskrunner::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 
-use super::invocation::Invocation;
 use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
 use super::protocol::now;
 use crate::output::report;
@@ -31,14 +30,13 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(super) fn new(line: Line, invocation: &Invocation, log: RunLog) -> Self {
-        let prefix = invocation.output_prefix.clone().unwrap_or_default();
+    pub(super) fn new(line: Line, prefix: String, ttl: Duration, log: RunLog) -> Self {
         Self {
             planner: Planner::new(line),
             log,
             last_error: String::new(),
             prefix,
-            ttl: invocation.ttl,
+            ttl,
             token: 0,
             errors: None,
         }

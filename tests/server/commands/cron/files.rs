@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::support::command_line::{nowhere, refused};
+use crate::support::procfs;
 
 #[test]
 fn sighup_adds_changes_and_removes_jobs() {
@@ -203,4 +204,20 @@ fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
     let path = fleet.dir.path().join("localtime");
     fs::write(&path, zone).expect("a writable directory");
     assert_has(&check(&format!(":{}", path.display()), "@daily true", &[]), &["would use the zone in /"]);
+}
+
+#[test]
+fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
+    let memory_kb = |jobs: usize| {
+        let fleet = Fleet::new();
+        // With this shell, no process is started to check each line.
+        let lines = (0..jobs).map(|job| format!("VARIABLE_{job}=1\n0 3 29 2 * echo {job}\n"));
+        fleet.write("crontab", &format!("SHELL=/bin/true\n{}", String::from_iter(lines)));
+        // Without Redis, the machine keeps the file and takes no lease.
+        let machine = fleet.cron("first", &["--commands-differ", "--redis", &nowhere()]);
+        machine.prints("scheduling");
+        procfs::memory_kb(machine.pid())
+    };
+    let [few, many] = [200, 2000].map(memory_kb);
+    assert!(many <= 10 * few, "{few} kB, and {many} kB for ten times the jobs");
 }

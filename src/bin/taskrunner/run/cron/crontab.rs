@@ -3,8 +3,9 @@
 #[cfg(test)]
 mod tests;
 mod times;
+mod variables;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
@@ -14,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::runner::{Missed, Schedule};
 
 use self::times::split_schedule;
+use self::variables::Variables;
 use super::local_zone::local_zone;
 use super::shell::is_known_shell;
 use super::syntax::{ends_in_background, in_foreground, mask_quoted};
@@ -47,7 +49,8 @@ pub(super) struct CronJob {
     pub(super) command: String,
     /// What follows the first `%`.
     pub(super) input: String,
-    pub(super) env: Arc<BTreeMap<String, String>>,
+    /// Those of the whole file. The job has the ones above its line.
+    variables: Arc<Variables>,
     pub(super) zone: String,
     pub(super) timetable: Timetable,
     pub(super) timeout: Option<Duration>,
@@ -98,9 +101,10 @@ impl CronJob {
             limits.join(" ")
         );
         if with_command {
-            text.extend(
-                self.env.iter().map(|(name, value)| format!("{name}={value}\n")).chain([self.text()]),
-            );
+            for (name, value) in self.env() {
+                text.extend([name, "=", value, "\n"]);
+            }
+            text += &self.text();
         }
         short_digest(text.as_bytes())
     }
@@ -109,8 +113,18 @@ impl CronJob {
         self.variable("SHELL").unwrap_or("/bin/sh")
     }
 
+    /// The variables that the file sets for this job, sorted by name.
+    pub(super) fn env(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.variables.all(self.line)
+    }
+
+    /// The `PATH` that the file sets for this job.
+    pub(super) fn path(&self) -> Option<&str> {
+        self.variables.get("PATH", self.line)
+    }
+
     fn variable(&self, name: &str) -> Option<&str> {
-        self.env.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.variables.get(name, self.line).filter(|value| !value.is_empty())
     }
 }
 
@@ -151,7 +165,7 @@ impl Crontab {
         let ending = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut parser = Parser {
             setting,
-            env: Arc::default(),
+            variables: Variables::default(),
             options: None,
             crontab: Self { jobs: Vec::new(), changed_at: None, warnings: Vec::new() },
         };
@@ -171,8 +185,16 @@ impl Crontab {
                 "no job follows these options; put them right above it, or comment them out with a second #"
                     .to_owned(),
             )),
-            None => parser.crontab.with_names(),
+            None => parser.crontab.with_variables(parser.variables).with_names(),
         }
+    }
+
+    fn with_variables(mut self, variables: Variables) -> Self {
+        let variables = Arc::new(variables);
+        for job in &mut self.jobs {
+            job.variables = Arc::clone(&variables);
+        }
+        self
     }
 
     /// A job without a name is named after its command, so that it keeps its history if its line or its time changes.
@@ -215,7 +237,8 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, CliError> {
 
 struct Parser<'a> {
     setting: &'a Setting<'a>,
-    env: Arc<BTreeMap<String, String>>,
+    /// The jobs get them when the whole file has been read.
+    variables: Variables,
     /// The options of the next job, and their first line.
     options: Option<(usize, JobOptions)>,
     crontab: Crontab,
@@ -286,7 +309,7 @@ impl Parser<'_> {
                     r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#,
                 );
             }
-            "TZ" if !self.env.contains_key("CRON_TZ") => {
+            "TZ" if self.variables.get("CRON_TZ", number).is_none() => {
                 warn("TZ does not change when jobs run; set CRON_TZ for that");
             }
             "SHELL" if !is_program(value.as_ref(), None) => {
@@ -297,13 +320,13 @@ impl Parser<'_> {
             }
             _ => {}
         }
-        Arc::make_mut(&mut self.env).insert(name.to_owned(), value.to_owned());
+        self.variables.assign(number, name, value);
         Ok(())
     }
 
     fn job(&mut self, number: usize, line: &str) -> Result<(), String> {
-        let zone = self.env.get("CRON_TZ").filter(|zone| !zone.is_empty());
-        let zone = zone.map_or(self.setting.zone, String::as_str).to_owned();
+        let zone = self.variables.get("CRON_TZ", number).filter(|zone| !zone.is_empty());
+        let zone = zone.unwrap_or(self.setting.zone).to_owned();
         let (schedule, rest) = split_schedule(line, &zone)?;
         let warning: Option<String> = schedule.validate(SystemTime::now()).ok().flatten();
         self.crontab
@@ -313,21 +336,20 @@ impl Parser<'_> {
         let rest =
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
         let (command, input) = split_input(rest);
-        let not_found = self.check_command(&command)?;
+        let not_found = self.check_command(number, &command)?;
         if self.crontab.jobs.len() >= MAX_JOBS {
             return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
         }
         let JobOptions { name, timeout, retries, retry_delay, missed, max_late } =
             self.options.take().unwrap_or_default().1;
         let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
-        let (timetable, env) =
-            (Timetable { schedule, missed, max_late, retries, retry_delay }, Arc::clone(&self.env));
+        let timetable = Timetable { schedule, missed, max_late, retries, retry_delay };
         self.crontab.jobs.push(CronJob {
             name,
             line: number,
             command,
             input,
-            env,
+            variables: Arc::default(),
             zone,
             timetable,
             timeout,
@@ -337,16 +359,17 @@ impl Parser<'_> {
     }
 
     /// Returns a warning if the first word is no program.
-    fn check_command(&self, command: &str) -> Result<Option<String>, String> {
+    fn check_command(&self, number: usize, command: &str) -> Result<Option<String>, String> {
         let mut words = command.split_whitespace();
         let first = words.next().ok_or("the command is empty; write \\% for a percent sign")?;
         if first.starts_with('*') {
             return Err("a job has five time fields, not six; for seconds, write @every 30s".to_owned());
         }
         let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
-        let home = self.env.get("HOME").filter(|_| first.contains('/')).map_or("", String::as_str);
+        let home = self.variables.get("HOME", number).filter(|_| first.contains('/')).unwrap_or("");
+        let path = self.variables.get("PATH", number);
         let is_found = BUILTINS.split(' ').any(|it| it == first)
-            || is_program(Path::new(home).join(first).as_ref(), self.env.get("PATH").map(AsRef::as_ref));
+            || is_program(Path::new(home).join(first).as_ref(), path.map(AsRef::as_ref));
         // No command starts with an option, a redirection or an address, as the arguments of `mail` do.
         let may_be_user = !is_found
             && !first.contains('/')

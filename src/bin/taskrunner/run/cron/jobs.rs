@@ -150,7 +150,8 @@ impl<'a> Jobs<'a> {
                 let listing = Listing::default();
                 let scheduler = Scheduler::new(
                     self.line(&job, &listing),
-                    &self.invocation(&job),
+                    format!("{}: ", job.name),
+                    self.options.lease.ttl,
                     self.log.of_job(&job.name),
                 );
                 let (state, wake_at) = (SlotState::Idle(Box::new(scheduler)), Duration::ZERO);
@@ -189,10 +190,11 @@ impl<'a> Jobs<'a> {
                 }
             }
             JobEvent::Done(name, scheduler, pause) => {
-                if let Some(slot) = self.slots.get_mut(&name) {
-                    (slot.state, slot.wake_at) = (SlotState::Idle(scheduler), now() + pause);
+                let Some(slot) = self.slots.get_mut(&name) else { return };
+                (slot.state, slot.wake_at) = (SlotState::Idle(scheduler), now() + pause);
+                if slot.job.is_none() {
+                    self.slots.remove(&name);
                 }
-                self.forget_removed();
             }
         }
     }
@@ -261,7 +263,7 @@ impl<'a> Jobs<'a> {
         if let Some(pause) = next.checked_sub(now()) {
             return pause;
         }
-        let room = self.max_running.saturating_sub(self.running().count());
+        let mut room = self.max_running.saturating_sub(self.running().count());
         // While Redis does not answer, each job would wait for it in turn.
         if self.polled.is_none() || room == 0 {
             return self.poll_at.saturating_sub(now());
@@ -271,7 +273,10 @@ impl<'a> Jobs<'a> {
             self.idle().filter(|(at, _)| *at <= start).map(|(at, name)| (at, name.to_owned())),
         );
         due.sort();
-        for (_, name) in due.into_iter().take(room).take_while(|_| now() < start + ROUND) {
+        for (_, name) in due {
+            if room == 0 || now() >= start + ROUND {
+                break;
+            }
             let slot = self.slots.remove(&name).expect("it was just listed");
             let slot = self.visit(&name, slot);
             if let SlotState::Idle(scheduler) = &slot.state
@@ -279,6 +284,7 @@ impl<'a> Jobs<'a> {
             {
                 self.failures_elsewhere.add(at);
             }
+            room -= usize::from(matches!(slot.state, SlotState::Busy { .. }));
             self.slots.insert(name, slot);
         }
         Duration::ZERO
@@ -433,7 +439,7 @@ impl<'a> Jobs<'a> {
     fn invocation(&self, job: &CronJob) -> Invocation {
         let CronOptions { finish, grace, linger, lease, .. } = self.options;
         let hidden = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
-        let set = job.env.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+        let set = job.env().map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
         let invocation = Invocation {
             command: job.words().into_iter().map(Into::into).collect(),
             env: hidden.into_iter().chain(set).collect(),

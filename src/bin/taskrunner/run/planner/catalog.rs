@@ -1,7 +1,7 @@
 //! Which jobs a crontab has and had, since when, and which names belong to one job.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::SystemTime;
 
 use taskrunner::cli::{CatalogEntry as Entry, Listed};
@@ -77,19 +77,16 @@ impl Catalog {
         for (is_removed, key) in
             [false, true].into_iter().flat_map(|is_removed| (0..4).map(move |key| (is_removed, key)))
         {
-            let mut candidates = HashMap::<_, Vec<_>>::new();
+            let mut candidates = HashMap::<_, VecDeque<_>>::new();
             for entry in
                 self.0.iter().filter(|it| it.removed_at.is_some() == is_removed && !taken.contains(&it.job))
             {
-                candidates.entry(keys(&entry.line)[key].clone()).or_default().push(entry);
+                candidates.entry(keys(&entry.line)[key].clone()).or_default().push_back(entry);
             }
             for (line, found) in file.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
-                *found = candidates
-                    .get(&keys(line)[key])
-                    .into_iter()
-                    .flatten()
-                    .copied()
-                    .find(|it| taken.insert(it.job));
+                // Each entry is looked at once, however many lines have its command.
+                let Some(entries) = candidates.get_mut(&keys(line)[key]) else { continue };
+                *found = std::iter::from_fn(|| entries.pop_front()).find(|entry| taken.insert(entry.job));
             }
         }
         found

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -18,9 +20,10 @@ fn jobs(text: impl AsRef<[u8]>) -> BTreeMap<String, String> {
     let describe = |job: CronJob| {
         let Timetable { schedule, missed, max_late, retries, retry_delay } = &job.timetable;
         let options = (job.timeout, missed, max_late, retries, retry_delay);
+        let env = BTreeMap::from_iter(job.env());
         (
-            job.name,
-            format!("{} {:?} {:?} {:?} {options:?}", schedule.timing(), job.command, job.input, job.env),
+            job.name.clone(),
+            format!("{} {:?} {:?} {env:?} {options:?}", schedule.timing(), job.command, job.input),
         )
     };
     parse(text).unwrap_or_else(|error| panic!("{error:?}")).jobs.into_iter().map(describe).collect()
@@ -37,6 +40,19 @@ fn variables_and_options_apply_to_the_jobs_below_them() {
     );
     assert_eq!(found[1].1, r#"@daily UTC "true" "" {"A": " 1 "} (None, Once, None, 0, 60s)"#);
     assert_eq!([&found[0].0, &found[1].0], ["b", "true-724ba2"]);
+}
+
+/// Machines of different releases compare these digests.
+#[test]
+fn a_jobs_digest_has_the_last_value_of_each_variable_above_it() {
+    let text =
+        "B=1\nA=2\n# taskrunner: name=a\n@daily true\nB=\nAA=3\n# taskrunner: name=b\n@daily true\nA=4";
+    let digests = Vec::from_iter(parse(text).expect("valid").jobs.iter().map(|job| job.digest(true)));
+    let expected = |name: &str, variables: &str| {
+        let never = Duration::MAX.as_millis();
+        short_digest(format!("{name} @daily UTC once 0 {never} {never} 60000\n{variables}true\n").as_bytes())
+    };
+    assert_eq!(digests, [expected("a", "A=2\nB=1\n"), expected("b", "A=2\nAA=3\nB=\n")]);
 }
 
 #[test]

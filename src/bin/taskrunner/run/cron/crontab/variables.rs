@@ -1,0 +1,34 @@
+//! The variables of a crontab. They are stored once for all jobs, since a copy for each job would grow quadratically.
+
+use std::collections::BTreeMap;
+
+/// Every assignment in a file, by name and then by line.
+#[derive(Default)]
+pub(super) struct Variables(BTreeMap<String, Vec<Assignment>>);
+
+struct Assignment {
+    line: usize,
+    value: String,
+}
+
+impl Variables {
+    /// Call it in the order of the lines.
+    pub(super) fn assign(&mut self, line: usize, name: &str, value: &str) {
+        self.0.entry(name.to_owned()).or_default().push(Assignment { line, value: value.to_owned() });
+    }
+
+    /// The value that a variable has on this line.
+    pub(super) fn get(&self, name: &str, line: usize) -> Option<&str> {
+        last_before(self.0.get(name)?, line)
+    }
+
+    /// The variables that are set on this line, sorted by name.
+    pub(super) fn all(&self, line: usize) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().filter_map(move |(name, assignments)| Some((&**name, last_before(assignments, line)?)))
+    }
+}
+
+fn last_before(assignments: &[Assignment], line: usize) -> Option<&str> {
+    let earlier = assignments.partition_point(|assignment| assignment.line < line);
+    Some(&assignments[earlier.checked_sub(1)?].value)
+}
