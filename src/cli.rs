@@ -2,8 +2,27 @@
 
 use std::time::Duration;
 
+use crate::clock::Instant;
 use crate::election::{Builder, Elector, Error, Shards, ShardsBuilder};
 pub use crate::jobs::cli::*;
+use crate::log::WarningLimit;
+
+/// Decides which repeated errors are printed, by the rule of the library's log.
+#[derive(Debug)]
+pub struct RepeatedErrors(WarningLimit<String>);
+
+impl RepeatedErrors {
+    /// Counts an error. If it should be printed, returns how many of its kind were only counted before it.
+    pub fn count(&mut self, kind: &str) -> Option<u64> {
+        self.0.count(kind.to_owned(), Instant::now())
+    }
+}
+
+impl Default for RepeatedErrors {
+    fn default() -> Self {
+        Self(WarningLimit::new(Duration::from_secs(60)))
+    }
+}
 
 /// Steps down, and records the term as failed.
 ///

@@ -11,13 +11,16 @@ use crate::panics::locked;
 use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// In characters.
 const LONGEST_DETAIL: usize = 200;
+/// After this many calls in a row without an answer, the jobs of a crontab share one attempt per [`OUTAGE_PAUSE`].
+const OUTAGE_FAILURES: u32 = 3;
+const OUTAGE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Records the runs of a job, for [`group_status`](crate::election::group_status), [`history`](crate::election::history) and the command
 /// line.
@@ -69,6 +72,35 @@ pub struct EndedRun<'a> {
 pub(super) struct SharedSession {
     session: Box<dyn RecordSession>,
     timed_out_at: Option<Instant>,
+    outage: Option<Outage>,
+}
+
+/// The calls in a row that the server has not answered.
+struct Outage {
+    failures: u32,
+    last_error: CallError,
+    retry_at: Instant,
+}
+
+impl SharedSession {
+    /// The last error, while it is too early to try again.
+    fn recent_outage(&self) -> Option<CallError> {
+        let outage = self.outage.as_ref()?;
+        let is_paused = outage.failures >= OUTAGE_FAILURES && Instant::now() < outage.retry_at;
+        is_paused.then(|| outage.last_error.clone().with_outcome(Outcome::NotSent))
+    }
+
+    /// A refusal is an answer, and may concern only one job.
+    fn track_outage(&mut self, error: Option<&CallError>) {
+        let failures = self.outage.take().map_or(0, |outage| outage.failures);
+        if let Some(error) = error.filter(|error| error.outcome() != Outcome::Refused) {
+            self.outage = Some(Outage {
+                failures: failures.saturating_add(1),
+                last_error: error.clone(),
+                retry_at: Instant::now() + OUTAGE_PAUSE,
+            });
+        }
+    }
 }
 
 impl RunLog {
@@ -82,6 +114,7 @@ impl RunLog {
         let session = Arc::new(Mutex::new(SharedSession {
             session: open_records(store).map_err(Error::session)?,
             timed_out_at: None,
+            outage: None,
         }));
         Ok(Self { session, group: Group::new(group)? })
     }
@@ -267,12 +300,18 @@ impl RunLog {
         if shared.timed_out_at.is_some_and(|at| at > asked_at) {
             return Err(CallError::not_sent("the server has not answered the call before this one"));
         }
+        if self.group.is_shard()
+            && let Some(error) = shared.recent_outage()
+        {
+            return Err(error);
+        }
         // An error that takes this long is a timeout.
         let slow_from = Instant::now() + RETRY_LIMIT;
         let result = call(&mut *shared.session);
         if result.is_err() && Instant::now() >= slow_from {
             shared.timed_out_at = Some(Instant::now());
         }
+        shared.track_outage(result.as_ref().err());
         result
     }
 }

@@ -2,13 +2,14 @@
 
 use std::io::{self, Write};
 use std::process::ExitCode;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use env_logger::fmt::{Formatter, Target};
 use log::{Level, Record};
+use taskrunner::cli::RepeatedErrors;
 use taskrunner::election::{Error, ErrorKind};
 
 use crate::lines::{TimeOfDay, one_line, unix_us};
@@ -138,6 +139,17 @@ pub(crate) fn report(message: &str) {
         format!("taskrunner: {}\n", one_line(&redact(message.to_owned()))).into_bytes(),
         None,
     );
+}
+
+/// Prints an error that many jobs can have, or one job many times: the first of its kind, and then one a minute with a count.
+pub(crate) fn report_repeated(kind: &str, message: &str) {
+    static ERRORS: LazyLock<Mutex<RepeatedErrors>> = LazyLock::new(Mutex::default);
+    let unprinted = ERRORS.lock().unwrap_or_else(PoisonError::into_inner).count(kind);
+    match unprinted {
+        None => log::debug!("{message}"),
+        Some(0) => report(message),
+        Some(count) => report(&format!("{message}; {count} more errors since the last warning")),
+    }
 }
 
 /// Prints a message on standard error, and returns the exit status.

@@ -13,6 +13,7 @@
 //! [`taskrunner cron`](cron) does the same for many jobs at once.
 
 mod background;
+mod backoff;
 mod candidate;
 mod capture;
 mod children;

@@ -16,7 +16,7 @@ use super::signals::Signals;
 use super::supervisor::{SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
 use crate::lines::rfc3339;
-use crate::output::{CliError, io_error, report};
+use crate::output::{CliError, io_error, report, report_repeated};
 use crate::text::counted;
 
 const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
@@ -165,5 +165,6 @@ fn with_due(invocation: Invocation, due: SystemTime) -> Invocation {
 }
 
 fn report_unrecorded(error: &taskrunner::election::Error) {
-    report(&format!("the history will not show this run's result: {error}"));
+    let what = "the history will not show this run's result";
+    report_repeated(what, &format!("{what}: {error}"));
 }

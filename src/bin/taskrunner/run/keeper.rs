@@ -32,7 +32,7 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
         Err(error) => return exit_with(&format!("cannot run the command: {error}"), 1),
     };
     let report = keep(options, &mut supervisor, input).unwrap_or_else(|error| {
-        supervisor.print(&format!("cannot run the command: {error}"));
+        supervisor.send(&Message::Refused(error.to_string()));
         Report::Failed
     });
     supervisor.send(&Message::Report(report));

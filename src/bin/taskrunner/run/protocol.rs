@@ -54,6 +54,8 @@ pub(super) enum Message {
     Leftovers(String),
     /// The command before a crontab line's final `&` has failed by itself.
     DetachedFailed(ExitStatus),
+    /// Why the system does not run the command. [`Report::Failed`] follows.
+    Refused(String),
     Report(Report),
 }
 
@@ -63,6 +65,7 @@ impl fmt::Display for Message {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
+            Self::Refused(reason) => write!(f, "refused {reason}"),
             Self::Report(report) => report.fmt(f),
         }
     }
@@ -76,6 +79,7 @@ impl Message {
             Some(("detached-failed", status)) => {
                 Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
             }
+            Some(("refused", reason)) => Some(Self::Refused(reason.to_owned())),
             _ => Report::parse(line).map(Self::Report),
         }
     }
@@ -164,8 +168,12 @@ mod tests {
         let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
         let reports = ended.into_iter().chain([Report::TooLate, Report::Failed]).map(Message::Report);
         let status = ExitStatus::from_raw(9);
-        let others =
-            [Message::Exited(status), Message::Leftovers("a, b".to_owned()), Message::DetachedFailed(status)];
+        let others = [
+            Message::Exited(status),
+            Message::Leftovers("a, b".to_owned()),
+            Message::DetachedFailed(status),
+            Message::Refused("no memory".to_owned()),
+        ];
         for message in reports.chain(others) {
             assert_eq!(Message::parse(&message.to_string()), Some(message));
         }

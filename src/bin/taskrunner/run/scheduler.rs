@@ -8,11 +8,10 @@ use std::time::Duration;
 use taskrunner::cli::JobChange;
 use taskrunner::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 
+use super::backoff;
 use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
 use super::protocol::now;
-use crate::output::report;
-
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+use crate::output::{report, report_repeated};
 
 #[derive(Clone)]
 pub(super) struct Scheduler {
@@ -26,7 +25,7 @@ pub(super) struct Scheduler {
     /// Of this machine's latest term.
     token: u64,
     /// How many calls have failed in a row, and when to give up.
-    errors: Option<(u64, Duration)>,
+    errors: Option<(u32, Duration)>,
 }
 
 impl Scheduler {
@@ -64,7 +63,7 @@ impl Scheduler {
             let aliases = aliases.collect::<Result<Vec<_>, Error>>()?;
             self.decide(|planner| planner.lead(&record, &aliases))
         });
-        self.note_call(leadership, planned).unwrap_or(NextStep::Sleep(RETRY_PAUSE))
+        self.note_call(leadership, planned).unwrap_or_else(|| NextStep::Sleep(self.retry_pause()))
     }
 
     /// For a standby: reads the record, and returns when to do so again.
@@ -78,7 +77,7 @@ impl Scheduler {
         let step = self.plan(leadership);
         let (&NextStep::Work(Work::Run(planned)), Some(deadline)) = (&step, deadline) else { return step };
         let Some(runs) = self.note_call(leadership, self.log.runs()) else {
-            return NextStep::Sleep(RETRY_PAUSE);
+            return NextStep::Sleep(self.retry_pause());
         };
         let history = Vec::from_iter(runs.iter().map(Into::into));
         if self.planner.expected_duration(planned, &history) < deadline.saturating_sub(now()) {
@@ -129,16 +128,25 @@ impl Scheduler {
             Ok(value) => return Some(value),
             Err(error) => error,
         };
-        self.errors = Some((failures + 1, give_up_at));
+        self.errors = Some((failures.saturating_add(1), give_up_at));
         if leadership.is_valid() && now() >= give_up_at {
             // Renewals succeed, so nothing else would let another machine try.
-            self.say(&format!("stepping down, because the schedule cannot continue: {error}"));
+            self.say_repeated("stepping down, because the schedule cannot continue", &error);
             leadership.step_down();
         } else if leadership.is_valid() && failures == 1 {
             // A single failure may be just an idle connection that the server has closed.
-            self.say(&format!("the schedule is waiting for Redis: {error}"));
+            self.say_repeated("the schedule is waiting for Redis", &error);
         }
         None
+    }
+
+    fn retry_pause(&self) -> Duration {
+        backoff::after_redis_errors(self.errors.map_or(0, |(failures, _)| failures))
+    }
+
+    /// All jobs of a crontab have the same Redis errors, so those are counted together.
+    fn say_repeated(&self, what: &str, error: &Error) {
+        report_repeated(what, &format!("{}{what}: {error}", self.prefix));
     }
 
     fn say(&self, message: &str) {

@@ -24,7 +24,7 @@ use super::processes::KILL_INTERVAL;
 use super::protocol::{Cause, Message, Order, Report, now, own_program};
 use super::signals::{CHECK_INTERVAL, STOP_SIGNALS, Signals};
 use super::term::Term;
-use crate::output::report;
+use crate::output::{report, report_repeated};
 
 /// How much longer than the grace period the keeper may take to stop the command.
 pub(super) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
@@ -244,6 +244,10 @@ impl Supervisor<'_> {
                 {
                     background.detached_failure.get_or_init(|| ShellExit { status, at: now() });
                 }
+            }
+            Message::Refused(reason) => {
+                let prefix = self.invocation.output_prefix.as_deref().unwrap_or_default();
+                report_repeated(&reason, &format!("{prefix}cannot run the command: {reason}"));
             }
             Message::Report(report) => observed.report = Some(report),
         }

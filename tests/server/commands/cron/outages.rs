@@ -1,6 +1,9 @@
 //! Jobs that lose Redis, its data, or all their machines.
 
+use taskrunner::election::RunLog;
+
 use super::*;
+use crate::support::Proxy;
 
 /// Short enough to wait for, and long enough that a stall of two seconds does not end the term.
 const SHORT_LEASE: [&str; 2] = ["--ttl", "5s"];
@@ -73,4 +76,72 @@ fn a_pause_survives_a_redis_that_restarts_empty() {
         job.fleet.wait_for_leader(job.group, "first");
         assert_eq!((job.status().paused_since, job.fleet.read("out").as_str()), (since, "\n"));
     });
+}
+
+#[test]
+fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_afterwards() {
+    let fleet = Fleet::new();
+    let line = |job| format!("# taskrunner: name={job}\n0 3 29 2 * echo >> out; {WAIT_FOR_GO} # {job}\n");
+    fleet.write("crontab", &String::from_iter((0..8).map(line)));
+    let proxy = Proxy::to(&fleet.server);
+    let mut command = fleet.command(&["cron", "--group", "shop", "--ttl", "1h", "crontab"]);
+    let machine =
+        Process::capture(command.env("REDIS_URL", proxy.url()).env("RUST_LOG", "taskrunner::output=debug"));
+    let groups = Vec::from_iter((0..8).map(|job| format!("shop/{job}")));
+    for group in &groups {
+        fleet.wait_for_leader(group, "");
+        fleet.exits(&["job", "run", "--group", group], 0);
+    }
+    fleet.wait_for_lines("out", 8);
+
+    proxy.refuse(true);
+    proxy.reset_all();
+    fleet.write("go", "");
+    let warnings = wait_for_errors(&machine, "the schedule is waiting for Redis", 8);
+    assert!(warnings < 4, "{}", machine.printed());
+
+    proxy.refuse(false);
+    for group in &groups {
+        wait_until(|| fleet.runs(group).iter().map(|run| run.outcome).eq([RunOutcome::Succeeded]));
+    }
+}
+
+#[test]
+fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    let log = RunLog::open(&proxy.url(), "shop").expect("a good URL");
+    proxy.refuse(true);
+    for job in 0..1000 {
+        log.of_job(&job.to_string()).status().expect_err("the server is unreachable");
+    }
+    let connections = proxy.traffic().connections;
+    assert!((1..500).contains(&connections), "{connections}");
+
+    proxy.refuse(false);
+    eventually(CAP, || log.of_job("backup").status());
+}
+
+#[test]
+fn jobs_that_the_system_refuses_to_start_share_one_warning() {
+    let fleet = Fleet::new();
+    // With a stack of 8 MiB, a program's environment can have 2 MiB.
+    let variables = (0..40).map(|number| format!("VARIABLE_{number}={}\n", "x".repeat(60_000)));
+    let jobs = (0..8).map(|job| format!("@every 1s echo {job}\n"));
+    fleet.write("crontab", &String::from_iter(variables.chain(jobs)));
+    let script = "ulimit -S -s 8192; exec \"$0\" cron --group shop --commands-differ crontab";
+    let mut command = Command::new("sh");
+    command.args(["-c", script, env!("CARGO_BIN_EXE_taskrunner")]).current_dir(&fleet.dir);
+    command.env("REDIS_URL", fleet.server.url()).env("RUST_LOG", "taskrunner::output=debug");
+    let machine = Process::capture(&mut command);
+
+    let warnings = wait_for_errors(&machine, "running the command failed", 8);
+    assert!(warnings < 4, "{}", machine.printed());
+}
+
+/// Waits until the debug log has an error this often. Returns how many of them are printed at the default level, which on
+/// a busy machine can be more than one.
+fn wait_for_errors(machine: &Process, error: &str, count: usize) -> usize {
+    wait_until(|| machine.stderr().matches(error).count() >= count);
+    machine.stderr().lines().filter(|line| line.starts_with("taskrunner: ") && line.contains(error)).count()
 }

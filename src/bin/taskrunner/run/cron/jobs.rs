@@ -14,8 +14,9 @@ use super::crontab::{CronJob, Crontab};
 use super::open_files::make_room;
 use super::register::Register;
 use crate::args::{CronOptions, PASSWORD_VARIABLE};
-use crate::output::{CliError, report};
+use crate::output::{CliError, report, report_repeated};
 use crate::run::background::{Background, SHORT_LINGER};
+use crate::run::backoff;
 use crate::run::children::Keepers;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
@@ -32,16 +33,14 @@ use crate::run::term::{Holder, Term};
 const ROUND: Duration = Duration::from_millis(100);
 /// If the server's clock moves this far against ours, all jobs are planned again.
 const CLOCK_TOLERANCE: f64 = 0.5;
-/// The pause of a job whose command or thread the system has refused.
-const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 /// Fewer failed polls in a row may be just machines that reload at the same time.
 const QUIET_POLLS: u32 = 5;
 const LEAVE_RETRIES: Duration = Duration::from_millis(300);
 
 pub(super) enum JobEvent {
     Promoted(String, Leadership),
-    /// A job's thread has ended, and asks for this pause.
-    Done(String, Box<Scheduler>, Duration),
+    /// A job's thread has ended, with an error if the system has refused its command.
+    Done(String, Box<Scheduler>, Option<String>),
 }
 
 pub(super) struct Jobs<'a> {
@@ -78,6 +77,16 @@ struct Slot {
     state: SlotState,
     leadership: Option<Leadership>,
     wake_at: Duration,
+    /// How often in a row the system has refused its command or thread.
+    refusals: u32,
+}
+
+impl Slot {
+    fn back_off(&mut self, name: &str, error: &str) {
+        report_repeated(error, &format!("{name}: {error}"));
+        self.refusals = self.refusals.saturating_add(1);
+        self.wake_at = now() + backoff::after_refusals(self.refusals);
+    }
 }
 
 enum SlotState {
@@ -164,6 +173,7 @@ impl<'a> Jobs<'a> {
                     state,
                     leadership: None,
                     wake_at,
+                    refusals: 0,
                 }
             });
             self.slots.insert(
@@ -189,9 +199,13 @@ impl<'a> Jobs<'a> {
                     (slot.leadership, slot.wake_at) = (Some(leadership), now());
                 }
             }
-            JobEvent::Done(name, scheduler, pause) => {
+            JobEvent::Done(name, scheduler, refusal) => {
                 let Some(slot) = self.slots.get_mut(&name) else { return };
-                (slot.state, slot.wake_at) = (SlotState::Idle(scheduler), now() + pause);
+                (slot.state, slot.wake_at) = (SlotState::Idle(scheduler), now());
+                match refusal {
+                    Some(error) => slot.back_off(&name, &error),
+                    None => slot.refusals = 0,
+                }
                 if slot.job.is_none() {
                     self.slots.remove(&name);
                 }
@@ -311,8 +325,9 @@ impl<'a> Jobs<'a> {
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
             Ok(record) => self.follow_catalog(record.now),
-            Err(error) if self.failed_polls == QUIET_POLLS => {
-                report(&format!("the jobs are waiting for Redis: {error}"));
+            Err(error) if self.failed_polls >= QUIET_POLLS => {
+                let what = "the jobs are waiting for Redis";
+                report_repeated(what, &format!("{what}: {error}"));
             }
             Err(_) => {}
         }
@@ -338,7 +353,8 @@ impl<'a> Jobs<'a> {
         {
             (slot.leadership, slot.wake_at) = (None, now());
         }
-        self.poll_at = now() + if polled.is_some() { POLL_INTERVAL } else { POLL_INTERVAL / 5 };
+        self.poll_at = now()
+            + if polled.is_some() { POLL_INTERVAL } else { backoff::after_redis_errors(self.failed_polls) };
     }
 
     fn failure_at(&self, since: SystemTime) -> Option<MachineFailure> {
@@ -402,19 +418,16 @@ impl<'a> Jobs<'a> {
         let perform = move || {
             let Ok(mut scheduler) = handed.recv() else { return };
             let job = Job::new((&invocation, notify.as_deref()), &keepers, &signals, scheduler.log.clone());
-            let pause =
+            let refusal =
                 match scheduler.perform(work, &Term { leadership, holder: Holder::Shard { _guard } }, &job) {
-                    Err(EarlyExit::Error(CliError::Runtime(error))) => {
-                        report(&format!("{owned_name}: {error}"));
-                        FAILURE_PAUSE
-                    }
-                    _ => Duration::ZERO,
+                    Err(EarlyExit::Error(CliError::Runtime(error))) => Some(error),
+                    _ => None,
                 };
-            events.send(JobEvent::Done(owned_name, scheduler, pause)).ok();
+            events.send(JobEvent::Done(owned_name, scheduler, refusal)).ok();
         };
         if let Err(error) = thread::Builder::new().name("tr-job".to_owned()).spawn(perform) {
-            report(&format!("{name}: cannot start a thread: {error}"));
-            return Slot { wake_at: now() + FAILURE_PAUSE, ..slot };
+            slot.back_off(name, &format!("cannot start a thread: {error}"));
+            return slot;
         }
         if let SlotState::Idle(scheduler) = std::mem::replace(
             &mut slot.state,

@@ -7,10 +7,11 @@ use taskrunner::cli::{EndedRun, JobChange};
 use taskrunner::election::{Error, RunLog, RunOutcome};
 
 use super::watch::ActiveRun;
-use super::{RETRY_PAUSE, Scheduler, job_change};
+use super::{Scheduler, job_change};
 use crate::lines::rfc3339;
 use crate::output::{CliError, io_error};
 use crate::run::background::Background;
+use crate::run::backoff::RETRY_PAUSE;
 use crate::run::exit::{EarlyExit, Ending};
 use crate::run::job::{Job, ended_run};
 use crate::run::planner::{DueRun, RunResult, Work};
@@ -124,7 +125,8 @@ impl Scheduler {
                     thread::sleep(RETRY_PAUSE);
                 }
                 None if !term.leadership.is_valid() => return Ok(None),
-                None => _ = job.signals.wait(term.leadership.lost(), RETRY_PAUSE)?,
+                None if is_result => _ = job.signals.wait(term.leadership.lost(), RETRY_PAUSE)?,
+                None => _ = job.signals.wait(term.leadership.lost(), self.retry_pause())?,
             }
         }
     }
