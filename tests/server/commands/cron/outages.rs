@@ -108,17 +108,17 @@ fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_aft
 
 #[test]
 fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
-    let server = Server::start();
+    let mut server = Server::start();
     let proxy = Proxy::to(&server);
     let log = RunLog::open(&proxy.url(), "shop").expect("a good URL");
-    proxy.refuse(true);
+    server.kill();
     for job in 0..1000 {
         log.of_job(&job.to_string()).status().expect_err("the server is unreachable");
     }
     let connections = proxy.traffic().connections;
     assert!((1..500).contains(&connections), "{connections}");
 
-    proxy.refuse(false);
+    server.restart();
     eventually(CAP, || log.of_job("backup").status());
 }
 
