@@ -12,7 +12,7 @@ mod forget;
 mod groups;
 mod history;
 mod http;
-mod job;
+mod job_control;
 mod json;
 mod lines;
 mod output;
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
             }
             Err(error) => Err(error),
         },
-        CliCommand::Job { command } => job::run(command),
+        CliCommand::Job { command } => job_control::run(command),
         CliCommand::Keeper(options) => return run::keep(options),
         CliCommand::Exec(options) => return run::exec(options),
         CliCommand::Status(options) => status::run(options),

@@ -9,29 +9,28 @@
 //! If the keeper is killed or late, the supervisor kills everything below itself. The lease is released when no process
 //! is left.
 //!
-//! Each mode ([once], [restart] and [schedule]) is a loop on the main thread that waits for a term and runs the [job].
+//! Each of the [modes] is a loop on the main thread that waits for a term and calls the [executor].
 //! [`taskrunner cron`](cron) does the same for many jobs at once.
 
 mod background;
 mod backoff;
 mod candidate;
 mod capture;
-mod children;
+mod clock;
 pub(crate) mod cron;
 mod detached;
+mod executor;
 mod exit;
 mod invocation;
-mod job;
 mod keeper;
 mod launch;
 mod link;
-mod once;
+mod modes;
 mod planner;
 mod processes;
 mod protocol;
-mod restart;
-mod schedule;
-mod scheduler;
+mod reaper;
+mod scheduled_job;
 mod signals;
 mod supervisor;
 mod term;
@@ -43,16 +42,17 @@ use std::process::ExitCode;
 use taskrunner::election::RunLog;
 
 use self::candidate::Candidate;
-use self::children::Keepers;
+use self::executor::Executor;
 pub(crate) use self::exit::USAGE;
 use self::exit::{EarlyExit, Ending};
 use self::invocation::{Invocation, command_digest, is_program};
-use self::job::Job;
 pub(crate) use self::keeper::run as keep;
 pub(crate) use self::launch::exec;
-use self::once::Period;
-use self::planner::{Line, Listing};
-use self::scheduler::Scheduler;
+use self::modes::once::{self, Period};
+use self::modes::{restart, scheduled};
+use self::planner::{Definition, Listing};
+use self::reaper::Reaper;
+use self::scheduled_job::ScheduledJob;
 use self::signals::Signals;
 use crate::args::RunOptions;
 use crate::http::BoundAddress;
@@ -71,10 +71,14 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
     let schedule = options.schedule.parse()?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
-    let keepers = Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let invocation = invocation(options);
-    let job =
-        Job::new((&invocation, options.notify.as_deref()), &keepers, &signals, RunLog::open(&store, group)?);
+    let job = Executor::new(
+        (&invocation, options.notify.as_deref()),
+        &reaper,
+        &signals,
+        RunLog::open(&store, group)?,
+    );
     let log_for_metrics = RunLog::open(&store, group)?;
 
     let period =
@@ -92,11 +96,11 @@ fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
             } else {
                 command_digest(&options.command)
             };
-            let line = Line { timetable, digest, listing: Listing::default(), is_stopping: false };
-            schedule::run(
+            let line = Definition { timetable, digest, listing: Listing::default(), is_stopping: false };
+            scheduled::run(
                 &candidate,
                 &job,
-                Scheduler::new(line, String::new(), options.lease.ttl, job.log.clone()),
+                ScheduledJob::new(line, String::new(), options.lease.ttl, job.log.clone()),
                 options.lease.wait,
             )
         }

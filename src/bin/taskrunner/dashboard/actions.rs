@@ -144,7 +144,7 @@ impl Action {
             }
             Self::Job(control) => {
                 let has_changed = control_job(source.store(), link.require("group")?, control)?;
-                let text = super::text::capitalized(crate::job::outcome(control, has_changed)) + ".";
+                let text = super::text::capitalized(crate::job_control::outcome(control, has_changed)) + ".";
                 if has_changed { Notice::done(text) } else { Notice::warning(text) }
             }
         })

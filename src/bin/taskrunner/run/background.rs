@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use taskrunner::runner::Schedule;
 
-use super::protocol::now;
+use super::clock::now;
 
 /// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
 pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);

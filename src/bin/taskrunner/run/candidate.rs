@@ -6,8 +6,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 use taskrunner::election::{Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status};
 
+use super::clock::now;
 use super::exit::EarlyExit;
-use super::protocol::now;
 use super::signals::{CHECK_INTERVAL, Signals};
 use super::supervisor::KEEPER_ALLOWANCE;
 use super::term::{Holder, Term, report_unless_logged};
@@ -17,7 +17,7 @@ use crate::output::{CliError, report};
 /// Shorter waits are not reported.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
 
-pub(super) struct Candidate<'a> {
+pub(crate) struct Candidate<'a> {
     /// The leader work sends each term here, and returns when the sender is dropped. Declared before the elector, whose
     /// drop waits for that work.
     terms: Receiver<(Leadership, Sender<()>)>,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
-use super::protocol::now;
+use super::clock::now;
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.

@@ -1,16 +1,16 @@
 //! `taskrunner cron`: the jobs of a crontab, each on one machine of the group.
 //!
-//! Each job is a shard, and has a [scheduler](super::scheduler). The main thread plans for all of them ([jobs]), and a job
+//! Each job is a shard, and has a [scheduled job](super::scheduled_job). The main thread plans for all of them ([job_table]), and a job
 //! gets a thread only while a command of its own runs. That thread holds the job's lease until it is done.
 
+mod catalog_sync;
+mod check;
 mod crontab;
 mod file;
-mod jobs;
+mod job_table;
 mod lint;
-mod listing;
 mod local_zone;
 mod open_files;
-mod register;
 mod shell;
 mod syntax;
 
@@ -24,13 +24,13 @@ use signal_hook::consts::{SIGHUP, SIGTERM};
 use taskrunner::election::{ErrorKind, RunLog, Shards};
 
 use self::file::CrontabFile;
-use self::jobs::{JobEvent, Jobs};
+use self::job_table::{JobEvent, JobTable};
 use super::capture::flush_output;
-use super::children::Keepers;
+use super::clock::now;
+use super::executor::describe_dropped;
 use super::exit::EarlyExit;
-use super::job::describe_dropped;
 use super::planner::Load;
-use super::protocol::now;
+use super::reaper::Reaper;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::args::CronOptions;
 use crate::http::BoundAddress;
@@ -43,20 +43,20 @@ const LOGIN_WAIT: Duration = Duration::from_secs(2);
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
-    let keepers =
-        Arc::new(Keepers::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?);
+    let reaper =
+        Arc::new(Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?);
     match options.group.as_deref().filter(|_| !options.check) {
-        Some(group) => serve(options, group, keepers).map(|signal| EarlyExit::Signal(signal).exit()),
-        None => listing::print(&CrontabFile::new(options, keepers).load()?).map(|()| ExitCode::SUCCESS),
+        Some(group) => serve(options, group, reaper).map(|signal| EarlyExit::Signal(signal).exit()),
+        None => check::print(&CrontabFile::new(options, reaper).load()?).map(|()| ExitCode::SUCCESS),
     }
 }
 
 /// Returns the signal that has stopped it.
-fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i32, CliError> {
+fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32, CliError> {
     // A handler undoes `nohup`, under which no reload would arrive. It also keeps an early reload from ending this process.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| io_error("cannot listen for signals", &error))?;
-    let mut file = CrontabFile::new(options, Arc::clone(&keepers));
+    let mut file = CrontabFile::new(options, Arc::clone(&reaper));
     let crontab = file.load()?;
     let store = options.server.store()?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
@@ -73,7 +73,7 @@ fn serve(options: &CronOptions, group: &str, keepers: Arc<Keepers>) -> Result<i3
         Some(address) => Some(address.serve_crontab(Arc::clone(&shards), RunLog::open(&store, group)?)?),
         None => None,
     };
-    let (mut jobs, count) = (Jobs::new(options, &shards, log, keepers, sender), crontab.jobs.len());
+    let (mut jobs, count) = (JobTable::new(options, &shards, log, reaper, sender), crontab.jobs.len());
     jobs.load(crontab, Load::Start);
     if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
         && error.kind() == ErrorKind::Permanent
@@ -106,7 +106,7 @@ struct Inbox {
 
 impl Inbox {
     /// Waits for events, which go to the jobs, or for a signal.
-    fn wait(&self, jobs: &mut Jobs<'_>, limit: Duration) -> Option<i32> {
+    fn wait(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
         select! {
             recv(self.events) -> event => event.into_iter().chain(self.events.try_iter()).for_each(|it| jobs.handle(it)),
             recv(self.signals.incoming) -> signal => return Some(self.signals.note(signal)),
@@ -118,7 +118,7 @@ impl Inbox {
 
 fn stop(
     shards: &Arc<Shards>,
-    jobs: &mut Jobs<'_>,
+    jobs: &mut JobTable<'_>,
     inbox: &Inbox,
     signal: i32,
     finish: Duration,
@@ -154,7 +154,7 @@ fn stop(
     Ok(())
 }
 
-fn reload(file: &mut CrontabFile<'_>, jobs: &mut Jobs<'_>) {
+fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
     match file.load() {
         Ok(crontab) => {
             let count = crontab.jobs.len();

@@ -14,10 +14,11 @@ use rustix::process::{
 use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
+use super::clock::now;
 use super::detached::DetachSignal;
 use super::link::SupervisorLink;
 use super::processes::{self, Children, KILL_INTERVAL};
-use super::protocol::{Cause, Message, Order, Report, now};
+use super::protocol::{Cause, Message, Order, Report};
 use super::timer::Timer;
 use super::{launch, signals, terminal};
 use crate::args::KeeperOptions;

@@ -21,4 +21,4 @@ pub(super) use self::edition::{Load, LoadedFile};
 pub(super) use self::evidence::{Evidence, FailuresElsewhere, failing_since};
 pub(super) use self::leading::{NextStep, Work};
 pub(super) use self::record::{Change, Record, Write};
-pub(super) use self::state::{Decision, DueRun, Line, POLL_INTERVAL, Planner, RunResult};
+pub(super) use self::state::{Decision, Definition, DueRun, POLL_INTERVAL, Planner, RunResult};

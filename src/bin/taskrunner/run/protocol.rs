@@ -1,4 +1,4 @@
-//! What the two processes of `run` tell each other, one message in each line, and the clock that they share.
+//! What the two processes of `run` tell each other, one message in each line.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -6,12 +6,10 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use std::{env, fmt, io};
 
-use rustix::time::{ClockId, clock_gettime};
-
 /// What the supervisor tells the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// The command may run until then, by [`now`].
+    /// The command may run until then, by [`now`](super::clock::now).
     Until(Duration),
     /// Pass this signal on.
     Forward(i32),
@@ -137,16 +135,6 @@ impl Report {
             }
         }
     }
-}
-
-/// The time since the machine's start, on the clock by which leadership is proved.
-pub(crate) fn now() -> Duration {
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    let now = clock_gettime(CLOCK);
-    Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
 }
 
 /// This program, also if its file was replaced meanwhile.

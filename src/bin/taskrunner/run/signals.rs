@@ -12,8 +12,8 @@ use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::signal::*;
 use signal_hook::{flag, iterator};
 
+use super::clock::now;
 use super::exit::EarlyExit;
-use super::protocol::now;
 use super::{processes, terminal};
 use crate::output::{CliError, io_error, report};
 

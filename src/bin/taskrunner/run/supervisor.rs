@@ -16,12 +16,13 @@ use taskrunner::election::Reason;
 
 use super::background::ShellExit;
 use super::capture::{Capture, Captured};
-use super::children::Keepers;
+use super::clock::now;
 use super::exit::Ending;
 use super::invocation::Invocation;
 use super::link::KeeperLink;
 use super::processes::KILL_INTERVAL;
-use super::protocol::{Cause, Message, Order, Report, now, own_program};
+use super::protocol::{Cause, Message, Order, Report, own_program};
+use super::reaper::Reaper;
 use super::signals::{CHECK_INTERVAL, STOP_SIGNALS, Signals};
 use super::term::Term;
 use crate::output::{report, report_repeated};
@@ -36,7 +37,7 @@ const KILL_LIMIT: Duration = Duration::from_secs(10);
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
 
 pub(super) struct Supervisor<'a> {
-    pub(super) keepers: &'a Keepers,
+    pub(super) reaper: &'a Reaper,
     pub(super) signals: &'a Signals,
     pub(super) invocation: &'a Invocation,
     /// Has a message when an operator aborts the run.
@@ -129,7 +130,7 @@ impl Supervisor<'_> {
             .process_group(0);
         let capture =
             output_prefix.as_deref().map(|prefix| Capture::start(&mut keeper, prefix)).transpose()?;
-        Ok((self.keepers.spawn(&mut keeper)?, capture))
+        Ok((self.reaper.spawn(&mut keeper)?, capture))
     }
 
     /// Relays signals and renewals until the keeper reports, dies or runs out of time.
@@ -222,7 +223,7 @@ impl Supervisor<'_> {
                 link.send(Order::Until(until));
                 if kill_at.is_none() {
                     // A suspended keeper would never report the command's exit.
-                    self.keepers.resume(keeper);
+                    self.reaper.resume(keeper);
                 }
             }
         }
@@ -301,7 +302,7 @@ impl Supervisor<'_> {
     /// the command `has_ended`, what cannot be killed belongs to another run.
     fn kill_all(&self, keeper: Pid, term: &Term<'_>, has_ended: bool) -> io::Result<()> {
         let from = now();
-        while let Some(left) = self.keepers.kill_leftovers(keeper)? {
+        while let Some(left) = self.reaper.kill_leftovers(keeper)? {
             if now() > from + KILL_LIMIT {
                 return Err(io::Error::other(format!("{left} of its processes cannot be ended")));
             }

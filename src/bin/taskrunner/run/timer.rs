@@ -41,7 +41,7 @@ impl Timer {
     }
 
     pub(super) fn set(&self, at: Duration) -> io::Result<Option<Timespec>> {
-        Ok(Some(Timespec::try_from(at.saturating_sub(super::protocol::now())).map_err(io::Error::other)?))
+        Ok(Some(Timespec::try_from(at.saturating_sub(super::clock::now())).map_err(io::Error::other)?))
     }
 
     pub(super) fn file(&self) -> Option<BorrowedFd<'_>> {

@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use crate::run::protocol::now;
+use crate::run::clock::now;
 
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a line takes besides its text.

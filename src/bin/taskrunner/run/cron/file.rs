@@ -13,7 +13,7 @@ use super::crontab::{Crontab, read_file};
 use super::lint::report_warnings;
 use crate::args::CronOptions;
 use crate::output::{CliError, report};
-use crate::run::children::Keepers;
+use crate::run::reaper::Reaper;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
@@ -22,26 +22,26 @@ const YEAR_2000: i64 = 946_684_800;
 
 pub(super) struct CrontabFile<'a> {
     options: &'a CronOptions,
-    keepers: Arc<Keepers>,
+    reaper: Arc<Reaper>,
     /// Dropping it ends the thread that watches the file.
     watching: Option<Sender<()>>,
 }
 
 impl<'a> CrontabFile<'a> {
-    pub(super) fn new(options: &'a CronOptions, keepers: Arc<Keepers>) -> Self {
-        Self { options, keepers, watching: None }
+    pub(super) fn new(options: &'a CronOptions, reaper: Arc<Reaper>) -> Self {
+        Self { options, reaper, watching: None }
     }
 
     /// Reads the file, and prints its warnings.
     pub(super) fn load(&mut self) -> Result<Crontab, CliError> {
-        let (path, keepers) = (self.options.file.clone(), Arc::clone(&self.keepers));
+        let (path, reaper) = (self.options.file.clone(), Arc::clone(&self.reaper));
         let (changed_at, bytes) = (changed_at(&path), read_file(&path)?);
         let crontab = Crontab::load(&bytes, self.options);
         let jobs = crontab.as_ref().map(|it| it.jobs.clone()).unwrap_or_default();
         let ((linting, linted), (watching, replaced)) = (bounded::<()>(0), bounded(0));
         self.watching = (!self.options.check).then_some(watching);
         let follow = move || {
-            report_warnings(&path, &jobs, &keepers);
+            report_warnings(&path, &jobs, &reaper);
             drop((linting, jobs));
             report_edit(&path, &bytes, &replaced);
         };

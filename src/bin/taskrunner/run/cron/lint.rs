@@ -7,15 +7,15 @@ use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
 use super::syntax::{ends_in_background, split_comment};
 use crate::output::report;
-use crate::run::children::Keepers;
 use crate::run::invocation::is_program;
+use crate::run::reaper::Reaper;
 
 /// Other words are checked only at the start of a line, since its first command may change the `PATH`.
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
 const USE_BASH: &str = "put SHELL=/bin/bash above the job";
 
-pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], keepers: &Keepers) {
-    let checked = ShellProbe::start(keepers).and_then(|mut probe| {
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], reaper: &Reaper) {
+    let checked = ShellProbe::start(reaper).and_then(|mut probe| {
         jobs.iter().try_for_each(|job| {
             let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
             check_text(job, warn);

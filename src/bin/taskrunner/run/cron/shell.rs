@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 
-use crate::run::children::Keepers;
+use crate::run::reaper::Reaper;
 
 /// Any other `SHELL` may be a wrapper that ignores `-n`, and runs the line.
 const KNOWN_SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];
@@ -18,7 +18,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// One `/bin/sh` that starts the shells and reports their exit statuses, since any run's end may reap our own children.
 pub(super) struct ShellProbe<'a> {
-    keepers: &'a Keepers,
+    reaper: &'a Reaper,
     pid: Pid,
     socket: UnixStream,
     answers: HashMap<String, bool>,
@@ -29,7 +29,7 @@ pub(super) fn is_known_shell(path: &str) -> bool {
 }
 
 impl<'a> ShellProbe<'a> {
-    pub(super) fn start(keepers: &'a Keepers) -> io::Result<Self> {
+    pub(super) fn start(reaper: &'a Reaper) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_read_timeout(Some(ANSWER_LIMIT))?;
         socket.set_write_timeout(Some(ANSWER_LIMIT))?;
@@ -37,7 +37,7 @@ impl<'a> ShellProbe<'a> {
         command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
         // A variable such as BASH_ENV would make a shell run a file.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        Ok(Self { pid: keepers.spawn(command.process_group(0))?, keepers, socket, answers: HashMap::new() })
+        Ok(Self { pid: reaper.spawn(command.process_group(0))?, reaper, socket, answers: HashMap::new() })
     }
 
     /// The line goes to standard input, because older versions of dash ignore `-n` together with `-c`.
@@ -73,7 +73,7 @@ impl<'a> ShellProbe<'a> {
 impl Drop for ShellProbe<'_> {
     fn drop(&mut self) {
         // It also ends when its socket closes.
-        self.keepers.kill_leftovers(self.pid).ok();
+        self.reaper.kill_leftovers(self.pid).ok();
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use taskrunner::election::RunOutcome;
 
-use super::progress::{Progress, SkipReason, Step, TICK};
+use super::progress::{DueStep, Progress, SkipReason, TICK};
 use super::record::{Change, Record, Run, Write};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
@@ -36,7 +36,7 @@ impl Planner {
 
     /// The other names whose records [`lead`](Self::lead) needs.
     pub(crate) fn aliases(&self) -> &[String] {
-        if self.term.is_declared { &[] } else { &self.line.listing.aliases }
+        if self.term.is_declared { &[] } else { &self.definition.listing.aliases }
     }
 
     /// The leader is free, and has read the record and then those of the [`aliases`](Self::aliases).
@@ -56,7 +56,7 @@ impl Planner {
         aliases: &[Record],
         effects: &mut Effects,
     ) -> Option<NextStep> {
-        let aliases = self.line.listing.aliases.iter().zip(aliases);
+        let aliases = self.definition.listing.aliases.iter().zip(aliases);
         if let Some((name, _)) = aliases.clone().find(|(_, it)| it.term.is_some() && it.term < record.term) {
             if !mem::replace(&mut self.term.has_waited, true) {
                 effects.messages.push(format!("waiting until no machine has this job under the name {name}, in its file or still running"));
@@ -76,11 +76,11 @@ impl Planner {
             effects.writes.push(Write::Declare);
         }
         let idle_since = *self.term.idle_since.get_or_insert(record.now);
-        let next = match progress.step(&self.line.timetable, idle_since) {
+        let next = match progress.step(&self.definition.timetable, idle_since) {
             _ if self.memory.pause.since.is_some() => NextStep::Sleep(Duration::MAX),
-            Step::Run { due, done_until } => return self.attempt(record, due, done_until, effects),
-            Step::Skip { first, done_until, reason } => {
-                let detail = reason.describe(&self.line.timetable, first, done_until);
+            DueStep::Run { due, done_until } => return self.attempt(record, due, done_until, effects),
+            DueStep::Skip { first, done_until, reason } => {
+                let detail = reason.describe(&self.definition.timetable, first, done_until);
                 effects.messages.push(format!("skipping the runs missed since {}: {detail}", rfc3339(first)));
                 let change = Change { skipped: Some((first, detail.clone())), ..self.advance(done_until) };
                 effects.writes.push(Write::Progress(change));
@@ -99,7 +99,7 @@ impl Planner {
                     NextStep::Sleep(Duration::ZERO)
                 };
             }
-            Step::Wait { done_until } => self.wait(record, done_until, effects),
+            DueStep::Wait { done_until } => self.wait(record, done_until, effects),
         };
         if record.is_run_requested { NextStep::Work(Work::Run(None)) } else { next }
     }
@@ -118,7 +118,7 @@ impl Planner {
             ));
         }
         (progress.now, progress.resumed_at) = (record.now, self.memory.pause.resumed_at);
-        progress.listed_at = self.line.listing.since;
+        progress.listed_at = self.definition.listing.since;
         progress
     }
 
@@ -129,7 +129,7 @@ impl Planner {
         done_until: SystemTime,
         effects: &mut Effects,
     ) -> NextStep {
-        let timetable = &self.line.timetable;
+        let timetable = &self.definition.timetable;
         let is_failure = |run: &Run| matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut);
         let failed_at = record
             .last_run
@@ -176,7 +176,7 @@ impl Planner {
             return NextStep::HandOver { left, is_retry: false };
         }
         // A crontab has too many jobs to announce each.
-        if let Some(next) = next.filter(|_| !self.line.listing.is_in_crontab)
+        if let Some(next) = next.filter(|_| !self.definition.listing.is_in_crontab)
             && !mem::replace(&mut self.term.is_announced, true)
         {
             effects.messages.push(format!("this instance leads; the next run is due at {}", rfc3339(next)));

@@ -33,7 +33,7 @@ pub(super) struct Progress {
 
 /// What the leader does next. Each has the progress that follows from it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum DueStep {
     Run { due: SystemTime, done_until: SystemTime },
     Skip { first: SystemTime, done_until: SystemTime, reason: SkipReason },
     Wait { done_until: SystemTime },
@@ -95,7 +95,7 @@ impl Progress {
     }
 
     /// Due times up to `idle_since` count as missed.
-    pub(super) fn step(&self, timetable: &Timetable, idle_since: SystemTime) -> Step {
+    pub(super) fn step(&self, timetable: &Timetable, idle_since: SystemTime) -> DueStep {
         let schedule = &timetable.schedule.clone().missed(timetable.missed);
         let mut from = self.done_until.unwrap_or(self.now);
         let unfinished = self.unfinished.filter(|due| from < *due && *due <= self.now);
@@ -113,7 +113,7 @@ impl Progress {
                 - Duration::from_nanos(
                     (until.duration_since(UNIX_EPOCH).ok()?.subsec_nanos() % 1_000_000).into(),
                 );
-            Some(Step::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
+            Some(DueStep::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
         };
         if let Some(step) =
             skip(self.resumed_at, SkipReason::Paused).or_else(|| skip(self.listed_at, SkipReason::Removed))
@@ -124,7 +124,7 @@ impl Progress {
         if let Some(due) = unfinished {
             // With `--missed once`, the repeat also covers the times missed since.
             let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
-            return Step::Run { due, done_until: if planned == Some(due) { covered } else { due } };
+            return DueStep::Run { due, done_until: if planned == Some(due) { covered } else { due } };
         }
         let (due, done_until) = schedule.plan(from, idle_since, self.now);
         let too_late =
@@ -132,7 +132,7 @@ impl Progress {
         skip(self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All), SkipReason::Covered)
             .or_else(|| skip(too_late, SkipReason::TooLate))
             .or_else(|| skip(Some(due.map_or(done_until, |due| due - TICK)), SkipReason::Missed))
-            .unwrap_or(due.map_or(Step::Wait { done_until }, |due| Step::Run { due, done_until }))
+            .unwrap_or(due.map_or(DueStep::Wait { done_until }, |due| DueStep::Run { due, done_until }))
     }
 }
 
@@ -146,16 +146,16 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
-    fn run(due: u64, done_until: u64) -> Step {
-        Step::Run { due: time(due), done_until: time(done_until) }
+    fn run(due: u64, done_until: u64) -> DueStep {
+        DueStep::Run { due: time(due), done_until: time(done_until) }
     }
 
-    fn skip(first: u64, done_until: u64, reason: SkipReason) -> Step {
-        Step::Skip { first: time(first), done_until: time(done_until), reason }
+    fn skip(first: u64, done_until: u64, reason: SkipReason) -> DueStep {
+        DueStep::Skip { first: time(first), done_until: time(done_until), reason }
     }
 
-    fn wait(done_until: u64) -> Step {
-        Step::Wait { done_until: time(done_until) }
+    fn wait(done_until: u64) -> DueStep {
+        DueStep::Wait { done_until: time(done_until) }
     }
 
     fn every(seconds: u64, missed: Missed) -> Timetable {
@@ -177,7 +177,7 @@ mod tests {
         }
     }
 
-    fn step(missed: Missed, stored: [Option<u64>; 3]) -> Step {
+    fn step(missed: Missed, stored: [Option<u64>; 3]) -> DueStep {
         progress(stored).step(&every(10, missed), time(135))
     }
 

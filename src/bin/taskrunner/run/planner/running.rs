@@ -38,7 +38,7 @@ impl Planner {
         let guess = match planned {
             _ if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) => Duration::ZERO,
             Some(run) => {
-                let next = self.line.timetable.schedule.next_after(run.due);
+                let next = self.definition.timetable.schedule.next_after(run.due);
                 next.and_then(|it| it.duration_since(run.due).ok()).unwrap_or(Duration::MAX)
             }
             None => Duration::from_secs(60),
@@ -102,7 +102,8 @@ impl Planner {
         {
             return None;
         }
-        let blocked = self.line.timetable.schedule.next_after(watch.reported_at.unwrap_or(run.started_at));
+        let blocked =
+            self.definition.timetable.schedule.next_after(watch.reported_at.unwrap_or(run.started_at));
         let blocked = rfc3339(blocked.filter(|due| *due <= record.now)?);
         let age = format_duration(Duration::from_secs(age.as_secs()));
         let detail = format!("still running after {age}, so the runs due since {blocked} cannot start");
@@ -146,9 +147,10 @@ impl Planner {
         let what = match planned {
             Some(_) if is_interrupted => "was interrupted and will be repeated",
             None if is_interrupted => "was interrupted",
-            _ if is_retried => {
-                &format!("failed, and is retried in {}", format_duration(self.line.timetable.retry_delay))
-            }
+            _ if is_retried => &format!(
+                "failed, and is retried in {}",
+                format_duration(self.definition.timetable.retry_delay)
+            ),
             _ => "failed",
         };
         let message = (result.outcome != RunOutcome::Succeeded)
@@ -169,7 +171,7 @@ impl Planner {
     }
 
     fn complete(&self, run: DueRun) -> Change {
-        let timetable = &self.line.timetable;
+        let timetable = &self.definition.timetable;
         let merged = timetable.schedule.next_after(run.due).filter(|first| *first <= run.done_until);
         Change {
             skipped: merged

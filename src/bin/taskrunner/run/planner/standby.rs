@@ -21,7 +21,7 @@ impl Planner {
             (self.difference(record, instance_name(own_id)), self.memory.disagrees_since.take());
         let longest = if difference.is_some() { DISAGREE_EVERY } else { STANDBY_PAUSE };
         if let Some(text) = difference {
-            let advice = if self.line.listing.is_in_crontab {
+            let advice = if self.definition.listing.is_in_crontab {
                 "outside a deploy, give all machines the same file"
             } else {
                 "outside a deploy, give all machines the same, and each job a group of its own"
@@ -41,21 +41,25 @@ impl Planner {
 
     fn difference(&self, record: &Record, own_name: &str) -> Option<String> {
         // A crontab's leader follows a reload or a stop only after its run.
-        let may_follow: bool = self.line.listing.is_in_crontab
+        let may_follow: bool = self.definition.listing.is_in_crontab
             && self.memory.disagrees_since.is_none()
             && record.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
-        if may_follow || self.line.is_stopping {
+        if may_follow || self.definition.is_stopping {
             return None;
         }
         let (digest, leader) =
             record.declared.as_ref().filter(|(_, id)| record.leader.as_ref() == Some(id))?;
-        let (ours, theirs) = (self.line.timetable.schedule.timing(), record.schedule.as_deref()?);
+        let (ours, theirs) = (self.definition.timetable.schedule.timing(), record.schedule.as_deref()?);
         let name = instance_name(leader);
         if ours != theirs {
             return Some(format!("{own_name} has the schedule {ours:?}, but {name} follows {theirs:?}"));
         }
-        (self.line.digest != *digest && !self.line.digest.is_empty() && !digest.is_empty()).then(|| {
-            format!("{own_name} has another command than {name} (if that is intended, add --commands-differ)")
-        })
+        (self.definition.digest != *digest && !self.definition.digest.is_empty() && !digest.is_empty()).then(
+            || {
+                format!(
+                    "{own_name} has another command than {name} (if that is intended, add --commands-differ)"
+                )
+            },
+        )
     }
 }

@@ -19,12 +19,12 @@ const AVOID_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// A job as this machine defines it.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub(crate) struct Definition {
     pub(crate) timetable: Timetable,
     /// Of the command. Empty if the machines' commands differ on purpose.
     pub(crate) digest: String,
     pub(crate) listing: Listing,
-    /// A stopping machine gets no reload, so its line may be out of date.
+    /// A stopping machine gets no reload, so its definition may be out of date.
     pub(crate) is_stopping: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Effects {
 
 #[derive(Clone)]
 pub(crate) struct Planner {
-    pub(super) line: Line,
+    pub(super) definition: Definition,
     pub(super) memory: Memory,
     pub(super) term: TermState,
 }
@@ -120,16 +120,16 @@ pub(super) struct RunWatch {
 }
 
 impl Planner {
-    pub(crate) fn new(line: Line) -> Self {
-        Self { line, memory: Memory::default(), term: TermState::default() }
+    pub(crate) fn new(definition: Definition) -> Self {
+        Self { definition, memory: Memory::default(), term: TermState::default() }
     }
 
-    pub(crate) fn line(&self) -> &Line {
-        &self.line
+    pub(crate) fn definition(&self) -> &Definition {
+        &self.definition
     }
 
-    pub(crate) fn redefine(&mut self, line: Line) {
-        (self.line, self.term.is_declared) = (line, false);
+    pub(crate) fn redefine(&mut self, definition: Definition) {
+        (self.definition, self.term.is_declared) = (definition, false);
     }
 
     /// Whether any other machine should have the job, because it has failed here.
@@ -183,7 +183,7 @@ impl Planner {
 
     /// Marks all times up to this one as done.
     pub(super) fn advance(&mut self, done_until: SystemTime) -> Change {
-        let (last_due, next) = (Some(done_until), self.line.timetable.schedule.next_after(done_until));
+        let (last_due, next) = (Some(done_until), self.definition.timetable.schedule.next_after(done_until));
         self.memory
             .progress
             .iter_mut()

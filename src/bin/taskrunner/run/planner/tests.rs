@@ -72,8 +72,8 @@ fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice() -> Result<(),
 fn the_search_notices_planted_bugs() {
     let bugs: [Bug; 4] = [
         |_, record| record.term = None,
-        |planner, _| planner.line.listing.aliases.clear(),
-        |planner, _| planner.line.listing.since = None,
+        |planner, _| planner.definition.listing.aliases.clear(),
+        |planner, _| planner.definition.listing.since = None,
         |_, record| record.last_due = Some(record.now),
     ];
     let verdicts = ["overlaps itself", "runs again", "not in the file", "lost its pause", "not recorded"];

@@ -269,7 +269,7 @@ impl World {
         }
     }
 
-    fn line(&self, (machine, name): Slot) -> Line {
+    fn line(&self, (machine, name): Slot) -> Definition {
         let schedule = self.schedules[usize::from(self.files[machine].is_frequent)].clone();
         let timetable = Timetable {
             schedule,
@@ -283,14 +283,15 @@ impl World {
             .listings(self.loaded_at[machine])
             .find(|(it, _)| *it == name)
             .expect("it was loaded");
-        Line { timetable, digest: String::new(), listing, is_stopping: false }
+        Definition { timetable, digest: String::new(), listing, is_stopping: false }
     }
 
     fn visit(&mut self, slot @ (machine, name): Slot) {
         let (line, id) = (self.line(slot), machine.to_string());
         let mut planner = self.planners.remove(&slot).unwrap_or_else(|| Planner::new(line.clone()));
-        let definition = |line: &Line| (line.listing.clone(), line.timetable.schedule.timing().to_owned());
-        if self.running != Some(slot) && definition(planner.line()) != definition(&line) {
+        let definition =
+            |line: &Definition| (line.listing.clone(), line.timetable.schedule.timing().to_owned());
+        if self.running != Some(slot) && definition(planner.definition()) != definition(&line) {
             planner.redefine(line);
         }
         let record = self.record(name);

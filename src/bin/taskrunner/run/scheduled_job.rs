@@ -1,7 +1,7 @@
 //! One scheduled job on one machine: reads its record for the [planner](super::planner), and carries out the decisions.
 
+mod perform;
 mod watch;
-mod work;
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use taskrunner::cli::JobChange;
 use taskrunner::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 
 use super::backoff;
-use super::planner::{Change, Decision, Line, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
-use super::protocol::now;
+use super::clock::now;
+use super::planner::{Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Record, Work, Write};
 use crate::output::{report, report_repeated};
 
 #[derive(Clone)]
-pub(super) struct Scheduler {
+pub(crate) struct ScheduledJob {
     pub(super) planner: Planner,
     pub(super) log: RunLog,
     /// How the last run ended that did not succeed on this machine.
@@ -28,8 +28,8 @@ pub(super) struct Scheduler {
     errors: Option<(u32, Duration)>,
 }
 
-impl Scheduler {
-    pub(super) fn new(line: Line, prefix: String, ttl: Duration, log: RunLog) -> Self {
+impl ScheduledJob {
+    pub(super) fn new(line: Definition, prefix: String, ttl: Duration, log: RunLog) -> Self {
         Self {
             planner: Planner::new(line),
             log,
@@ -105,7 +105,7 @@ impl Scheduler {
     }
 
     fn write(&self, write: &Write) -> Result<(), Error> {
-        let Line { timetable, digest, .. } = self.planner.line();
+        let Definition { timetable, digest, .. } = self.planner.definition();
         let change = match write {
             Write::Adopt(name) => return self.log.adopt(self.token, &self.log.sibling(name)?),
             Write::Pause(pause) => return self.log.restore_pause(pause.since, pause.resumed_at),

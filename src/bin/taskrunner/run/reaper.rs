@@ -1,4 +1,4 @@
-//! The children of the supervising process, which can have many runs at once.
+//! Starts the keepers, and kills what they leave behind. One process can supervise many runs at once.
 //!
 //! The processes of a run are below its keeper. If that dies, this process adopts them. So whatever is below no live keeper
 //! is left over from some run, and has to be killed.
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::processes::{self, Children};
 
-pub(crate) struct Keepers(Mutex<Known>);
+pub(crate) struct Reaper(Mutex<Known>);
 
 struct Known {
     /// The keepers whose runs go on. None has been reaped, so these are still their ids.
@@ -20,7 +20,7 @@ struct Known {
     earlier: Vec<Pid>,
 }
 
-impl Keepers {
+impl Reaper {
     pub(crate) fn new() -> io::Result<Self> {
         processes::adopt_orphans()?;
         Ok(Self(Mutex::new(Known { keepers: Vec::new(), earlier: processes::below_this_one(&[]) })))

@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use taskrunner::election::{PeriodicRun, Reason, RedisStore, RunOutcome};
 
-use super::candidate::Candidate;
-use super::exit::{EarlyExit, Ending};
-use super::job::Job;
-use super::signals::Signals;
 use crate::args::{OnFailure, RunOptions};
 use crate::output::report;
+use crate::run::candidate::Candidate;
+use crate::run::executor::Executor;
+use crate::run::exit::{EarlyExit, Ending};
+use crate::run::signals::Signals;
 
-pub(super) fn run(
+pub(crate) fn run(
     candidate: &Candidate<'_>,
-    job: &Job<'_>,
+    executor: &Executor<'_>,
     options: &RunOptions,
     period: Option<&Period>,
 ) -> Result<Ending, EarlyExit> {
     loop {
-        let term = candidate.next_term(|| period.map_or(Ok(()), |_| skip_if_scheduled(job)))?;
+        let term = candidate.next_term(|| period.map_or(Ok(()), |_| skip_if_scheduled(executor)))?;
         if let Some(period) = period {
-            period.skip_if_done(job.signals)?;
+            period.skip_if_done(executor.signals)?;
         }
         // The period is recorded first: that write waits out an outage, and the history's does not.
-        let ending = job.run_then(&term, |ending| {
+        let ending = executor.run_then(&term, |ending| {
             let is_done = ending.outcome() == RunOutcome::Succeeded
                 || ending.is_failure() && options.on_failure == OnFailure::Skip;
             if let Some(period) = period.filter(|_| is_done)
@@ -45,9 +45,9 @@ pub(super) fn run(
 }
 
 /// A leader with a schedule keeps the lease between its runs, so the wait for it would not end.
-fn skip_if_scheduled(job: &Job<'_>) -> Result<(), EarlyExit> {
-    let log = job.log.clone();
-    let Ok(status) = job.signals.interruptible(move || log.status())? else { return Ok(()) };
+fn skip_if_scheduled(executor: &Executor<'_>) -> Result<(), EarlyExit> {
+    let log = executor.log.clone();
+    let Ok(status) = executor.signals.interruptible(move || log.status())? else { return Ok(()) };
     match (status.lease.leader, status.job.declared) {
         (Some(leader), Some((_, id))) if leader.id == id => Err(EarlyExit::Scheduled(id)),
         _ => Ok(()),
@@ -55,10 +55,10 @@ fn skip_if_scheduled(job: &Job<'_>) -> Result<(), EarlyExit> {
 }
 
 /// This instance's request for the run of one period.
-pub(super) struct Period(Arc<PeriodicRun>);
+pub(crate) struct Period(Arc<PeriodicRun>);
 
 impl Period {
-    pub(super) fn request(
+    pub(crate) fn request(
         store: &RedisStore,
         group: &str,
         length: Duration,

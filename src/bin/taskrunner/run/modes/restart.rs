@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::candidate::Candidate;
-use super::exit::{EarlyExit, Ending};
-use super::job::Job;
-use super::protocol::now;
 use crate::args::RunOptions;
 use crate::output::report;
+use crate::run::candidate::Candidate;
+use crate::run::clock::now;
+use crate::run::executor::Executor;
+use crate::run::exit::{EarlyExit, Ending};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// A command that fails sooner than this has failed to start.
@@ -16,9 +16,9 @@ const STARTUP: Duration = Duration::from_secs(10);
 const MAX_FAILED_STARTS: u32 = 3;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
 
-pub(super) fn run(
+pub(crate) fn run(
     candidate: &Candidate<'_>,
-    job: &Job<'_>,
+    executor: &Executor<'_>,
     options: &RunOptions,
 ) -> Result<Ending, EarlyExit> {
     let mut failed_starts = FailedStarts::default();
@@ -26,7 +26,7 @@ pub(super) fn run(
         let term = candidate.next_term(|| Ok(()))?;
         while term.leadership.is_valid() {
             let started = now();
-            let ending = job.run(&term)?;
+            let ending = executor.run(&term)?;
             failed_starts.record(ending, now() - started);
             if let Ending::Stopped(_) = ending {
                 return Ok(ending);
@@ -45,7 +45,7 @@ pub(super) fn run(
                 }
                 _ => report(&format!("the command has ended ({ending}), and is run again")),
             }
-            job.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
+            executor.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
         }
     }
 }

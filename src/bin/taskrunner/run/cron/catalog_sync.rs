@@ -1,4 +1,4 @@
-//! Keeps this machine's file and the crontab's record in step.
+//! Synchronizes this machine's file with the crontab's record in Redis: its catalog of jobs, and its list of machines.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
@@ -16,7 +16,7 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.
 const RETIRED_AT_ONCE: usize = 20;
 
-pub(super) struct Register<'a> {
+pub(super) struct CatalogSync<'a> {
     log: RunLog,
     shards: &'a Shards,
     /// Until `loaded_at` is set, its time is by this machine's clock.
@@ -38,7 +38,7 @@ pub(super) struct Register<'a> {
     pub(super) is_stale: bool,
 }
 
-impl<'a> Register<'a> {
+impl<'a> CatalogSync<'a> {
     pub(super) fn new(log: RunLog, shards: &'a Shards) -> Self {
         let (lines, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
         let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: None };

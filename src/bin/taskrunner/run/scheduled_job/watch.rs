@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 use taskrunner::cli::{EndedRun, JobChange};
 use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
 
-use super::Scheduler;
+use super::ScheduledJob;
 use crate::run::background::Background;
 use crate::run::exit::Ending;
 use crate::run::planner::{POLL_INTERVAL, RunResult};
@@ -45,7 +45,7 @@ impl ActiveRun<'_> {
     }
 }
 
-impl Scheduler {
+impl ScheduledJob {
     /// Returns when `ended` disconnects, or after it has passed on an abort.
     pub(super) fn watch(
         &mut self,

@@ -8,10 +8,10 @@ use crossbeam_channel::{Receiver, never};
 use taskrunner::cli::{EndedRun, JobChange};
 use taskrunner::election::{RunLog, RunOutcome, RunRecord};
 
-use super::children::Keepers;
 use super::exit::{EarlyExit, Ending};
 use super::invocation::{Invocation, SharedInput};
 use super::planner::RunResult;
+use super::reaper::Reaper;
 use super::signals::Signals;
 use super::supervisor::{SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
@@ -21,12 +21,12 @@ use crate::text::counted;
 
 const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
 
-pub(crate) struct Job<'a> {
+pub(crate) struct Executor<'a> {
     pub(super) signals: &'a Signals,
     pub(super) log: RunLog,
     pub(super) invocation: &'a Invocation,
     pub(super) notifier: Notifier<'a>,
-    keepers: &'a Keepers,
+    reaper: &'a Reaper,
     input: RefCell<SharedInput>,
 }
 
@@ -34,18 +34,18 @@ pub(super) struct Notifier<'a> {
     /// For the shell.
     line: Option<&'a str>,
     invocation: &'a Invocation,
-    keepers: &'a Keepers,
+    reaper: &'a Reaper,
 }
 
-impl<'a> Job<'a> {
+impl<'a> Executor<'a> {
     pub(crate) fn new(
         (invocation, notify): (&'a Invocation, Option<&'a str>),
-        keepers: &'a Keepers,
+        reaper: &'a Reaper,
         signals: &'a Signals,
         log: RunLog,
     ) -> Self {
-        let notifier = Notifier { line: notify, invocation, keepers };
-        Self { signals, log, invocation, notifier, keepers, input: RefCell::new(SharedInput::Unused) }
+        let notifier = Notifier { line: notify, invocation, reaper };
+        Self { signals, log, invocation, notifier, reaper, input: RefCell::new(SharedInput::Unused) }
     }
 
     /// Runs the command once. Nothing depends on its record, so it runs even if that cannot be written.
@@ -85,7 +85,7 @@ impl<'a> Job<'a> {
         let invocation = &due.into_iter().fold(self.invocation.clone(), with_due);
         let ends_with_term = matches!(term.holder, Holder::Elector(..));
         let supervisor =
-            Supervisor { keepers: self.keepers, signals: self.signals, invocation, aborts, ends_with_term };
+            Supervisor { reaper: self.reaper, signals: self.signals, invocation, aborts, ends_with_term };
         let SupervisedRun { ending, output, leftovers } =
             supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
         let outcome = ending.outcome();
@@ -138,7 +138,7 @@ impl Notifier<'_> {
         // A stop does not cut it short.
         let (_sender, signals) = &Signals::relayed();
         let supervisor =
-            Supervisor { keepers: self.keepers, signals, invocation, aborts: never(), ends_with_term: false };
+            Supervisor { reaper: self.reaper, signals, invocation, aborts: never(), ends_with_term: false };
         let failure = match supervisor.run(term).map(|run| run.ending) {
             Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return,
             Ok(Ending::TimedOut(limit)) => format!("it took more than {limit:?}"),

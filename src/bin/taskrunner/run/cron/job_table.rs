@@ -10,22 +10,22 @@ use signal_hook::consts::SIGTERM;
 use taskrunner::cli::{MachineFailure, MachineState};
 use taskrunner::election::{Leadership, RunLog, Shards};
 
+use super::catalog_sync::CatalogSync;
 use super::crontab::{CronJob, Crontab};
 use super::open_files::make_room;
-use super::register::Register;
 use crate::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::output::{CliError, report, report_repeated};
 use crate::run::background::{Background, SHORT_LINGER};
 use crate::run::backoff;
-use crate::run::children::Keepers;
+use crate::run::clock::now;
+use crate::run::executor::Executor;
 use crate::run::exit::EarlyExit;
 use crate::run::invocation::{Invocation, command_digest};
-use crate::run::job::Job;
 use crate::run::planner::{
-    Evidence, FailuresElsewhere, Line, Listing, Load, NextStep, POLL_INTERVAL, Work, failing_since,
+    Definition, Evidence, FailuresElsewhere, Listing, Load, NextStep, POLL_INTERVAL, Work, failing_since,
 };
-use crate::run::protocol::now;
-use crate::run::scheduler::Scheduler;
+use crate::run::reaper::Reaper;
+use crate::run::scheduled_job::ScheduledJob;
 use crate::run::signals::Signals;
 use crate::run::term::{Holder, Term};
 
@@ -40,17 +40,17 @@ const LEAVE_RETRIES: Duration = Duration::from_millis(300);
 pub(super) enum JobEvent {
     Promoted(String, Leadership),
     /// A job's thread has ended, with an error if the system has refused its command.
-    Done(String, Box<Scheduler>, Option<String>),
+    Done(String, Box<ScheduledJob>, Option<String>),
 }
 
-pub(super) struct Jobs<'a> {
+pub(super) struct JobTable<'a> {
     options: &'a CronOptions,
     shards: &'a Shards,
     log: RunLog,
-    keepers: Arc<Keepers>,
+    reaper: Arc<Reaper>,
     events: Sender<JobEvent>,
     slots: BTreeMap<String, Slot>,
-    register: Register<'a>,
+    catalog_sync: CatalogSync<'a>,
     /// A file that Redis does not know yet. Its jobs must be in the catalog before this machine takes their leases.
     pending: Option<Crontab>,
     /// Once this machine is stopping, when all runs must have ended.
@@ -90,7 +90,7 @@ impl Slot {
 }
 
 enum SlotState {
-    Idle(Box<Scheduler>),
+    Idle(Box<ScheduledJob>),
     /// Its thread has the scheduler, and takes signals.
     Busy {
         signals: Sender<i32>,
@@ -99,24 +99,24 @@ enum SlotState {
     },
 }
 
-impl<'a> Jobs<'a> {
+impl<'a> JobTable<'a> {
     pub(super) fn new(
         options: &'a CronOptions,
         shards: &'a Shards,
         log: RunLog,
-        keepers: Arc<Keepers>,
+        reaper: Arc<Reaper>,
         events: Sender<JobEvent>,
     ) -> Self {
         let (slots, pending, failed_polls, max_running, poll_at, polled) = Default::default();
-        let register = Register::new(log.clone(), shards);
+        let catalog_sync = CatalogSync::new(log.clone(), shards);
         Self {
             options,
             shards,
             log,
-            keepers,
+            reaper,
             events,
             slots,
-            register,
+            catalog_sync,
             pending,
             finish_by: None,
             is_last_resort: false,
@@ -129,7 +129,7 @@ impl<'a> Jobs<'a> {
     }
 
     pub(super) fn load(&mut self, crontab: Crontab, load: Load) {
-        self.register.load(&crontab, load, self.options.commands_differ);
+        self.catalog_sync.load(&crontab, load, self.options.commands_differ);
         self.pending = Some(crontab);
         self.poll();
     }
@@ -157,7 +157,7 @@ impl<'a> Jobs<'a> {
         for job in crontab.jobs {
             let slot = self.slots.remove(&job.name).unwrap_or_else(|| {
                 let listing = Listing::default();
-                let scheduler = Scheduler::new(
+                let scheduler = ScheduledJob::new(
                     self.line(&job, &listing),
                     format!("{}: ", job.name),
                     self.options.lease.ttl,
@@ -234,7 +234,7 @@ impl<'a> Jobs<'a> {
     /// Records that this machine has stopped on purpose. Others that stop with it can make a write fail.
     pub(super) fn leave(&mut self) {
         let until = now() + LEAVE_RETRIES;
-        while self.register.poll(MachineState::Stopping, None).is_err() && now() < until {
+        while self.catalog_sync.poll(MachineState::Stopping, None).is_err() && now() < until {
             thread::sleep(LEAVE_RETRIES / 20);
         }
     }
@@ -319,9 +319,9 @@ impl<'a> Jobs<'a> {
             true => MachineState::Failing,
             false => MachineState::Running,
         };
-        let record = self.register.poll(state, since.and_then(|since| self.failure_at(since)));
+        let record = self.catalog_sync.poll(state, since.and_then(|since| self.failure_at(since)));
         let was_last_resort = self.is_last_resort;
-        self.is_last_resort = since.is_some() || self.register.is_stale;
+        self.is_last_resort = since.is_some() || self.catalog_sync.is_stale;
         self.failed_polls = if record.is_ok() { 0 } else { self.failed_polls.saturating_add(1) };
         match &record {
             Ok(record) => self.follow_catalog(record.now),
@@ -369,7 +369,7 @@ impl<'a> Jobs<'a> {
         if let Some(crontab) = self.pending.take() {
             self.apply(crontab, server_now);
         }
-        for (name, listing) in self.register.take_listings() {
+        for (name, listing) in self.catalog_sync.take_listings() {
             if let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.listing != listing) {
                 (slot.listing, slot.is_changed) = (listing, true);
             }
@@ -408,16 +408,17 @@ impl<'a> Jobs<'a> {
 
     fn start(&self, name: &str, mut slot: Slot, leadership: Leadership, work: Work) -> Slot {
         let (Ok(_guard), Some(job)) = (leadership.hold_release(), &slot.job) else { return slot };
-        let (invocation, notify, keepers) =
-            (self.invocation(job), self.options.notify.clone(), Arc::clone(&self.keepers));
+        let (invocation, notify, reaper) =
+            (self.invocation(job), self.options.notify.clone(), Arc::clone(&self.reaper));
         let (owned_name, events, (relay, signals)) =
             (name.to_owned(), self.events.clone(), Signals::relayed());
         let background = invocation.background.clone();
         // The scheduler follows only once the thread exists, or a failure would lose it.
-        let (hand_in, handed) = crossbeam_channel::bounded::<Box<Scheduler>>(1);
+        let (hand_in, handed) = crossbeam_channel::bounded::<Box<ScheduledJob>>(1);
         let perform = move || {
             let Ok(mut scheduler) = handed.recv() else { return };
-            let job = Job::new((&invocation, notify.as_deref()), &keepers, &signals, scheduler.log.clone());
+            let job =
+                Executor::new((&invocation, notify.as_deref()), &reaper, &signals, scheduler.log.clone());
             let refusal =
                 match scheduler.perform(work, &Term { leadership, holder: Holder::Shard { _guard } }, &job) {
                     Err(EarlyExit::Error(CliError::Runtime(error))) => Some(error),
@@ -438,10 +439,10 @@ impl<'a> Jobs<'a> {
         slot
     }
 
-    fn line(&self, job: &CronJob, listing: &Listing) -> Line {
+    fn line(&self, job: &CronJob, listing: &Listing) -> Definition {
         let digest =
             (!self.options.commands_differ).then(|| command_digest(&[job.shell(), "-c", &job.command]));
-        Line {
+        Definition {
             timetable: job.timetable.clone(),
             digest: digest.unwrap_or_default(),
             listing: listing.clone(),
