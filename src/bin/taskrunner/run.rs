@@ -26,6 +26,7 @@ mod keeper;
 mod launch;
 mod link;
 mod modes;
+mod notifier;
 mod planner;
 mod processes;
 mod protocol;
@@ -57,6 +58,7 @@ use self::signals::Signals;
 use crate::args::RunOptions;
 use crate::http::BoundAddress;
 use crate::output::{io_error, report};
+use crate::timetable::Timetable;
 
 pub(crate) fn run(options: &RunOptions) -> ExitCode {
     contend(options).map_or_else(EarlyExit::exit, Ending::exit)
@@ -65,69 +67,63 @@ pub(crate) fn run(options: &RunOptions) -> ExitCode {
 /// Returns how the last run ended.
 fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
     // Every option is checked before Redis is contacted.
-    let (store, group) = (options.target.store()?, options.target.group.as_str());
+    let store = options.target.store()?;
+    let group = options.target.group.as_str();
     let builder = options.builder(store.clone());
     builder.validate()?;
-    let schedule = options.schedule.parse()?;
+    let timetable = options.schedule.parse()?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
+
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let invocation = invocation(options);
-    let job = Executor::new(
-        (&invocation, options.notify.as_deref()),
-        &reaper,
-        &signals,
-        RunLog::open(&store, group)?,
-    );
+    let log = RunLog::open(&store, group)?;
+    let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
 
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;
     let candidate = Candidate::start(builder, options, &signals)?;
     let _http = address.map(|it| it.serve(candidate.elector(), Some(log_for_metrics))).transpose()?;
-    let result = match schedule {
+
+    let result = match timetable {
         Some(timetable) => {
-            // The first run can be a day away.
-            if !is_program(&options.command[0], None) {
-                report("the command is not an executable file on this machine, so its runs will fail");
-            }
-            let digest = if options.schedule.commands_differ {
-                String::new()
-            } else {
-                command_digest(&options.command)
-            };
-            let line = Definition { timetable, digest, listing: Listing::default(), is_stopping: false };
-            scheduled::run(
-                &candidate,
-                &job,
-                ScheduledJob::new(line, String::new(), options.lease.ttl, job.log.clone()),
-                options.lease.wait,
-            )
+            let job = scheduled_job(options, timetable, executor.log.clone());
+            scheduled::run(&candidate, &executor, job, options.lease.wait)
         }
-        None if options.restart => restart::run(&candidate, &job, options),
-        None => once::run(&candidate, &job, options, period.as_ref()),
+        None if options.restart => restart::run(&candidate, &executor, options),
+        None => once::run(&candidate, &executor, options, period.as_ref()),
     };
     candidate.stop();
     result
 }
 
+fn scheduled_job(options: &RunOptions, timetable: Timetable, log: RunLog) -> ScheduledJob {
+    // The first run can be a day away.
+    if !is_program(&options.command[0], None) {
+        report("the command is not an executable file on this machine, so its runs will fail");
+    }
+
+    let digest =
+        if options.schedule.commands_differ { String::new() } else { command_digest(&options.command) };
+    let definition = Definition { timetable, digest, listing: Listing::default(), is_stopping: false };
+    ScheduledJob::new(definition, String::new(), options.lease.ttl, log)
+}
+
 fn invocation(options: &RunOptions) -> Invocation {
-    let RunOptions { command, timeout, finish, grace, linger, lease, .. } = options;
-    let (timeout, finish, grace, linger) = (*timeout, finish.unwrap_or_default(), *grace, *linger);
-    let (command, env, output_prefix) = (command.clone(), Vec::new(), options.capture.then(String::new));
-    Invocation {
-        command,
+    let invocation = Invocation {
+        command: options.command.clone(),
         background: None,
         detaches_last_command: false,
-        env,
+        env: Vec::new(),
         input: None,
-        output_prefix,
-        timeout,
-        finish,
+        output_prefix: options.capture.then(String::new),
+        timeout: options.timeout,
+        finish: options.finish.unwrap_or_default(),
         finish_by: None,
-        grace,
-        linger,
-        ttl: lease.ttl,
-    }
-    .with_env("TASKRUNNER_GROUP", &options.target.group)
+        grace: options.grace,
+        linger: options.linger,
+        ttl: options.lease.ttl,
+    };
+    invocation.with_env("TASKRUNNER_GROUP", &options.target.group)
 }

@@ -32,6 +32,12 @@ pub(super) struct ShellExit {
     pub(super) at: Duration,
 }
 
+/// When the processes get SIGTERM, and how long they then have until SIGKILL.
+pub(super) struct BackgroundLimit {
+    pub(super) stop_at: Duration,
+    pub(super) grace: Duration,
+}
+
 #[derive(Clone, Copy)]
 struct NextRun {
     due: Duration,
@@ -40,7 +46,7 @@ struct NextRun {
 }
 
 impl Background {
-    /// Notes the first due time after `done_until`.
+    /// Makes the processes end at the first due time after `done_until`.
     pub(super) fn make_way_for(&self, schedule: &Schedule, done_until: SystemTime, server_now: SystemTime) {
         *self.next_run() = schedule.next_after(done_until).map(|due| {
             let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
@@ -51,9 +57,11 @@ impl Background {
         });
     }
 
-    /// An operator has asked for a run.
+    /// Makes the processes end now, because an operator has asked for a run.
     pub(super) fn make_way_now(&self) {
-        self.next_run().iter_mut().for_each(|next| next.due = Duration::ZERO);
+        if let Some(next) = &mut *self.next_run() {
+            next.due = Duration::ZERO;
+        }
     }
 
     /// The failure of the command before the final `&`, once, if other processes have kept its run going for this long.
@@ -66,19 +74,23 @@ impl Background {
         self.has_notified.load(Ordering::Relaxed)
     }
 
-    /// When to stop the processes, and their grace period. `None` while the shell runs.
-    pub(super) fn deadline(&self, grace: Duration, is_job_moving: bool) -> Option<(Duration, Duration)> {
+    /// `None` while the shell runs. A job is moving if its term has ended, and its lease only waits for these processes.
+    pub(super) fn limit(&self, grace: Duration, is_job_moving: bool) -> Option<BackgroundLimit> {
         let exit = self.exit.get()?;
         let next = self.next_run().unwrap_or(NextRun { due: Duration::MAX, slack: Duration::MAX });
-        let (linger, grace) = (SHORT_LINGER.min(next.slack), grace.min(next.slack));
-        let needed_at = match exit.status.success() {
+        let linger = SHORT_LINGER.min(next.slack);
+        let grace = grace.min(next.slack);
+
+        let needed_at = if !exit.status.success() {
             // The retry and the notification are waiting.
-            false => exit.at,
+            exit.at
+        } else if is_job_moving {
             // Release before the due time, or the next leader counts it as missed.
-            true if is_job_moving => next.due.saturating_sub(grace + linger),
-            true => next.due,
+            next.due.saturating_sub(grace + linger)
+        } else {
+            next.due
         };
-        Some((needed_at.max(exit.at + linger), grace))
+        Some(BackgroundLimit { stop_at: needed_at.max(exit.at + linger), grace })
     }
 
     fn next_run(&self) -> MutexGuard<'_, Option<NextRun>> {

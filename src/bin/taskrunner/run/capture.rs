@@ -43,14 +43,19 @@ impl Capture {
     /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on, or dropped
     /// if nobody reads them. Without one the output may be data, so the command waits for its reader.
     pub(super) fn start(command: &mut Command, prefix: &str) -> io::Result<Self> {
-        let (tail, (running, ended)) = (Tail::default(), bounded(0));
+        let tail = Tail::default();
+        let (running, ended) = bounded(0);
+
         let pipe_to = |target: BorrowedFd<'_>, buffer: &'static LineBuffer| {
             let mut direct = match prefix {
                 "" => Some(File::from(target.try_clone_to_owned()?)),
                 _ => buffer.start(target).map(|()| None)?,
             };
             let (reader, writer) = io::pipe()?;
-            let (tail, prefix, running) = (Arc::clone(&tail), prefix.to_owned(), Sender::clone(&running));
+
+            let tail = Arc::clone(&tail);
+            let prefix = prefix.to_owned();
+            let running = Sender::clone(&running);
             thread::Builder::new().name("tr-output".to_owned()).spawn(move || {
                 copy(reader, &prefix, &tail, |piece| match &mut direct {
                     // A closed log must not fail the job.
@@ -63,6 +68,7 @@ impl Capture {
             })?;
             Ok::<_, io::Error>(writer)
         };
+
         command
             .stdout(pipe_to(io::stdout().as_fd(), &STDOUT)?)
             .stderr(pipe_to(io::stderr().as_fd(), &STDERR)?);

@@ -1,13 +1,15 @@
 //! `taskrunner cron`: the jobs of a crontab, each on one machine of the group.
 //!
-//! Each job is a shard, and has a [scheduled job](super::scheduled_job). The main thread plans for all of them ([job_table]), and a job
-//! gets a thread only while a command of its own runs. That thread holds the job's lease until it is done.
+//! Each job is a shard, and has a [`ScheduledJob`](super::scheduled_job::ScheduledJob) on every machine. The main thread
+//! plans for all of them in the [job_table]. A job gets a [thread](job_thread) only while a command of its own runs, and
+//! that thread holds the job's lease until the result is recorded.
 
 mod catalog_sync;
 mod check;
 mod crontab;
 mod file;
 mod job_table;
+mod job_thread;
 mod lint;
 mod local_zone;
 mod open_files;
@@ -19,12 +21,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded, select, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, select, unbounded};
 use signal_hook::consts::{SIGHUP, SIGTERM};
-use taskrunner::election::{ErrorKind, RunLog, Shards};
+use taskrunner::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
 
 use self::file::CrontabFile;
-use self::job_table::{JobEvent, JobTable};
+use self::job_table::JobTable;
+use self::job_thread::JobEvent;
 use super::capture::flush_output;
 use super::clock::now;
 use super::executor::describe_dropped;
@@ -43,79 +46,105 @@ const LOGIN_WAIT: Duration = Duration::from_secs(2);
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
-    let reaper =
-        Arc::new(Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?);
-    match options.group.as_deref().filter(|_| !options.check) {
-        Some(group) => serve(options, group, reaper).map(|signal| EarlyExit::Signal(signal).exit()),
-        None => check::print(&CrontabFile::new(options, reaper).load()?).map(|()| ExitCode::SUCCESS),
+    let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let reaper = Arc::new(reaper);
+
+    match &options.group {
+        Some(group) if !options.check => {
+            let signal = serve(options, group, reaper)?;
+            Ok(EarlyExit::Signal(signal).exit())
+        }
+        _ => {
+            let crontab = CrontabFile::new(options, reaper).load()?;
+            check::print(&crontab)?;
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 
-/// Returns the signal that has stopped it.
+/// Joins the group and runs the jobs. Returns the signal that has stopped it.
 fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32, CliError> {
     // A handler undoes `nohup`, under which no reload would arrive. It also keeps an early reload from ending this process.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| io_error("cannot listen for signals", &error))?;
+
     let mut file = CrontabFile::new(options, Arc::clone(&reaper));
     let crontab = file.load()?;
     let store = options.server.store()?;
     let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
+
     let (sender, events) = unbounded();
-    let (log, promotions) = (RunLog::open(&store, group)?, sender.clone());
-    // The callback only notifies: a run holds its lease with a guard.
-    let builder = options.shards(store.clone(), group).wait_for_callbacks(false);
-    let builder = builder.on_promote(move |name, leadership| {
-        _ = promotions.send(JobEvent::Promoted(name.to_owned(), leadership));
-    });
-    let shards = Arc::new(builder.start()?);
+    let log = RunLog::open(&store, group)?;
+    let shards = Arc::new(join_group(options.shards(store.clone(), group), sender.clone())?);
     let _http = match address {
         Some(address) => Some(address.serve_crontab(Arc::clone(&shards), RunLog::open(&store, group)?)?),
         None => None,
     };
-    let (mut jobs, count) = (JobTable::new(options, &shards, log, reaper, sender), crontab.jobs.len());
+
+    let job_count = crontab.jobs.len();
+    let mut jobs = JobTable::new(options, &shards, log, reaper, sender);
     jobs.load(crontab, Load::Start);
-    if let Err(error) = shards.wait_until_ready(LOGIN_WAIT)
-        && error.kind() == ErrorKind::Permanent
-    {
-        return Err(error.into());
-    }
-    report(&format!("scheduling {} in group {group:?}", counted(count, "job")));
+    check_login(&shards)?;
+    report(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
 
     let inbox = Inbox { events, signals };
-    let signal = loop {
-        let pause = jobs.advance();
-        match inbox.wait(&mut jobs, pause) {
-            Some(signal) if STOP_SIGNALS.contains(&signal) => break signal,
-            Some(SIGHUP) => reload(&mut file, &mut jobs),
-            _ => {}
-        }
-    };
-    drop(file);
+    let signal = run_until_stopped(&mut jobs, &inbox, file);
     stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
-    if let lines @ 1.. = flush_output() {
-        report(&describe_dropped(lines));
+
+    let dropped_lines = flush_output();
+    if dropped_lines > 0 {
+        report(&describe_dropped(dropped_lines));
     }
     Ok(signal)
 }
 
-struct Inbox {
-    events: Receiver<JobEvent>,
-    signals: Signals,
+/// Starts the elections. The callback only notifies the main thread: a run holds its lease with a guard.
+fn join_group(builder: ShardsBuilder, events: Sender<JobEvent>) -> Result<Shards, Error> {
+    builder
+        .wait_for_callbacks(false)
+        .on_promote(move |name, leadership| {
+            // The main thread may have stopped listening.
+            events.send(JobEvent::Promoted { name: name.to_owned(), leadership }).ok();
+        })
+        .start()
 }
 
-impl Inbox {
-    /// Waits for events, which go to the jobs, or for a signal.
-    fn wait(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
-        select! {
-            recv(self.events) -> event => event.into_iter().chain(self.events.try_iter()).for_each(|it| jobs.handle(it)),
-            recv(self.signals.incoming) -> signal => return Some(self.signals.note(signal)),
-            default(limit) => {}
-        }
-        None
+/// Fails if Redis refuses this machine. An unreachable Redis may return, so that is no error.
+fn check_login(shards: &Shards) -> Result<(), Error> {
+    match shards.wait_until_ready(LOGIN_WAIT) {
+        Err(error) if error.kind() == ErrorKind::Permanent => Err(error),
+        _ => Ok(()),
     }
 }
 
+/// The main loop. Returns the stop signal.
+fn run_until_stopped(jobs: &mut JobTable<'_>, inbox: &Inbox, mut file: CrontabFile<'_>) -> i32 {
+    loop {
+        let pause = jobs.advance();
+        match inbox.wait(jobs, pause) {
+            Some(signal) if STOP_SIGNALS.contains(&signal) => return signal,
+            Some(SIGHUP) => reload(&mut file, jobs),
+            _ => {}
+        }
+    }
+}
+
+fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
+    match file.load() {
+        Ok(crontab) => {
+            let job_count = crontab.jobs.len();
+            jobs.load(crontab, Load::Reload);
+            report(&format!("reloaded; scheduling {}", counted(job_count, "job")));
+        }
+        Err(CliError::Usage(error) | CliError::Runtime(error)) => {
+            report(&format!("not reloaded, so the old jobs go on: {error}"));
+        }
+        Err(CliError::Status(_)) => {}
+    }
+}
+
+/// Ends the runs and releases the leases. SIGTERM lets the runs finish, and any other or further signal interrupts them.
 fn stop(
     shards: &Arc<Shards>,
     jobs: &mut JobTable<'_>,
@@ -123,47 +152,79 @@ fn stop(
     signal: i32,
     finish: Duration,
 ) -> Result<(), CliError> {
-    let (finish_by, is_stop) = (now().saturating_add(finish), |signal: &i32| STOP_SIGNALS.contains(signal));
-    let mut interrupt: Option<i32> = Some(signal).filter(|it| *it != SIGTERM);
-    if interrupt.is_none() {
-        // All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
-        jobs.finish();
-        jobs.offer_all(finish_by);
-        while interrupt.is_none() && now() < finish_by && jobs.running().any(|is_finishing| is_finishing) {
-            let pause = jobs.advance().min(finish_by.saturating_sub(now()));
-            interrupt = inbox.wait(jobs, pause).filter(is_stop);
-        }
-        // The runs that began meanwhile get the rest of the time, and none begins after this.
-        jobs.finish();
-    }
+    let mut interrupt = if signal == SIGTERM { let_runs_finish(jobs, inbox, finish) } else { Some(signal) };
 
-    // Idle jobs are released at once, and the others when their threads let go of them.
-    let (stopping, (done, stopped)) = (Arc::clone(shards), bounded(1));
-    let stop =
-        thread::Builder::new().name("tr-stop".to_owned()).spawn(move || _ = done.send(stopping.stop()));
-    stop.map_err(|error| io_error("cannot start a thread", &error))?;
-    while jobs.running().next().is_some() {
-        interrupt.into_iter().for_each(|signal| jobs.signal(signal));
-        interrupt = inbox.wait(jobs, Duration::MAX).filter(is_stop);
+    let released = start_releasing(Arc::clone(shards))?;
+    while jobs.running_count() > 0 {
+        if let Some(signal) = interrupt {
+            jobs.signal_runs(signal);
+        }
+        interrupt = inbox.wait_for_stop(jobs, Duration::MAX);
     }
-    jobs.leave();
-    match stopped.recv_timeout(RELEASE_LIMIT) {
-        Ok(result) => result.unwrap_or_else(|error| report(&error.to_string())),
+    jobs.record_stop();
+
+    match released.recv_timeout(RELEASE_LIMIT) {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => report(&error.to_string()),
         Err(_) => report("some leases could not be released, and will expire"),
     }
     Ok(())
 }
 
-fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
-    match file.load() {
-        Ok(crontab) => {
-            let count = crontab.jobs.len();
-            jobs.load(crontab, Load::Reload);
-            report(&format!("reloaded; scheduling {}", counted(count, "job")));
+/// Waits for the runs in progress, for at most `finish`. Returns a stop signal that has ended the wait.
+///
+/// All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
+fn let_runs_finish(jobs: &mut JobTable<'_>, inbox: &Inbox, finish: Duration) -> Option<i32> {
+    let finish_by = now().saturating_add(finish);
+    jobs.ask_runs_to_finish();
+    jobs.offer_all(finish_by);
+
+    let mut interrupt = None;
+    while interrupt.is_none() && now() < finish_by && jobs.has_finishing_run() {
+        let pause = jobs.advance().min(finish_by.saturating_sub(now()));
+        interrupt = inbox.wait_for_stop(jobs, pause);
+    }
+
+    // The runs that began meanwhile get the rest of the time, and none begins after this.
+    jobs.ask_runs_to_finish();
+    interrupt
+}
+
+/// Stops the elections on another thread. Idle jobs are released at once, and the others when their threads end.
+fn start_releasing(shards: Arc<Shards>) -> Result<Receiver<Result<(), Error>>, CliError> {
+    let (sender, released) = bounded(1);
+    let release = move || {
+        // The main thread may have timed out.
+        sender.send(shards.stop()).ok();
+    };
+    let spawned = thread::Builder::new().name("tr-stop".to_owned()).spawn(release);
+    spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    Ok(released)
+}
+
+/// Everything that wakes the main thread.
+struct Inbox {
+    events: Receiver<JobEvent>,
+    signals: Signals,
+}
+
+impl Inbox {
+    /// Waits for events, which it passes to the jobs, or for a signal, which it returns.
+    fn wait(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
+        select! {
+            recv(self.events) -> first => {
+                for event in first.into_iter().chain(self.events.try_iter()) {
+                    jobs.handle(event);
+                }
+                None
+            }
+            recv(self.signals.incoming) -> signal => Some(self.signals.note(signal)),
+            default(limit) => None,
         }
-        Err(CliError::Usage(error) | CliError::Runtime(error)) => {
-            report(&format!("not reloaded, so the old jobs go on: {error}"));
-        }
-        Err(CliError::Status(_)) => {}
+    }
+
+    /// Like [`wait`](Self::wait), but returns only stop signals.
+    fn wait_for_stop(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
+        self.wait(jobs, limit).filter(|signal| STOP_SIGNALS.contains(signal))
     }
 }

@@ -1,25 +1,22 @@
-//! The command together with its record in Redis, and with the command that tells somebody of a failure.
+//! Executes a job's command once, and turns its ending into a result for the history.
 
 use std::cell::RefCell;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, never};
 use taskrunner::cli::{EndedRun, JobChange};
-use taskrunner::election::{RunLog, RunOutcome, RunRecord};
+use taskrunner::election::{Error, RunLog, RunOutcome, RunRecord};
 
 use super::exit::{EarlyExit, Ending};
 use super::invocation::{Invocation, SharedInput};
+use super::notifier::Notifier;
 use super::planner::RunResult;
 use super::reaper::Reaper;
 use super::signals::Signals;
-use super::supervisor::{SupervisedRun, Supervisor};
+use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
-use crate::lines::rfc3339;
 use crate::output::{CliError, io_error, report, report_repeated};
 use crate::text::counted;
-
-const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Executor<'a> {
     pub(super) signals: &'a Signals,
@@ -30,37 +27,62 @@ pub(crate) struct Executor<'a> {
     input: RefCell<SharedInput>,
 }
 
-pub(super) struct Notifier<'a> {
-    /// For the shell.
-    line: Option<&'a str>,
-    invocation: &'a Invocation,
-    reaper: &'a Reaper,
-}
-
 impl<'a> Executor<'a> {
+    /// `notify` is the shell command of `--notify`.
     pub(crate) fn new(
-        (invocation, notify): (&'a Invocation, Option<&'a str>),
+        invocation: &'a Invocation,
+        notify: Option<&'a str>,
         reaper: &'a Reaper,
         signals: &'a Signals,
         log: RunLog,
     ) -> Self {
-        let notifier = Notifier { line: notify, invocation, reaper };
+        let notifier = Notifier { command: notify, job: invocation, reaper };
         Self { signals, log, invocation, notifier, reaper, input: RefCell::new(SharedInput::Unused) }
     }
 
-    /// Runs the command once. Nothing depends on its record, so it runs even if that cannot be written.
-    pub(super) fn run(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
-        self.run_then(term, |_| {})
+    /// Runs the command to its end, and leaves the record to the caller. A message on `aborts` stops it.
+    pub(super) fn execute(
+        &self,
+        term: &Term<'_>,
+        due: Option<SystemTime>,
+        aborts: Receiver<()>,
+    ) -> Result<(Ending, RunResult), CliError> {
+        let invocation = self.invocation.clone().with_due(due);
+        let on_demotion = match term.holder {
+            Holder::Elector(..) => OnDemotion::Stop,
+            Holder::Shard { .. } => OnDemotion::Continue,
+        };
+        let supervisor = Supervisor {
+            reaper: self.reaper,
+            signals: self.signals,
+            invocation: &invocation,
+            aborts,
+            on_demotion,
+        };
+
+        let run = supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
+        Ok((run.ending, self.result_of(run, due)))
     }
 
-    /// Like [`run`](Self::run), and calls `on_end` before it records the result.
-    pub(super) fn run_then(&self, term: &Term<'_>, on_end: impl FnOnce(Ending)) -> Result<Ending, EarlyExit> {
+    /// For a command without a schedule: executes it, records the run and notifies. It runs even without a record.
+    pub(super) fn run_unscheduled(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
+        self.run_unscheduled_then(term, |_| {})
+    }
+
+    /// Like [`run_unscheduled`](Self::run_unscheduled), and calls `on_end` before it records the result.
+    pub(super) fn run_unscheduled_then(
+        &self,
+        term: &Term<'_>,
+        on_end: impl FnOnce(Ending),
+    ) -> Result<Ending, EarlyExit> {
         self.signals.check()?;
         let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
+
         let (ending, result) = self.execute(term, None, never())?;
         on_end(ending);
+
         if let Ok(record) = record {
-            self.finish(term, &record, &result);
+            self.record_end(term, &record, &result);
         }
         if ending.is_failure() {
             self.notifier.notify(term, &result);
@@ -68,90 +90,51 @@ impl<'a> Executor<'a> {
         Ok(ending)
     }
 
-    /// A scheduled run reads its input from the start.
-    pub(super) fn rewind_input(&self) {
-        if self.invocation.input.is_none() {
-            self.input.borrow_mut().rewind().into_iter().for_each(report);
-        }
-    }
-
-    /// Runs the command once, and leaves the record to the caller.
-    pub(super) fn execute(
-        &self,
-        term: &Term<'_>,
-        due: Option<SystemTime>,
-        aborts: Receiver<()>,
-    ) -> Result<(Ending, RunResult), CliError> {
-        let invocation = &due.into_iter().fold(self.invocation.clone(), with_due);
-        let ends_with_term = matches!(term.holder, Holder::Elector(..));
-        let supervisor =
-            Supervisor { reaper: self.reaper, signals: self.signals, invocation, aborts, ends_with_term };
-        let SupervisedRun { ending, output, leftovers } =
-            supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
-        let outcome = ending.outcome();
-        let mut detail = ending.to_string();
-        if let (Ending::Lingered(_), Some(_)) = (ending, &invocation.background) {
-            // The keeper may have been killed before it could name them.
-            detail = format!("{detail}: {}", leftovers.as_deref().unwrap_or("names unknown"));
-        }
-        if output.dropped_lines > 0 {
-            let loss = describe_dropped(output.dropped_lines);
-            report(&format!("{}{loss}", invocation.output_prefix.as_deref().unwrap_or_default()));
-            detail = format!("{detail}; {loss}");
-        }
-        let output = if matches!(outcome, RunOutcome::Failed | RunOutcome::TimedOut) {
-            output.into_text()
-        } else {
-            String::new()
-        };
-        Ok((ending, RunResult { due, outcome, detail, output }))
-    }
-
-    /// Records the result of a run that completes no due time.
-    pub(super) fn finish(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
+    /// Makes one attempt to record the result of a run that completes no due time.
+    pub(super) fn record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
+        if term.lease_remaining().is_zero() {
+            return;
+        }
+
         let change = JobChange { ended: Some(ended_run(record, result)), ..JobChange::default() };
-        if !term.lease_remaining().is_zero()
-            && let Err(error) = self.log.change(record.token, &change)
-        {
+        if let Err(error) = self.log.change(record.token, &change) {
             report_unrecorded(&error);
         }
     }
-}
 
-impl Notifier<'_> {
-    /// Runs the user's notification, if any. What it is told never becomes part of its command line.
-    pub(super) fn notify(&self, term: &Term<'_>, result: &RunResult) {
-        let Some(line) = self.line else { return };
-        let invocation = Invocation {
-            command: ["/bin/sh", "-c", line].map(Into::into).into(),
-            input: Some(result.output.as_str().into()),
-            timeout: Some(NOTIFY_LIMIT),
-            background: self.invocation.background.as_ref().map(|_| Arc::default()),
-            detaches_last_command: false,
-            ..self.invocation.clone()
+    /// Lets a scheduled run read this process's standard input from the start.
+    pub(super) fn rewind_input(&self) {
+        if self.invocation.input.is_none()
+            && let Some(warning) = self.input.borrow_mut().rewind()
+        {
+            report(warning);
+        }
+    }
+
+    /// Describes a run for the history, and reports any output that was lost.
+    fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
+        let mut detail = run.ending.to_string();
+        if matches!(run.ending, Ending::Lingered(_)) && self.invocation.background.is_some() {
+            // The keeper may have been killed before it could name them.
+            detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
+        }
+        if run.output.dropped_lines > 0 {
+            let loss = describe_dropped(run.output.dropped_lines);
+            report(&format!("{}{loss}", self.invocation.message_prefix()));
+            detail = format!("{detail}; {loss}");
+        }
+
+        let outcome = run.ending.outcome();
+        let output = match outcome {
+            RunOutcome::Failed | RunOutcome::TimedOut => run.output.into_text(),
+            _ => String::new(),
         };
-        let invocation = result.due.into_iter().fold(invocation, with_due);
-        let status = if result.outcome == RunOutcome::Running { "hung" } else { result.outcome.as_str() };
-        let invocation = invocation.with_env("TASKRUNNER_STATUS", status);
-        let invocation = &invocation.with_env("TASKRUNNER_DETAIL", &result.detail);
-        // A stop does not cut it short.
-        let (_sender, signals) = &Signals::relayed();
-        let supervisor =
-            Supervisor { reaper: self.reaper, signals, invocation, aborts: never(), ends_with_term: false };
-        let failure = match supervisor.run(term).map(|run| run.ending) {
-            Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return,
-            Ok(Ending::TimedOut(limit)) => format!("it took more than {limit:?}"),
-            Ok(ending) => ending.to_string(),
-            Err(error) => error.to_string(),
-        };
-        report(&format!(
-            "{}the --notify command failed: {failure}",
-            self.invocation.output_prefix.as_deref().unwrap_or("")
-        ));
+        RunResult { due, outcome, detail, output }
     }
 }
 
+/// A result as the run log takes it.
 pub(super) fn ended_run<'a>(run: &'a RunRecord, result: &'a RunResult) -> EndedRun<'a> {
     EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output, at: None }
 }
@@ -160,11 +143,7 @@ pub(super) fn describe_dropped(lines: usize) -> String {
     format!("dropped {} of output that nobody read in time", counted(lines, "line"))
 }
 
-fn with_due(invocation: Invocation, due: SystemTime) -> Invocation {
-    invocation.with_env("TASKRUNNER_DUE", rfc3339(due))
-}
-
-fn report_unrecorded(error: &taskrunner::election::Error) {
+fn report_unrecorded(error: &Error) {
     let what = "the history will not show this run's result";
     report_repeated(what, &format!("{what}: {error}"));
 }

@@ -7,12 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
 use sha1::{Digest, Sha1};
 
 use super::background::Background;
+use crate::lines::rfc3339;
 
 #[derive(Clone)]
 pub(crate) struct Invocation {
@@ -41,6 +42,19 @@ impl Invocation {
     pub(crate) fn with_env(mut self, name: &str, value: impl Into<String>) -> Self {
         self.env.push((name.to_owned(), Some(value.into())));
         self
+    }
+
+    /// Passes a scheduled run its due time.
+    pub(super) fn with_due(self, due: Option<SystemTime>) -> Self {
+        match due {
+            Some(due) => self.with_env("TASKRUNNER_DUE", rfc3339(due)),
+            None => self,
+        }
+    }
+
+    /// The start of messages about this command, which names a crontab's job.
+    pub(super) fn message_prefix(&self) -> &str {
+        self.output_prefix.as_deref().unwrap_or_default()
     }
 
     /// A pipe from which the command can read its input.

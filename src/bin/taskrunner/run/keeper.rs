@@ -45,6 +45,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
     processes::adopt_orphans()?;
     // Registered first, so that it is set by the time the signal wakes this process.
     let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
+
     // This process shares the command's group, so it must survive the signals sent there. They only wake it.
     let (signals, wake) = UnixStream::pair()?;
     signals.set_nonblocking(true)?;
@@ -52,10 +53,12 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         pipe::register(signal, wake.try_clone()?)?;
     }
     let timer = Timer::new()?;
+
     let deadline = Duration::from_nanos(options.until);
     if now() + options.warning >= deadline {
         return Ok(Report::TooLate);
     }
+
     let mut keeper = Keeper {
         options,
         supervisor,
@@ -113,6 +116,13 @@ enum Stage {
     Killing,
 }
 
+/// What the keeper's loop does after a step.
+enum Next {
+    SleepUntil(Duration),
+    /// The stage has changed, so another step may be due.
+    NewStage,
+}
+
 impl Keeper<'_> {
     fn run(&mut self) -> io::Result<()> {
         while self.reap()? {
@@ -120,57 +130,82 @@ impl Keeper<'_> {
             for order in self.supervisor.receive() {
                 self.obey(order);
             }
-            if let Some(wake_at) = self.advance() {
+            if let Next::SleepUntil(wake_at) = self.advance() {
                 self.sleep(wake_at)?;
             }
         }
         Ok(())
     }
 
-    /// Does what is due. Returns when to wake up, or `None` after entering a new stage.
-    fn advance(&mut self) -> Option<Duration> {
-        let (now, warn_at) = (now(), self.deadline - self.options.warning);
+    /// Does what is due in the present stage.
+    fn advance(&mut self) -> Next {
+        let now = now();
         match self.stage {
-            Stage::Running | Stage::Lingering { .. } if now >= warn_at => self.stop_once(Cause::Deadline),
-            Stage::Running if !self.has_terminal => return Some(warn_at),
-            Stage::Running => {
-                let descendants = processes::below_this_one(&[]);
-                if !descendants.into_iter().filter_map(processes::suspended_by).any(is_from_terminal) {
-                    return Some(warn_at.min(now + TERMINAL_CHECK));
-                }
-                self.stop_once(Cause::Terminal);
+            Stage::Running | Stage::Lingering { .. } if now >= self.warn_at() => {
+                self.stop_once(Cause::Deadline);
+                Next::NewStage
             }
-            Stage::Lingering { until } if now < until => return Some(until.min(warn_at)),
-            Stage::Lingering { .. }
-                if self.options.waits_for_background && processes::has_background(self.waiting_shell) =>
-            {
-                self.stage = Stage::Lingering { until: now + self.options.linger };
-            }
-            Stage::Lingering { .. } => self.stop_once(Cause::Linger),
-            Stage::Stopping { until } if now < until.min(self.deadline) => {
-                // A shell runs its trap only after its child has ended, and that child may be in another group.
-                let last_quarter =
-                    (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
-                if now < last_quarter {
-                    return Some(last_quarter);
-                }
-                self.terminate_the_rest();
-                return Some(until.min(self.deadline));
-            }
-            Stage::Stopping { until } => {
-                let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-                self.supervisor.print(&format!(
-                    "killing {}, still running {when}",
-                    processes::describe_all(self.waiting_shell)
-                ));
-                self.stage = Stage::Killing;
-            }
+            Stage::Running => self.advance_running(now),
+            Stage::Lingering { until } => self.advance_lingering(now, until),
+            Stage::Stopping { until } => self.advance_stopping(now, until),
             Stage::Killing => {
                 kill_all();
-                return Some(now + KILL_INTERVAL);
+                Next::SleepUntil(now + KILL_INTERVAL)
             }
         }
-        None
+    }
+
+    /// When the command gets SIGTERM, unless a renewal arrives.
+    fn warn_at(&self) -> Duration {
+        self.deadline - self.options.warning
+    }
+
+    /// Stops the command if one of its processes waits for the terminal, since it would wait for ever.
+    fn advance_running(&mut self, now: Duration) -> Next {
+        if !self.has_terminal {
+            return Next::SleepUntil(self.warn_at());
+        }
+
+        let descendants = processes::below_this_one(&[]);
+        if descendants.into_iter().filter_map(processes::suspended_by).any(is_from_terminal) {
+            self.stop_once(Cause::Terminal);
+            return Next::NewStage;
+        }
+        Next::SleepUntil(self.warn_at().min(now + TERMINAL_CHECK))
+    }
+
+    /// Stops the leftover processes after `--linger`. A crontab's background work goes on until the supervisor stops it.
+    fn advance_lingering(&mut self, now: Duration, until: Duration) -> Next {
+        if now < until {
+            return Next::SleepUntil(until.min(self.warn_at()));
+        }
+
+        if self.options.waits_for_background && processes::has_background(self.waiting_shell) {
+            self.stage = Stage::Lingering { until: now + self.options.linger };
+        } else {
+            self.stop_once(Cause::Linger);
+        }
+        Next::NewStage
+    }
+
+    /// Waits for the end of the grace period or the lease's deadline, and then starts to kill.
+    fn advance_stopping(&mut self, now: Duration, until: Duration) -> Next {
+        let kill_at = until.min(self.deadline);
+        if now >= kill_at {
+            let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
+            let names = processes::describe_all(self.waiting_shell);
+            self.supervisor.print(&format!("killing {names}, still running {when}"));
+            self.stage = Stage::Killing;
+            return Next::NewStage;
+        }
+
+        // A shell runs its trap only after its child has ended, and that child may be in another group.
+        let last_quarter = (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
+        if now < last_quarter {
+            return Next::SleepUntil(last_quarter);
+        }
+        self.terminate_the_rest();
+        Next::SleepUntil(kill_at)
     }
 
     /// Notes which processes have ended. Returns whether any are left.
@@ -201,9 +236,8 @@ impl Keeper<'_> {
                     signal_name(signal).unwrap_or("a signal"),
                 )),
                 Children::Alive => {
-                    if let (true, Stage::Lingering { .. }, Some(status)) =
-                        (was_running, self.stage, self.status)
-                    {
+                    let has_begun_lingering = was_running && matches!(self.stage, Stage::Lingering { .. });
+                    if has_begun_lingering && let Some(status) = self.status {
                         self.supervisor.send(&Message::Exited(status));
                     }
                     return Ok(true);
@@ -266,8 +300,10 @@ impl Keeper<'_> {
             self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
-            (self.stage, self.cause) = (Stage::Stopping { until: now() + self.options.grace }, cause);
+            self.stage = Stage::Stopping { until: now() + self.options.grace };
+            self.cause = cause;
         }
+
         self.signal_group(getpgrp(), signal);
         if self.status.is_some() {
             self.terminate_the_rest();
@@ -286,17 +322,22 @@ impl Keeper<'_> {
     /// Sends SIGTERM to the processes that no stop signal has reached.
     fn terminate_the_rest(&mut self) {
         let mut rest = processes::below_this_one(&[]);
-        rest.retain(|pid| {
-            // A shell's background jobs ignore SIGINT and SIGQUIT.
-            let (group, is_ignored) = (getpgid(Some(*pid)), processes::ignored_signals(*pid));
-            !self.terminated.contains(pid)
-                && !self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
-        });
+        rest.retain(|pid| !self.has_reached(*pid));
+
         processes::signal_all(&rest, Signal::TERM);
         processes::signal_all(&rest, Signal::CONT);
         self.terminated.extend(rest);
     }
 
+    /// Whether this process has got a stop signal that it does not ignore. A shell's background jobs ignore SIGINT and SIGQUIT.
+    fn has_reached(&self, pid: Pid) -> bool {
+        let group = getpgid(Some(pid));
+        let is_ignored = processes::ignored_signals(pid);
+        self.terminated.contains(&pid)
+            || self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
+    }
+
+    /// Sleeps until then, or until a signal or an order arrives.
     fn sleep(&mut self, until: Duration) -> io::Result<()> {
         let limit = self.timer.set(until)?;
         let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file()];
@@ -306,7 +347,8 @@ impl Keeper<'_> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // What is read here has done its work by waking this process.
+
+        // These bytes only serve to wake this process.
         while matches!((&self.signals).read(&mut [0; 64]), Ok(1..)) {}
         Ok(())
     }

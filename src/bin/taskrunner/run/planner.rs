@@ -3,6 +3,9 @@
 //! Each event is a method of [`Planner`] that takes the job's [`Record`], which has the time, and returns a [`Decision`].
 //! Every due time ends in the history as a run or as skipped. It is marked as done in the write that records that, so the
 //! next leader repeats a run that has no result.
+//!
+//! [leading] decides between runs, with [progress] choosing the due time. [running] decides from a run's start to its result,
+//! and [standby] while another machine has the job. [catalog], [edition] and [evidence] concern a whole crontab.
 
 mod catalog;
 mod edition;
@@ -19,6 +22,7 @@ mod tests;
 pub(super) use self::catalog::{Catalog, Listing};
 pub(super) use self::edition::{Load, LoadedFile};
 pub(super) use self::evidence::{Evidence, FailuresElsewhere, failing_since};
-pub(super) use self::leading::{NextStep, Work};
-pub(super) use self::record::{Change, Record, Write};
-pub(super) use self::state::{Decision, Definition, DueRun, POLL_INTERVAL, Planner, RunResult};
+pub(super) use self::leading::{HandOver, NextStep, Work};
+pub(super) use self::record::{Change, Record, Run, Write};
+pub(super) use self::running::Start;
+pub(super) use self::state::{Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult};

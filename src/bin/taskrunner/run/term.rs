@@ -5,6 +5,7 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 use taskrunner::election::{Elector, Error, Leadership, Operation, Reason, ReleaseGuard};
 
+use super::clock::now;
 use crate::output::report;
 
 /// A demotion is published right after the term ends, but a busy machine may run other threads in between.
@@ -27,6 +28,11 @@ impl Term<'_> {
     /// How long no other instance can lead. This outlasts a demotion, since renewals go on during the grace period.
     pub(super) fn lease_remaining(&self) -> Duration {
         self.leadership.lease_remaining()
+    }
+
+    /// When [`lease_remaining`](Self::lease_remaining) runs out. The clock is read first, so this is never too late.
+    pub(super) fn lease_deadline(&self) -> Duration {
+        now() + self.lease_remaining()
     }
 
     /// Why the term has ended. Call it once.

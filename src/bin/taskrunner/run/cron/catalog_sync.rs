@@ -40,17 +40,21 @@ pub(super) struct CatalogSync<'a> {
 
 impl<'a> CatalogSync<'a> {
     pub(super) fn new(log: RunLog, shards: &'a Shards) -> Self {
-        let (lines, digest, loaded_at, catalog, is_catalog_new, to_retire, disagrees) = Default::default();
-        let file = LoadedFile { lines, digest, changed_at: SystemTime::UNIX_EPOCH, load: None };
+        let file = LoadedFile {
+            lines: Vec::new(),
+            digest: String::new(),
+            changed_at: SystemTime::UNIX_EPOCH,
+            load: None,
+        };
         Self {
             log,
             shards,
             file,
-            loaded_at,
-            catalog,
-            is_catalog_new,
-            to_retire,
-            disagrees,
+            loaded_at: None,
+            catalog: None,
+            is_catalog_new: false,
+            to_retire: VecDeque::new(),
+            disagrees: false,
             is_replaced: false,
             had_newest: false,
             has_run_beside_newest: false,

@@ -24,7 +24,7 @@ pub(crate) fn run(
             period.skip_if_done(executor.signals)?;
         }
         // The period is recorded first: that write waits out an outage, and the history's does not.
-        let ending = executor.run_then(&term, |ending| {
+        let ending = executor.run_unscheduled_then(&term, |ending| {
             let is_done = ending.outcome() == RunOutcome::Succeeded
                 || ending.is_failure() && options.on_failure == OnFailure::Skip;
             if let Some(period) = period.filter(|_| is_done)

@@ -26,7 +26,7 @@ pub(crate) fn run(
         let term = candidate.next_term(|| Ok(()))?;
         while term.leadership.is_valid() {
             let started = now();
-            let ending = executor.run(&term)?;
+            let ending = executor.run_unscheduled(&term)?;
             failed_starts.record(ending, now() - started);
             if let Ending::Stopped(_) = ending {
                 return Ok(ending);

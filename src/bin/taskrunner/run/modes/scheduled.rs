@@ -1,4 +1,4 @@
-//! `--cron` and `--every`: the leader follows the [scheduled job](crate::run::scheduled_job).
+//! `--cron` and `--every`: one [scheduled job](crate::run::scheduled_job), on the main thread.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use crate::run::executor::Executor;
 use crate::run::exit::{EarlyExit, Ending};
 use crate::run::planner::{NextStep, POLL_INTERVAL};
 use crate::run::scheduled_job::ScheduledJob;
+use crate::run::term::Term;
 
 /// `wait` is the longest that this machine stays out of the election after a failure.
 pub(crate) fn run(
@@ -17,32 +18,44 @@ pub(crate) fn run(
     wait: Duration,
 ) -> Result<Ending, EarlyExit> {
     loop {
-        let mut observe_at = Duration::ZERO;
-        let term = candidate.next_term(|| {
-            if now() >= observe_at {
-                let (mut standby, id) = (job.clone(), candidate.elector().id().to_owned());
-                (observe_at, job) =
-                    executor.signals.interruptible(move || (standby.observe(&id) + now(), standby))?;
-            }
-            Ok(())
-        })?;
+        let term = stand_by(candidate, executor, &mut job)?;
         while term.leadership.is_valid() {
             executor.signals.check()?;
             match job.plan(&term.leadership) {
-                NextStep::Sleep(time) => {
-                    _ = executor.signals.wait(term.leadership.lost(), time.min(POLL_INTERVAL))?;
+                NextStep::Sleep(pause) => {
+                    executor.signals.wait(term.leadership.lost(), pause.min(POLL_INTERVAL))?;
                 }
                 NextStep::Work(work) => {
                     if let Some(ending @ Ending::Stopped(_)) = job.perform(work, &term, executor)? {
                         return Ok(ending);
                     }
                 }
-                NextStep::HandOver { left, .. } => {
+                NextStep::HandOver(hand_over) => {
                     // A machine that is alone must be back in time for the next run.
-                    term.hand_over("a scheduled run has failed", wait.min(left / 4));
+                    term.hand_over("a scheduled run has failed", wait.min(hand_over.next_run_in / 4));
                     break;
                 }
             }
         }
     }
+}
+
+/// Follows the job's record until this machine leads.
+fn stand_by<'a>(
+    candidate: &'a Candidate<'_>,
+    executor: &Executor<'_>,
+    job: &mut ScheduledJob,
+) -> Result<Term<'a>, EarlyExit> {
+    let mut observe_at = Duration::ZERO;
+    candidate.next_term(|| {
+        if now() < observe_at {
+            return Ok(());
+        }
+
+        // A stop signal abandons the call, so that works on a copy.
+        let mut copy = job.clone();
+        let own_id = candidate.elector().id().to_owned();
+        (observe_at, *job) = executor.signals.interruptible(move || (copy.observe(&own_id) + now(), copy))?;
+        Ok(())
+    })
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use taskrunner::election::RunOutcome;
 
 use super::progress::{DueStep, Progress, SkipReason, TICK};
-use super::record::{Change, Record, Run, Write};
+use super::record::{Change, Record, Write};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use crate::lines::rfc3339;
@@ -15,17 +15,22 @@ pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
     Sleep(Duration),
     Work(Work),
-    /// Another machine should take over. The next run is due after `left`.
-    HandOver {
-        left: Duration,
-        is_retry: bool,
-    },
+    /// A run has failed here, so another machine should take over.
+    HandOver(HandOver),
 }
 
+/// A step that runs a command.
 pub(crate) enum Work {
     /// Without a due time, it is the run that an operator has asked for.
     Run(Option<DueRun>),
+    /// Run `--notify` for due times that were skipped.
     Notify(RunResult),
+}
+
+pub(crate) struct HandOver {
+    pub(crate) next_run_in: Duration,
+    /// Whether that next run retries the failed one.
+    pub(crate) is_retry: bool,
 }
 
 impl Planner {
@@ -34,7 +39,7 @@ impl Planner {
         self.term = TermState::default();
     }
 
-    /// The other names whose records [`lead`](Self::lead) needs.
+    /// The job's other names, whose records [`lead`](Self::lead) needs until it has declared the job.
     pub(crate) fn aliases(&self) -> &[String] {
         if self.term.is_declared { &[] } else { &self.definition.listing.aliases }
     }
@@ -43,13 +48,17 @@ impl Planner {
     pub(crate) fn lead(&mut self, record: &Record, aliases: &[Record]) -> Decision<NextStep> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
-        let next = self
-            .follow_rename(record, aliases, &mut effects)
-            .unwrap_or_else(|| self.follow_schedule(record, &mut effects));
+
+        let next = match self.follow_rename(record, aliases, &mut effects) {
+            Some(next) => next,
+            None => self.follow_schedule(record, &mut effects),
+        };
         Decision { effects, next }
     }
 
     /// Each name of a job has its own lease. The oldest of their terms has the job, and takes over the latest record.
+    ///
+    /// Returns `None` if this name has the job and the latest record already.
     fn follow_rename(
         &mut self,
         record: &Record,
@@ -57,71 +66,71 @@ impl Planner {
         effects: &mut Effects,
     ) -> Option<NextStep> {
         let aliases = self.definition.listing.aliases.iter().zip(aliases);
-        if let Some((name, _)) = aliases.clone().find(|(_, it)| it.term.is_some() && it.term < record.term) {
-            if !mem::replace(&mut self.term.has_waited, true) {
-                effects.messages.push(format!("waiting until no machine has this job under the name {name}, in its file or still running"));
+
+        let older_term = aliases.clone().find(|(_, alias)| alias.term.is_some() && alias.term < record.term);
+        if let Some((name, _)) = older_term {
+            if !self.term.has_waited {
+                self.term.has_waited = true;
+                effects.messages.push(format!(
+                    "waiting until no machine has this job under the name {name}, in its file or still running"
+                ));
             }
             return Some(NextStep::Sleep(POLL_INTERVAL));
         }
-        let later = aliases.filter(|(_, it)| it.schedule.is_some() && it.recency() >= record.recency());
-        let (name, _) = later.max_by_key(|(_, it)| it.recency())?;
+
+        let later =
+            aliases.filter(|(_, alias)| alias.schedule.is_some() && alias.recency() >= record.recency());
+        let (name, _) = later.max_by_key(|(_, alias)| alias.recency())?;
         effects.writes.push(Write::Adopt(name.clone()));
         effects.messages.push(format!("continuing the history of {name}"));
         Some(NextStep::Sleep(Duration::ZERO))
     }
 
+    /// Runs, skips or awaits the next due time. An operator's request starts a run when there is nothing else to do.
     fn follow_schedule(&mut self, record: &Record, effects: &mut Effects) -> NextStep {
-        let progress = self.recall(record, effects);
-        if !mem::replace(&mut self.term.is_declared, true) {
+        let progress = self.restore_progress(record, effects);
+        if !self.term.is_declared {
+            self.term.is_declared = true;
             effects.writes.push(Write::Declare);
         }
+
         let idle_since = *self.term.idle_since.get_or_insert(record.now);
-        let next = match progress.step(&self.definition.timetable, idle_since) {
-            _ if self.memory.pause.since.is_some() => NextStep::Sleep(Duration::MAX),
+        let is_paused = self.memory.pause.since.is_some();
+        let without_request = match progress.step(&self.definition.timetable, idle_since) {
+            _ if is_paused => NextStep::Sleep(Duration::MAX),
             DueStep::Run { due, done_until } => return self.attempt(record, due, done_until, effects),
             DueStep::Skip { first, done_until, reason } => {
-                let detail = reason.describe(&self.definition.timetable, first, done_until);
-                effects.messages.push(format!("skipping the runs missed since {}: {detail}", rfc3339(first)));
-                let change = Change { skipped: Some((first, detail.clone())), ..self.advance(done_until) };
-                effects.writes.push(Write::Progress(change));
-                // A pause or a removal can also end the retries of a failed run.
-                let is_loss = matches!(reason, SkipReason::Missed | SkipReason::TooLate)
-                    || progress.unfinished == Some(first);
-                let result = RunResult {
-                    due: Some(first),
-                    outcome: RunOutcome::Skipped,
-                    detail,
-                    output: String::new(),
-                };
-                return if is_loss {
-                    NextStep::Work(Work::Notify(result))
-                } else {
-                    NextStep::Sleep(Duration::ZERO)
-                };
+                return self.skip(&progress, first, done_until, reason, effects);
             }
             DueStep::Wait { done_until } => self.wait(record, done_until, effects),
         };
-        if record.is_run_requested { NextStep::Work(Work::Run(None)) } else { next }
+        if record.is_run_requested { NextStep::Work(Work::Run(None)) } else { without_request }
     }
 
-    /// The progress in the record. If Redis has lost that, what this machine knows takes its place.
-    fn recall(&mut self, record: &Record, effects: &mut Effects) -> Progress {
-        let mut progress = *self.memory.progress.get_or_insert_with(|| record.into());
-        let is_lost: bool = record.is_blank() || progress.is_ahead_of(record);
-        if let Some(done_until) = progress.done_until.filter(|_| is_lost) {
+    /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
+    fn restore_progress(&mut self, record: &Record, effects: &mut Effects) -> Progress {
+        let known = *self.memory.progress.get_or_insert_with(|| record.into());
+
+        let is_lost = record.is_blank() || known.is_ahead_of(record);
+        if is_lost && let Some(done_until) = known.done_until {
             let change =
-                Change { skipped: None, last_due: Some(done_until), next_due: Some(progress.announced) };
+                Change { skipped: None, last_due: Some(done_until), next_due: Some(known.announced) };
             effects.writes.push(Write::Progress(change));
             effects.messages.push(format!(
                 "Redis has lost the record or its latest changes; going on after {}, as this machine last knew it",
                 rfc3339(done_until)
             ));
         }
-        (progress.now, progress.resumed_at) = (record.now, self.memory.pause.resumed_at);
-        progress.listed_at = self.definition.listing.since;
-        progress
+
+        Progress {
+            now: record.now,
+            resumed_at: self.memory.pause.resumed_at,
+            listed_at: self.definition.listing.since,
+            ..known
+        }
     }
 
+    /// Starts the run of a due time, unless its retry has to wait or another machine should try it.
     fn attempt(
         &mut self,
         record: &Record,
@@ -130,32 +139,66 @@ impl Planner {
         effects: &mut Effects,
     ) -> NextStep {
         let timetable = &self.definition.timetable;
-        let is_failure = |run: &Run| matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut);
-        let failed_at = record
-            .last_run
-            .filter(|run| run.due == Some(due) && is_failure(run))
-            .and_then(|run| run.ended_at);
-        let retry_at = failed_at.map(|at| at.min(record.now) + timetable.retry_delay);
-        let retry_at = retry_at.filter(|at| *at > record.now && !record.is_run_requested);
-        let next = retry_at.or(Some(due));
-        if record.next_due != next {
-            effects.writes.push(Write::Progress(Change { next_due: Some(next), ..Change::default() }));
+        let failed_run = record.last_run.filter(|run| run.due == Some(due) && run.has_failed());
+        let failed_at = failed_run.and_then(|run| run.ended_at);
+        // An operator's request starts a pending retry at once.
+        let retry_at = failed_at
+            .map(|at| at.min(record.now) + timetable.retry_delay)
+            .filter(|at| *at > record.now && !record.is_run_requested);
+
+        let next_due = Some(retry_at.unwrap_or(due));
+        if record.next_due != next_due {
+            effects.writes.push(Write::Progress(Change { next_due: Some(next_due), ..Change::default() }));
         }
-        let delay = retry_at.map(|_| time_until(retry_at, record.now));
+
         if mem::take(&mut self.term.has_failed) {
-            let left = delay.unwrap_or_else(|| time_until(timetable.schedule.next_after(due), due));
-            return NextStep::HandOver { left, is_retry: failed_at.is_some() };
+            let next_run_in = match retry_at {
+                Some(_) => time_until(retry_at, record.now),
+                None => time_until(timetable.schedule.next_after(due), due),
+            };
+            return NextStep::HandOver(HandOver { next_run_in, is_retry: failed_at.is_some() });
         }
-        let earlier = record.history.iter().copied().filter(|run| run.due == Some(due));
-        let run = DueRun {
+        if retry_at.is_some() {
+            return NextStep::Sleep(time_until(retry_at, record.now) + TICK);
+        }
+
+        let earlier_runs = record.history.iter().filter(|run| run.due == Some(due));
+        let failures = earlier_runs.clone().filter(|run| run.has_failed()).count();
+        let abandoned = earlier_runs.filter(|run| run.outcome == RunOutcome::Abandoned).count();
+        NextStep::Work(Work::Run(Some(DueRun {
             due,
             done_until,
-            has_retry: earlier.clone().filter(is_failure).count() < timetable.retries as usize,
-            is_hopeless: earlier.filter(|run| run.outcome == RunOutcome::Abandoned).count() >= MAX_ABANDONED,
-        };
-        delay.map_or(NextStep::Work(Work::Run(Some(run))), |delay| NextStep::Sleep(delay + TICK))
+            has_retry: failures < timetable.retries as usize,
+            is_hopeless: abandoned >= MAX_ABANDONED,
+        })))
     }
 
+    /// Records the due times from `first` to `done_until` as skipped, and notifies if their work is lost.
+    fn skip(
+        &mut self,
+        progress: &Progress,
+        first: SystemTime,
+        done_until: SystemTime,
+        reason: SkipReason,
+        effects: &mut Effects,
+    ) -> NextStep {
+        let detail = reason.describe(&self.definition.timetable, first, done_until);
+        effects.messages.push(format!("skipping the runs missed since {}: {detail}", rfc3339(first)));
+        let change = Change { skipped: Some((first, detail.clone())), ..self.mark_done(done_until) };
+        effects.writes.push(Write::Progress(change));
+
+        // A pause or a removal can also end the retries of a failed run.
+        let is_loss =
+            matches!(reason, SkipReason::Missed | SkipReason::TooLate) || progress.unfinished == Some(first);
+        if !is_loss {
+            return NextStep::Sleep(Duration::ZERO);
+        }
+        let result =
+            RunResult { due: Some(first), outcome: RunOutcome::Skipped, detail, output: String::new() };
+        NextStep::Work(Work::Notify(result))
+    }
+
+    /// Announces the next due time and sleeps until then, or hands the job over if its last run has failed here.
     fn wait(&mut self, record: &Record, done_until: SystemTime, effects: &mut Effects) -> NextStep {
         // A stored time can be more precise than a schedule.
         if record.last_due >= Some(done_until + TICK) {
@@ -163,28 +206,34 @@ impl Planner {
                 "the clock of Redis was set far back, so the schedule starts again from now".to_owned(),
             );
         }
-        let change = self.advance(done_until);
-        let next = change.next_due.flatten();
-        if (record.last_due, record.next_due) != (change.last_due, next) {
+
+        let change = self.mark_done(done_until);
+        let next_due = change.next_due.flatten();
+        if record.last_due != change.last_due || record.next_due != next_due {
             effects.writes.push(Write::Progress(change));
-            effects
-                .messages
-                .extend(next.is_none().then(|| "the schedule has no further due time".to_owned()));
+            if next_due.is_none() {
+                effects.messages.push("the schedule has no further due time".to_owned());
+            }
         }
-        let left = time_until(next, record.now);
+
+        let next_run_in = time_until(next_due, record.now);
         if mem::take(&mut self.term.has_failed) {
-            return NextStep::HandOver { left, is_retry: false };
+            return NextStep::HandOver(HandOver { next_run_in, is_retry: false });
         }
-        // A crontab has too many jobs to announce each.
-        if let Some(next) = next.filter(|_| !self.definition.listing.is_in_crontab)
-            && !mem::replace(&mut self.term.is_announced, true)
+
+        // A crontab has too many jobs for a message about each.
+        if let Some(due) = next_due
+            && !self.definition.listing.is_in_crontab
+            && !self.term.is_announced
         {
-            effects.messages.push(format!("this instance leads; the next run is due at {}", rfc3339(next)));
+            self.term.is_announced = true;
+            effects.messages.push(format!("this instance leads; the next run is due at {}", rfc3339(due)));
         }
-        NextStep::Sleep(left.saturating_add(TICK))
+        NextStep::Sleep(next_run_in.saturating_add(TICK))
     }
 }
 
+/// `None` is a time that never comes.
 fn time_until(time: Option<SystemTime>, from: SystemTime) -> Duration {
     time.map_or(Duration::MAX, |time| time.duration_since(from).unwrap_or_default())
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use taskrunner::election::RunOutcome;
-use taskrunner::runner::Missed;
+use taskrunner::runner::{Missed, Schedule};
 
 use super::record::Record;
 use crate::text::counted;
@@ -31,7 +31,7 @@ pub(super) struct Progress {
     pub(super) ran_unscheduled_at: Option<SystemTime>,
 }
 
-/// What the leader does next. Each has the progress that follows from it.
+/// What becomes of the next due time. Once the step is complete, all times up to `done_until` are done.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DueStep {
     Run { due: SystemTime, done_until: SystemTime },
@@ -69,16 +69,13 @@ impl SkipReason {
 
 impl From<&Record> for Progress {
     fn from(record: &Record) -> Self {
-        let run = record.last_run.as_ref();
-        let (succeeded, other) = (
-            run.filter(|it| it.outcome == RunOutcome::Succeeded),
-            run.filter(|it| it.outcome != RunOutcome::Succeeded),
-        );
+        let succeeded = record.last_run.filter(|run| run.outcome == RunOutcome::Succeeded);
+        let unfinished = record.last_run.filter(|run| run.outcome != RunOutcome::Succeeded);
         Self {
             now: record.now,
             done_until: record.last_due,
             announced: record.announced,
-            unfinished: other.and_then(|run| run.due),
+            unfinished: unfinished.and_then(|run| run.due),
             resumed_at: record.pause.resumed_at,
             listed_at: None,
             ran_unscheduled_at: succeeded.filter(|run| run.due.is_none()).map(|run| run.started_at),
@@ -94,52 +91,65 @@ impl Progress {
         record.last_due.is_some_and(|stored| known >= Some(stored + TICK))
     }
 
-    /// Due times up to `idle_since` count as missed.
+    /// Chooses the next step. The leader has been free since `idle_since`, so earlier due times count as missed.
     pub(super) fn step(&self, timetable: &Timetable, idle_since: SystemTime) -> DueStep {
         let schedule = &timetable.schedule.clone().missed(timetable.missed);
-        let mut from = self.done_until.unwrap_or(self.now);
-        let unfinished = self.unfinished.filter(|due| from < *due && *due <= self.now);
-        // A changed schedule has missed nothing before the old one was due.
-        if let Some(announced) =
-            self.announced.filter(|it| schedule.next_after(from).is_some_and(|next| next < *it))
-            && unfinished.is_none()
-        {
-            from = from.max(self.now.min(announced - TICK));
+        let done_until = self.done_until.unwrap_or(self.now);
+        let unfinished = self.unfinished.filter(|due| done_until < *due && *due <= self.now);
+        let from = if unfinished.is_some() { done_until } else { self.catch_up_from(done_until, schedule) };
+        let first_open = unfinished.or(schedule.next_after(from));
+        let skip_until = |until: Option<SystemTime>, reason| self.skip(first_open?, until?, reason);
+
+        // A job does not catch up on a pause, or on its absence from the crontab.
+        let not_wanted = skip_until(self.resumed_at, SkipReason::Paused)
+            .or_else(|| skip_until(self.listed_at, SkipReason::Removed));
+        if let Some(skip) = not_wanted {
+            return skip;
         }
-        let first = unfinished.or(schedule.next_after(from));
-        let skip = |until: Option<SystemTime>, reason| {
-            let until = until.filter(|until| *until <= self.now)?;
-            let done_until = until
-                - Duration::from_nanos(
-                    (until.duration_since(UNIX_EPOCH).ok()?.subsec_nanos() % 1_000_000).into(),
-                );
-            Some(DueStep::Skip { first: first.filter(|first| *first <= done_until)?, done_until, reason })
-        };
-        if let Some(step) =
-            skip(self.resumed_at, SkipReason::Paused).or_else(|| skip(self.listed_at, SkipReason::Removed))
-        {
-            return step;
-        }
+
         // An interrupted run is repeated under every policy.
         if let Some(due) = unfinished {
             // With `--missed once`, the repeat also covers the times missed since.
             let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
             return DueStep::Run { due, done_until: if planned == Some(due) { covered } else { due } };
         }
+
         let (due, done_until) = schedule.plan(from, idle_since, self.now);
-        let too_late =
-            timetable.max_late.and_then(|limit| self.now.checked_sub(limit)).map(|it| it.min(idle_since));
-        skip(self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All), SkipReason::Covered)
-            .or_else(|| skip(too_late, SkipReason::TooLate))
-            .or_else(|| skip(Some(due.map_or(done_until, |due| due - TICK)), SkipReason::Missed))
-            .unwrap_or(due.map_or(DueStep::Wait { done_until }, |due| DueStep::Run { due, done_until }))
+        let covered_until = self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All);
+        let too_late_until =
+            timetable.max_late.and_then(|limit| self.now.checked_sub(limit)).map(|at| at.min(idle_since));
+        let missed_until = due.map_or(done_until, |due| due - TICK);
+        let skip = skip_until(covered_until, SkipReason::Covered)
+            .or_else(|| skip_until(too_late_until, SkipReason::TooLate))
+            .or_else(|| skip_until(Some(missed_until), SkipReason::Missed));
+
+        match (skip, due) {
+            (Some(skip), _) => skip,
+            (None, Some(due)) => DueStep::Run { due, done_until },
+            (None, None) => DueStep::Wait { done_until },
+        }
+    }
+
+    /// The time after which due times count. A changed schedule has missed nothing before the old one was due.
+    fn catch_up_from(&self, done_until: SystemTime, schedule: &Schedule) -> SystemTime {
+        match self.announced {
+            Some(announced) if schedule.next_after(done_until).is_some_and(|next| next < announced) => {
+                done_until.max(self.now.min(announced - TICK))
+            }
+            _ => done_until,
+        }
+    }
+
+    /// Skips the due times from `first` to `until`. `None` if there are none, or if `until` is in the future.
+    fn skip(&self, first: SystemTime, until: SystemTime, reason: SkipReason) -> Option<DueStep> {
+        let below_tick = until.duration_since(UNIX_EPOCH).ok()?.subsec_nanos() % TICK.subsec_nanos();
+        let done_until = until - Duration::from_nanos(below_tick.into());
+        (until <= self.now && first <= done_until).then_some(DueStep::Skip { first, done_until, reason })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use taskrunner::runner::Schedule;
-
     use super::*;
 
     fn time(seconds: u64) -> SystemTime {

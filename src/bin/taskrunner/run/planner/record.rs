@@ -15,8 +15,10 @@ pub(crate) struct Record {
     pub(super) schedule: Option<String>,
     /// The command's digest, and the leader that has declared it.
     pub(super) declared: Option<(String, String)>,
+    /// All due times up to this one are done.
     pub(super) last_due: Option<SystemTime>,
     pub(super) next_due: Option<SystemTime>,
+    /// Like `next_due`, but kept during a requested run.
     pub(super) announced: Option<SystemTime>,
     pub(super) pause: Pause,
     pub(super) is_run_requested: bool,
@@ -56,6 +58,7 @@ pub(crate) enum Write {
     },
 }
 
+/// A step forward in the schedule. A field that is `None` stays as it is.
 #[derive(Clone, Default)]
 pub(crate) struct Change {
     /// The first of the due times up to `last_due` that get no run, and why.
@@ -77,6 +80,10 @@ impl Record {
 }
 
 impl Run {
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
+    }
+
     pub(super) fn duration(&self) -> Option<Duration> {
         self.ended_at?.duration_since(self.started_at).ok()
     }

@@ -22,62 +22,86 @@ const HUNG_WITHOUT_SUCCESS: Duration = Duration::from_secs(60 * 60);
 /// The shortest time between two messages about a hung run.
 const REMINDER_PAUSE: Duration = Duration::from_secs(60);
 
+/// What follows once the start of a run is recorded.
+pub(crate) enum Start {
+    RunCommand,
+    /// The result is known without the command.
+    OnlyRecord(FinishedRun),
+}
+
+/// What follows for the due time of a run that has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sequel {
+    /// The run was interrupted, and does not count as an attempt.
+    Repeat,
+    Retry,
+    Done,
+}
+
 impl Planner {
     /// Whether the leader's next decision depends on the earlier runs.
     pub(crate) fn needs_history(&self, record: &Record) -> bool {
-        record.last_run.is_some_and(|run| match self.term.run.started_at {
-            Some(_) => self.term.run.hangs_after.is_none() && record.now > run.started_at + HUNG_AT_LEAST,
-            None => run.due > record.last_due,
-        })
+        let Some(last_run) = record.last_run else { return false };
+        if self.term.run.started_at.is_some() {
+            // Earlier successes say when this run counts as hung.
+            self.term.run.hangs_after.is_none() && record.now > last_run.started_at + HUNG_AT_LEAST
+        } else {
+            // Earlier attempts at an open due time say whether it has a retry left.
+            last_run.due > record.last_due
+        }
     }
 
     /// How long a run may take: a quarter more than the longest in the history. Until one has succeeded, a scheduled run
     /// may also take its whole interval, and a requested one a minute.
     pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[Run]) -> Duration {
         let longest = history.iter().filter_map(Run::duration).max().unwrap_or_default();
+        let expected = longest + longest / 4;
+        if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) {
+            return expected;
+        }
+
         let guess = match planned {
-            _ if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) => Duration::ZERO,
             Some(run) => {
                 let next = self.definition.timetable.schedule.next_after(run.due);
                 next.and_then(|it| it.duration_since(run.due).ok()).unwrap_or(Duration::MAX)
             }
             None => Duration::from_secs(60),
         };
-        (longest + longest / 4).max(guess)
+        expected.max(guess)
     }
 
-    /// The start of a run is recorded. Returns its result if the command must not be started.
-    pub(crate) fn started(&mut self, planned: Option<DueRun>, at: SystemTime) -> Option<FinishedRun> {
+    /// The start of a run is recorded.
+    pub(crate) fn started(&mut self, planned: Option<DueRun>, at: SystemTime) -> Start {
         let due = planned.map(|run| run.due);
-        self.memory.progress.iter_mut().for_each(|known| known.unfinished = due);
-        if let Some(mut run) =
-            self.memory.unrecorded.clone().filter(|run| due.is_some() && run.result.due == due)
+        if let Some(known) = &mut self.memory.progress {
+            known.unfinished = due;
+        }
+
+        if let Some(run) = planned
+            && let Some(finished) = self.unrecorded_result(run).or_else(|| self.give_up_if_hopeless(run))
         {
-            run.result.detail += "; recorded late";
-            return Some(FinishedRun { message: None, ..run });
+            return Start::OnlyRecord(finished);
         }
-        if let Some(run) = planned.filter(|run| run.is_hopeless) {
-            let detail =
-                format!("not started again, because {MAX_ABANDONED} runs lost their machine or Redis");
-            let message = Some(format!("{} failed: {detail}", run_name(due)));
-            let result = RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() };
-            return Some(FinishedRun { result, change: self.complete(run), notifies: true, message });
-        }
+
         self.memory.later_successes = 0;
         self.term.run = RunWatch { planned, started_at: Some(at), ..RunWatch::default() };
-        None
+        Start::RunCommand
     }
 
     /// The leader has read the record during a run. Returns a notification, once, if the run hangs.
     pub(crate) fn watch(&mut self, record: &Record) -> Decision<Option<RunResult>> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
+
         if self.term.run.succeeded_at.is_none() {
             return Decision { next: self.report_hang(record, &mut effects), effects };
         }
+
         // The run must not be repeated, even if this machine dies before its background processes end.
-        if let Some(run) = self.term.run.planned.filter(|run| record.last_due < Some(run.due)) {
-            effects.writes.push(Write::Progress(self.advance(run.due)));
+        if let Some(run) = self.term.run.planned
+            && record.last_due < Some(run.due)
+        {
+            effects.writes.push(Write::Progress(self.mark_done(run.due)));
         }
         Decision { effects, next: None }
     }
@@ -87,24 +111,103 @@ impl Planner {
         self.term.run.succeeded_at = at;
     }
 
-    fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {
-        let (watch, run) =
-            (&mut self.term.run, record.last_run.filter(|run| run.outcome == RunOutcome::Running)?);
-        let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
-        let limit = *watch.hangs_after.get_or_insert_with(|| {
-            let successes = record.history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-            let longest = successes.filter_map(Run::duration).max();
-            longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
-        });
-        if age <= limit
-            || record.pause.since.is_some()
-            || watch.reported_at.is_some_and(|at| record.now < at + REMINDER_PAUSE)
-        {
+    /// The system did not let the command run.
+    pub(crate) fn refused(&mut self) -> RunResult {
+        self.memory.failed_at = self.term.run.started_at.take();
+        RunResult {
+            due: self.term.run.planned.map(|run| run.due),
+            outcome: RunOutcome::Interrupted,
+            detail: "the system refused to run it".to_owned(),
+            output: String::new(),
+        }
+    }
+
+    /// The command has ended. Decides whether its due time is done, and whether to notify.
+    pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
+        let run = std::mem::take(&mut self.term.run);
+        self.term.idle_since = run.succeeded_at;
+        self.term.has_failed = ending.may_succeed_elsewhere();
+        self.remember_ending(ending, run.started_at);
+
+        let kills_its_keeper = self.memory.killed_keepers >= MAX_KILLED_KEEPERS;
+        if kills_its_keeper {
+            result.outcome = RunOutcome::Failed;
+        }
+        let is_failure = ending.is_failure() || kills_its_keeper;
+        // After a detached command's failure, the due time may be recorded as done since its shell succeeded.
+        let can_retry = run.planned.is_some_and(|planned| planned.has_retry)
+            && !matches!(ending, Ending::DetachedFailed(_));
+
+        let sequel = if result.outcome == RunOutcome::Interrupted {
+            Sequel::Repeat
+        } else if is_failure && can_retry {
+            Sequel::Retry
+        } else {
+            Sequel::Done
+        };
+        let change = match run.planned {
+            Some(planned) if sequel == Sequel::Done => self.completion(planned),
+            _ => Change::default(),
+        };
+
+        let finished = FinishedRun {
+            ending: Some(ending),
+            message: self.describe_ending(ending, &result, sequel),
+            notifies: is_failure && sequel == Sequel::Done,
+            result,
+            change,
+        };
+        self.memory.unrecorded = (sequel != Sequel::Repeat).then(|| finished.clone());
+        finished
+    }
+
+    /// The run's result has reached Redis.
+    pub(crate) fn recorded(&mut self, run: &FinishedRun) {
+        self.memory.unrecorded = None;
+        if let Some(done_until) = run.change.last_due {
+            self.mark_done(done_until);
+        }
+    }
+
+    /// The result of this due time, if this machine has run it before and could not record that.
+    fn unrecorded_result(&self, run: DueRun) -> Option<FinishedRun> {
+        let mut earlier = self.memory.unrecorded.clone().filter(|it| it.result.due == Some(run.due))?;
+        earlier.result.detail += "; recorded late";
+        Some(FinishedRun { ending: None, message: None, ..earlier })
+    }
+
+    fn give_up_if_hopeless(&self, run: DueRun) -> Option<FinishedRun> {
+        if !run.is_hopeless {
             return None;
         }
-        let blocked =
+
+        let due = Some(run.due);
+        let detail = format!("not started again, because {MAX_ABANDONED} runs lost their machine or Redis");
+        Some(FinishedRun {
+            ending: None,
+            message: Some(format!("{} failed: {detail}", run_name(due))),
+            notifies: true,
+            result: RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() },
+            change: self.completion(run),
+        })
+    }
+
+    /// Marks a run as hung if it is far too long and blocks a due time. Only the first report returns a notification.
+    fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {
+        let run = record.last_run.filter(|run| run.outcome == RunOutcome::Running)?;
+        let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
+
+        let watch = &mut self.term.run;
+        let limit = *watch.hangs_after.get_or_insert_with(|| hang_limit(&record.history));
+        let is_paused = record.pause.since.is_some();
+        let is_just_reported = watch.reported_at.is_some_and(|at| record.now < at + REMINDER_PAUSE);
+        if age <= limit || is_paused || is_just_reported {
+            return None;
+        }
+
+        let next_due =
             self.definition.timetable.schedule.next_after(watch.reported_at.unwrap_or(run.started_at));
-        let blocked = rfc3339(blocked.filter(|due| *due <= record.now)?);
+        let blocked = rfc3339(next_due.filter(|due| *due <= record.now)?);
         let age = format_duration(Duration::from_secs(age.as_secs()));
         let detail = format!("still running after {age}, so the runs due since {blocked} cannot start");
         effects.writes.push(Write::Hung);
@@ -112,75 +215,64 @@ impl Planner {
             "{} seems to hang: {detail}; stop it with `taskrunner job abort`",
             run_name(run.due)
         ));
+
+        let is_first_report = watch.reported_at.is_none();
+        watch.reported_at = Some(record.now);
         let result = RunResult { due: run.due, outcome: RunOutcome::Running, detail, output: String::new() };
-        watch.reported_at.replace(record.now).is_none().then_some(result)
+        is_first_report.then_some(result)
     }
 
-    /// The system did not let the command run.
-    pub(crate) fn refused(&mut self) -> RunResult {
-        self.memory.failed_at = self.term.run.started_at.take();
-        let (due, detail) =
-            (self.term.run.planned.map(|run| run.due), "the system refused to run it".to_owned());
-        RunResult { due, outcome: RunOutcome::Interrupted, detail, output: String::new() }
-    }
-
-    /// The command has ended.
-    pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
-        let (RunWatch { planned, started_at, succeeded_at, .. }, memory) =
-            (std::mem::take(&mut self.term.run), &mut self.memory);
-        (self.term.idle_since, self.term.has_failed) = (succeeded_at, ending.may_succeed_elsewhere());
-        if self.term.has_failed {
+    /// Updates what this machine knows about how the job fares here.
+    fn remember_ending(&mut self, ending: Ending, started_at: Option<SystemTime>) {
+        let memory = &mut self.memory;
+        if ending.may_succeed_elsewhere() {
             memory.failed_at = started_at;
-        } else if result.outcome == RunOutcome::Succeeded {
-            (memory.failed_at, memory.succeeded_at) = (None, started_at);
+        } else if ending.outcome() == RunOutcome::Succeeded {
+            memory.failed_at = None;
+            memory.succeeded_at = started_at;
         }
+
         memory.killed_keepers =
             if ending == Ending::KeeperKilled { memory.killed_keepers.saturating_add(1) } else { 0 };
-        let is_failure = ending.is_failure() || memory.killed_keepers >= MAX_KILLED_KEEPERS;
-        if memory.killed_keepers >= MAX_KILLED_KEEPERS {
-            result.outcome = RunOutcome::Failed;
+    }
+
+    /// The message about a run that did not succeed.
+    fn describe_ending(&self, ending: Ending, result: &RunResult, sequel: Sequel) -> Option<String> {
+        if result.outcome == RunOutcome::Succeeded {
+            return None;
         }
-        // The due time may be recorded as done since its shell succeeded.
-        let can_retry = !matches!(ending, Ending::DetachedFailed(_));
-        let is_retried = is_failure && can_retry && planned.is_some_and(|run| run.has_retry);
-        let is_interrupted = result.outcome == RunOutcome::Interrupted;
-        let what = match planned {
-            Some(_) if is_interrupted => "was interrupted and will be repeated",
-            None if is_interrupted => "was interrupted",
-            _ if is_retried => &format!(
+
+        let what = match sequel {
+            Sequel::Repeat if result.due.is_some() => "was interrupted and will be repeated",
+            Sequel::Repeat => "was interrupted",
+            Sequel::Retry => &format!(
                 "failed, and is retried in {}",
                 format_duration(self.definition.timetable.retry_delay)
             ),
-            _ => "failed",
+            Sequel::Done => "failed",
         };
-        let message = (result.outcome != RunOutcome::Succeeded)
-            .then(|| format!("{} {what}: {ending}", run_name(result.due)));
-        let change = planned
-            .filter(|_| !is_retried && !is_interrupted)
-            .map(|run| self.complete(run))
-            .unwrap_or_default();
-        let run = FinishedRun { result, change, notifies: is_failure && !is_retried, message };
-        self.memory.unrecorded = (!is_interrupted).then(|| run.clone());
-        run
+        Some(format!("{} {what}: {ending}", run_name(result.due)))
     }
 
-    /// The run's result has reached Redis.
-    pub(crate) fn recorded(&mut self, run: &FinishedRun) {
-        self.memory.unrecorded = None;
-        run.change.last_due.into_iter().for_each(|done_until| _ = self.advance(done_until));
-    }
-
-    fn complete(&self, run: DueRun) -> Change {
+    /// The change that marks a run's due time as done, along with the later ones that the run has covered.
+    fn completion(&self, run: DueRun) -> Change {
         let timetable = &self.definition.timetable;
-        let merged = timetable.schedule.next_after(run.due).filter(|first| *first <= run.done_until);
+        let first_covered = timetable.schedule.next_after(run.due).filter(|first| *first <= run.done_until);
         Change {
-            skipped: merged
+            skipped: first_covered
                 .map(|first| (first, SkipReason::Covered.describe(timetable, first, run.done_until))),
             last_due: Some(run.done_until),
             // In the same write, since a job that was removed or edited during its run may not be planned again for long.
             next_due: timetable.schedule.next_after(run.done_until).map(Some),
         }
     }
+}
+
+/// How long a run may take before it counts as hung.
+fn hang_limit(history: &[Run]) -> Duration {
+    let successes = history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+    let longest = successes.filter_map(Run::duration).max();
+    longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
 }
 
 fn run_name(due: Option<SystemTime>) -> String {

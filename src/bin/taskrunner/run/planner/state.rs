@@ -7,7 +7,8 @@ use taskrunner::election::RunOutcome;
 use super::catalog::Listing;
 use super::evidence::{Evidence, OUTAGES_APART};
 use super::progress::Progress;
-use super::record::{Change, Pause, Record, Write};
+use super::record::{Change, Pause, Record, Run, Write};
+use crate::run::exit::Ending;
 use crate::timetable::Timetable;
 
 /// How often a job looks for an operator's requests.
@@ -66,7 +67,9 @@ pub(super) struct Memory {
     pub(super) pause: Pause,
     /// The last run, until its result has reached Redis.
     pub(super) unrecorded: Option<FinishedRun>,
+    /// How many runs in a row have lost their keeper.
     pub(super) killed_keepers: u32,
+    /// When the last failed run began here, for as long as this machine avoids the job.
     pub(super) failed_at: Option<SystemTime>,
     pub(super) failed_elsewhere_at: Option<SystemTime>,
     /// How many successes this machine has seen since its last run.
@@ -77,29 +80,39 @@ pub(super) struct Memory {
     pub(super) disagrees_since: Option<SystemTime>,
 }
 
+/// What a machine forgets when its next term begins.
 #[derive(Clone, Default)]
 pub(super) struct TermState {
     /// Since when this instance has been free to start a run. Earlier due times were missed.
     pub(super) idle_since: Option<SystemTime>,
     /// A run has failed, and the next one may succeed on another machine.
     pub(super) has_failed: bool,
+    /// Whether the record has this machine's definition.
     pub(super) is_declared: bool,
+    /// Whether the next due time has been printed.
     pub(super) is_announced: bool,
+    /// Whether the wait for another name of the job has been printed.
     pub(super) has_waited: bool,
     pub(super) run: RunWatch,
 }
 
+/// The run of a due time.
 #[derive(Clone, Copy)]
 pub(crate) struct DueRun {
     pub(crate) due: SystemTime,
+    /// The run also stands in for the missed due times up to this one.
     pub(crate) done_until: SystemTime,
+    /// Whether a failure will be retried.
     pub(super) has_retry: bool,
     /// It has lost its machine too often to be started again.
     pub(super) is_hopeless: bool,
 }
 
+/// A run with its result, and what follows from that.
 #[derive(Clone)]
 pub(crate) struct FinishedRun {
+    /// `None` if the command was not started for this result.
+    pub(crate) ending: Option<Ending>,
     pub(crate) result: RunResult,
     /// To be written together with the result.
     pub(crate) change: Change,
@@ -129,7 +142,8 @@ impl Planner {
     }
 
     pub(crate) fn redefine(&mut self, definition: Definition) {
-        (self.definition, self.term.is_declared) = (definition, false);
+        self.definition = definition;
+        self.term.is_declared = false;
     }
 
     /// Whether any other machine should have the job, because it has failed here.
@@ -137,6 +151,7 @@ impl Planner {
         self.memory.failed_at.is_some()
     }
 
+    /// What this job says about the health of this machine.
     pub(crate) fn evidence(&self) -> Option<Evidence> {
         let Memory { failed_at, succeeded_at, last_success, .. } = self.memory;
         let failure = failed_at.filter(|at| last_success > Some(*at));
@@ -148,46 +163,80 @@ impl Planner {
         self.memory.failed_elsewhere_at
     }
 
-    /// Takes note of the record, and restores a pause or its end that Redis has lost.
+    /// Takes note of a record that was just read.
     pub(super) fn remember(&mut self, record: &Record, effects: &mut Effects) {
-        let memory = &mut self.memory;
-        if !record.is_blank() && !memory.progress.is_some_and(|known| known.is_ahead_of(record)) {
-            let unfinished =
-                memory.progress.and_then(|known| known.unfinished).filter(|_| record.last_run.is_none());
-            let read = Progress::from(record);
-            memory.progress = Some(Progress { unfinished: read.unfinished.or(unfinished), ..read });
+        self.memory.note_progress(record);
+        self.memory.note_successes(record);
+        self.memory.note_failure_elsewhere(record);
+        self.memory.end_avoidance_if_due(record);
+        self.memory.note_pause(record, effects);
+    }
+
+    /// Marks all times up to this one as done. Returns the change that does the same in the record.
+    pub(super) fn mark_done(&mut self, done_until: SystemTime) -> Change {
+        let next_due = self.definition.timetable.schedule.next_after(done_until);
+        if let Some(known) = &mut self.memory.progress {
+            known.done_until = Some(done_until);
+            known.announced = next_due;
         }
-        memory.later_successes =
-            memory.later_successes.saturating_add((record.last_success > memory.last_success).into());
-        memory.last_success = record.last_success;
-        if let Some(run) = record.last_run
-            && matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
-            && Some(run.started_at) > memory.failed_at
-            && memory.failed_elsewhere_at <= record.last_success
-            && memory.failed_elsewhere_at.is_none_or(|at| run.started_at > at + OUTAGES_APART)
-        {
-            memory.failed_elsewhere_at = Some(run.started_at);
+        Change { skipped: None, last_due: Some(done_until), next_due: Some(next_due) }
+    }
+}
+
+impl Memory {
+    /// Copies the record's progress, unless Redis has lost some of it.
+    fn note_progress(&mut self, record: &Record) {
+        if record.is_blank() || self.progress.is_some_and(|known| known.is_ahead_of(record)) {
+            return;
         }
-        memory.failed_at.take_if(|at| {
-            memory.later_successes >= AVOID_RUNS && record.last_success > Some(*at + AVOID_FOR)
-        });
-        // A time in the future means that the clock was set back.
-        if memory.pause.decided_at().filter(|at| *at <= record.now) <= record.pause.decided_at() {
-            memory.pause = record.pause;
-        } else if record.leader.is_some() {
-            effects.writes.push(Write::Pause(memory.pause));
-            let what = if memory.pause.since.is_some() { "paused" } else { "resumed" };
-            effects.messages.push(format!("Redis has forgotten that the job was {what}; restoring that"));
+
+        let mut progress = Progress::from(record);
+        // A record that was restored has no runs.
+        if record.last_run.is_none() {
+            progress.unfinished = self.progress.and_then(|known| known.unfinished);
+        }
+        self.progress = Some(progress);
+    }
+
+    fn note_successes(&mut self, record: &Record) {
+        if record.last_success > self.last_success {
+            self.later_successes = self.later_successes.saturating_add(1);
+        }
+        self.last_success = record.last_success;
+    }
+
+    /// Notes when the job begins to fail on another machine.
+    fn note_failure_elsewhere(&mut self, record: &Record) {
+        if let Some(run) = record.last_run.filter(Run::has_failed) {
+            let is_elsewhere = Some(run.started_at) > self.failed_at;
+            let has_recovered_since_last = self.failed_elsewhere_at <= record.last_success;
+            let is_new_outage = self.failed_elsewhere_at.is_none_or(|at| run.started_at > at + OUTAGES_APART);
+            if is_elsewhere && has_recovered_since_last && is_new_outage {
+                self.failed_elsewhere_at = Some(run.started_at);
+            }
         }
     }
 
-    /// Marks all times up to this one as done.
-    pub(super) fn advance(&mut self, done_until: SystemTime) -> Change {
-        let (last_due, next) = (Some(done_until), self.definition.timetable.schedule.next_after(done_until));
-        self.memory
-            .progress
-            .iter_mut()
-            .for_each(|known| (known.done_until, known.announced) = (last_due, next));
-        Change { skipped: None, last_due, next_due: Some(next) }
+    /// Lets this machine take a job again that has long succeeded elsewhere.
+    fn end_avoidance_if_due(&mut self, record: &Record) {
+        if let Some(failed_at) = self.failed_at
+            && self.later_successes >= AVOID_RUNS
+            && record.last_success > Some(failed_at + AVOID_FOR)
+        {
+            self.failed_at = None;
+        }
+    }
+
+    /// Copies the record's pause, or restores a pause or its end that Redis has lost.
+    fn note_pause(&mut self, record: &Record, effects: &mut Effects) {
+        // A time in the future means that the clock was set back.
+        let known_at = self.pause.decided_at().filter(|at| *at <= record.now);
+        if known_at <= record.pause.decided_at() {
+            self.pause = record.pause;
+        } else if record.leader.is_some() {
+            effects.writes.push(Write::Pause(self.pause));
+            let what = if self.pause.since.is_some() { "paused" } else { "resumed" };
+            effects.messages.push(format!("Redis has forgotten that the job was {what}; restoring that"));
+        }
     }
 }

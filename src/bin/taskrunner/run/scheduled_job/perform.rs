@@ -1,10 +1,11 @@
-//! The steps of a scheduled job that run a command, and so can take long.
+//! A scheduled run from its start to its record. These steps run a command, and so can take long.
 
 use std::thread;
+use std::time::SystemTime;
 
 use crossbeam_channel::bounded;
 use taskrunner::cli::{EndedRun, JobChange};
-use taskrunner::election::{Error, RunLog, RunOutcome};
+use taskrunner::election::{RunOutcome, RunRecord};
 
 use super::watch::ActiveRun;
 use super::{ScheduledJob, job_change};
@@ -15,122 +16,231 @@ use crate::run::backoff::RETRY_PAUSE;
 use crate::run::clock::now;
 use crate::run::executor::{Executor, ended_run};
 use crate::run::exit::{EarlyExit, Ending};
-use crate::run::planner::{DueRun, RunResult, Work};
+use crate::run::planner::{DueRun, FinishedRun, RunResult, Start, Work};
 use crate::run::term::Term;
 
+/// What became of the write of a run's result.
+enum ResultWrite {
+    Written,
+    /// The term has ended before Redis took it.
+    Abandoned,
+}
+
 impl ScheduledJob {
-    /// Returns how the command has ended, if it ran.
-    pub(in crate::run) fn perform(
+    /// Does the work that the planner has asked for. Returns how the job's command has ended, if it ran.
+    pub(crate) fn perform(
         &mut self,
         work: Work,
         term: &Term<'_>,
         executor: &Executor<'_>,
     ) -> Result<Option<Ending>, EarlyExit> {
-        let planned = match work {
-            Work::Run(planned) => planned,
+        match work {
+            Work::Run(planned) => self.run(planned, term, executor),
             Work::Notify(result) => {
                 executor.notifier.notify(term, &result);
-                return Ok(None);
+                Ok(None)
             }
-        };
+        }
+    }
+
+    /// Records the start, runs the command, and records the result.
+    fn run(
+        &mut self,
+        planned: Option<DueRun>,
+        term: &Term<'_>,
+        executor: &Executor<'_>,
+    ) -> Result<Option<Ending>, EarlyExit> {
         let due = planned.map(|run| run.due);
-        let Some(record) = self.retry(term, executor, false, |log| log.start(&term.leadership, due))? else {
-            return Ok(None);
-        };
+        let Some(record) = self.record_start(due, term, executor)? else { return Ok(None) };
         let active = ActiveRun {
+            planned,
             record: &record,
             start: now(),
             background: executor.invocation.background.as_deref(),
         };
-        let (run, ending) = match self.planner.started(planned, record.started_at) {
-            Some(run) => (run, None),
-            None => {
-                let (ending, result) = self
-                    .execute(term, executor, planned, &active)
-                    .inspect_err(|_| executor.finish(term, &record, &self.planner.refused()))?;
-                self.planner.shell_succeeded(active.succeeded_at());
-                (self.planner.ended(ending, result), Some(ending))
-            }
+
+        let finished = match self.planner.started(planned, record.started_at) {
+            Start::RunCommand => self.run_command(&active, term, executor)?,
+            Start::OnlyRecord(finished) => finished,
         };
-        run.message.iter().for_each(|message| self.say(message));
-        if run.result.outcome == RunOutcome::Interrupted {
-            executor.finish(term, &record, &run.result);
-            if !matches!(ending, Some(Ending::Stopped(_))) {
-                executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
-            }
-            return Ok(ending);
+        if let Some(message) = &finished.message {
+            self.say(message);
         }
-        // Processes that had to be stopped say nothing about how long the job takes.
-        let at = active.succeeded_at().filter(|_| matches!(ending, Some(Ending::Lingered(_))));
-        let ended = Some(EndedRun { at, ..ended_run(&record, &run.result) });
-        let last_success =
-            active.earlier_success().filter(|_| matches!(ending, Some(Ending::DetachedFailed(_))));
-        let change = JobChange { ended, last_success, ..job_change(&run.change) };
-        let recorded = self.retry(term, executor, true, |log| log.change(record.token, &change));
-        if let Some(due) = due.filter(|_| !matches!(recorded, Ok(Some(())))) {
-            self.say(&format!(
-                "the run due at {} may be repeated, because its result could not be recorded",
-                rfc3339(due)
-            ));
-            return recorded.map(|_| ending);
+
+        if finished.result.outcome == RunOutcome::Interrupted {
+            record_interruption(&active, &finished, term, executor)?;
+        } else {
+            self.record_result(&active, &finished, term, executor)?;
         }
-        self.planner.recorded(&run);
-        if let Some((first, detail)) = change.skipped {
-            // Nothing is lost, so this must not match an alert on "skipping".
-            self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(first)));
-        }
-        if run.notifies && !active.background.is_some_and(Background::has_notified) {
-            executor.notifier.notify(term, &run.result);
-        }
-        recorded.map(|_| ending)
+        Ok(finished.ending)
     }
 
-    /// Runs the command, while another thread follows the record.
-    fn execute(
+    /// Adds the run to the history, retrying until that succeeds. Returns `None` if the term ends first.
+    fn record_start(
         &mut self,
+        due: Option<SystemTime>,
         term: &Term<'_>,
         executor: &Executor<'_>,
-        planned: Option<DueRun>,
+    ) -> Result<Option<RunRecord>, EarlyExit> {
+        loop {
+            let started = self.log.start(&term.leadership, due);
+            if let Some(record) = self.check_call(&term.leadership, started) {
+                return Ok(Some(record));
+            }
+
+            if !term.leadership.is_valid() {
+                return Ok(None);
+            }
+            executor.signals.wait(term.leadership.lost(), self.retry_pause())?;
+        }
+    }
+
+    /// Runs the command, and lets the planner judge its ending. Fails if the system refuses to run it.
+    fn run_command(
+        &mut self,
         active: &ActiveRun<'_>,
-    ) -> Result<(Ending, RunResult), CliError> {
+        term: &Term<'_>,
+        executor: &Executor<'_>,
+    ) -> Result<FinishedRun, CliError> {
         if let Some(background) = active.background {
             let started_at = active.record.started_at;
-            let done_until = planned.map_or(started_at, |run| run.done_until);
+            let done_until = active.planned.map_or(started_at, |run| run.done_until);
             background.make_way_for(&self.planner.definition().timetable.schedule, done_until, started_at);
         }
+
+        match self.execute_and_watch(active, term, executor) {
+            Ok((ending, result)) => {
+                self.planner.shell_succeeded(active.succeeded_at());
+                Ok(self.planner.ended(ending, result))
+            }
+            Err(error) => {
+                executor.record_end(term, active.record, &self.planner.refused());
+                Err(error)
+            }
+        }
+    }
+
+    /// Executes the command on this thread, while another one [watches](Self::watch) the record.
+    fn execute_and_watch(
+        &mut self,
+        active: &ActiveRun<'_>,
+        term: &Term<'_>,
+        executor: &Executor<'_>,
+    ) -> Result<(Ending, RunResult), CliError> {
         thread::scope(|scope| {
-            let (notifier, (abort, aborts), (_running, ended)) =
-                (&executor.notifier, bounded(1), bounded::<()>(0));
-            let watch = move || self.watch(active, &ended, &abort, |hung| notifier.notify(term, hung));
+            let (abort, aborts) = bounded(1);
+            // Dropped when this closure returns, which ends the watch before the scope waits for it.
+            let (_running, ended) = bounded::<()>(0);
+            let notifier = &executor.notifier;
+
+            let watch = move || self.watch(active, &ended, &abort, |result| notifier.notify(term, result));
             let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
             spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+
             executor.rewind_input();
-            executor.execute(term, planned.map(|run| run.due), aborts)
+            executor.execute(term, active.planned.map(|run| run.due), aborts)
         })
     }
 
-    /// Calls Redis at least once, and repeats the call until it succeeds. Returns `None` if the term ends first.
-    ///
-    /// The result of a run that may finish during a stop is worth the rest of the lease, but no more than a ttl.
-    fn retry<T>(
+    /// Records the result together with the schedule's progress, and then runs `--notify` after a failure.
+    fn record_result(
         &mut self,
+        active: &ActiveRun<'_>,
+        finished: &FinishedRun,
         term: &Term<'_>,
         executor: &Executor<'_>,
-        is_result: bool,
-        call: impl Fn(&RunLog) -> Result<T, Error>,
-    ) -> Result<Option<T>, EarlyExit> {
-        let (persists, give_up_at) = (is_result && !executor.invocation.finish.is_zero(), now() + self.ttl);
+    ) -> Result<(), EarlyExit> {
+        let change = result_change(active, finished);
+        let write = self.write_result(active.record.token, &change, term, executor);
+
+        let is_written = matches!(write, Ok(ResultWrite::Written));
+        match active.planned {
+            Some(run) if !is_written => self.say(&format!(
+                "the run due at {} may be repeated, because its result could not be recorded",
+                rfc3339(run.due)
+            )),
+            // A requested run is never repeated, so it is over even without its record.
+            _ => self.conclude(active, finished, term, executor),
+        }
+        write.map(drop)
+    }
+
+    /// Writes a run's result, retrying until that succeeds or the term ends.
+    ///
+    /// With `--finish`, a stop ends the term before the run. That result is worth the rest of the lease, but no more than a ttl.
+    fn write_result(
+        &mut self,
+        token: u64,
+        change: &JobChange<'_>,
+        term: &Term<'_>,
+        executor: &Executor<'_>,
+    ) -> Result<ResultWrite, EarlyExit> {
+        let outlasts_stop = !executor.invocation.finish.is_zero();
+        let give_up_at = now() + self.ttl;
+
         loop {
-            let result = call(&self.log);
-            match self.note_call(&term.leadership, result) {
-                Some(value) => return Ok(Some(value)),
-                None if persists && now() < give_up_at && !term.lease_remaining().is_zero() => {
-                    thread::sleep(RETRY_PAUSE);
-                }
-                None if !term.leadership.is_valid() => return Ok(None),
-                None if is_result => _ = executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?,
-                None => _ = executor.signals.wait(term.leadership.lost(), self.retry_pause())?,
+            let written = self.log.change(token, change);
+            if self.check_call(&term.leadership, written).is_some() {
+                return Ok(ResultWrite::Written);
+            }
+
+            if outlasts_stop && now() < give_up_at && !term.lease_remaining().is_zero() {
+                thread::sleep(RETRY_PAUSE);
+            } else if term.leadership.is_valid() {
+                executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
+            } else {
+                return Ok(ResultWrite::Abandoned);
             }
         }
     }
+
+    /// Tells the planner and the user that the run is over.
+    fn conclude(
+        &mut self,
+        active: &ActiveRun<'_>,
+        finished: &FinishedRun,
+        term: &Term<'_>,
+        executor: &Executor<'_>,
+    ) {
+        self.planner.recorded(finished);
+
+        if let Some((first, detail)) = &finished.change.skipped {
+            // Nothing is lost, so this must not match an alert on "skipping".
+            self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(*first)));
+        }
+        if finished.notifies && !active.background.is_some_and(Background::has_notified) {
+            executor.notifier.notify(term, &finished.result);
+        }
+    }
+}
+
+/// Records an interrupted run, whose due time stays open. Unless this process is stopping, it then pauses before the repeat.
+fn record_interruption(
+    active: &ActiveRun<'_>,
+    finished: &FinishedRun,
+    term: &Term<'_>,
+    executor: &Executor<'_>,
+) -> Result<(), EarlyExit> {
+    executor.record_end(term, active.record, &finished.result);
+    if !matches!(finished.ending, Some(Ending::Stopped(_))) {
+        executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
+    }
+    Ok(())
+}
+
+/// The one write that ends a run and marks its due time as done.
+fn result_change<'a>(active: &ActiveRun<'a>, finished: &'a FinishedRun) -> JobChange<'a> {
+    let ended_at = match finished.ending {
+        // Processes that had to be stopped say nothing about how long the job takes.
+        Some(Ending::Lingered(_)) => active.succeeded_at(),
+        _ => None,
+    };
+    let last_success = match finished.ending {
+        // The watch may have recorded this run as a success, which is taken back.
+        Some(Ending::DetachedFailed(_)) => active.earlier_success(),
+        _ => None,
+    };
+
+    let ended = EndedRun { at: ended_at, ..ended_run(active.record, &finished.result) };
+    JobChange { ended: Some(ended), last_success, ..job_change(&finished.change) }
 }

@@ -1,4 +1,4 @@
-//! Follows a job's record while its command runs.
+//! Follows a job's record while its command runs, to notice an abort, a hang, or a shell that has left processes behind.
 
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use taskrunner::election::{GroupStatus, RunOutcome, RunRecord};
 use super::ScheduledJob;
 use crate::run::background::Background;
 use crate::run::exit::Ending;
-use crate::run::planner::{POLL_INTERVAL, RunResult};
+use crate::run::planner::{DueRun, POLL_INTERVAL, RunResult};
 
 /// A success is recorded after this long, even if its background processes go on.
 const RECORD_AFTER: Duration = Duration::from_secs(5);
@@ -18,7 +18,10 @@ const RECORD_AFTER: Duration = Duration::from_secs(5);
 /// Full while a run reads its record. All jobs share one connection, and a start must not queue behind every run's poll.
 static TURN: LazyLock<(Sender<()>, Receiver<()>)> = LazyLock::new(|| bounded(1));
 
+/// A run whose start is recorded.
 pub(super) struct ActiveRun<'a> {
+    /// `None` for a run that an operator has requested.
+    pub(super) planned: Option<DueRun>,
     pub(super) record: &'a RunRecord,
     /// The start in the record, by this machine's clock.
     pub(super) start: Duration,
@@ -46,7 +49,7 @@ impl ActiveRun<'_> {
 }
 
 impl ScheduledJob {
-    /// Returns when `ended` disconnects, or after it has passed on an abort.
+    /// Polls the record until `ended` disconnects, or until it has passed on an operator's abort.
     pub(super) fn watch(
         &mut self,
         run: &ActiveRun<'_>,
@@ -54,45 +57,62 @@ impl ScheduledJob {
         abort: &Sender<()>,
         notify: impl Fn(&RunResult),
     ) {
+        let (take_turn, end_turn) = &*TURN;
         while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             if let Some(failure) = run.take_early_failure() {
                 notify(&failure);
             }
+
             select! {
-                send(TURN.0, ()) -> _ => {}
+                send(take_turn, ()) -> _ => {}
                 recv(ended) -> _ => return,
             }
             let status = self.log.status();
-            TURN.1.try_recv().ok();
+            end_turn.try_recv().ok();
+
+            // The run does not depend on these polls, so after any error the next one simply tries again.
             let Ok(status) = status else { continue };
             if status.job.is_abort_requested {
+                // The command may just have ended.
                 abort.send(()).ok();
                 return;
             }
+
             self.planner.shell_succeeded(run.succeeded_at());
-            if let Ok(record) = self.with_history(&status)
-                && let Ok(hung) = self.decide(|planner| planner.watch(&record))
-            {
-                hung.iter().for_each(&notify);
-                self.follow_background(run, &status);
+            let Ok(record) = self.to_record(&status) else { continue };
+            let Ok(hang) = self.decide(|planner| planner.watch(&record)) else { continue };
+            if let Some(hang) = &hang {
+                notify(hang);
             }
+            self.follow_background(run, &status);
         }
     }
 
+    /// Once only background processes are left, stops them for a requested run, and records the shell's success.
     fn follow_background(&self, run: &ActiveRun<'_>, status: &GroupStatus) {
-        let Some((background, at)) = run.background.zip(run.succeeded_at()) else { return };
+        let Some(background) = run.background else { return };
+        let Some(succeeded_at) = run.succeeded_at() else { return };
+
         if status.job.is_run_requested {
             background.make_way_now();
         }
-        if status.now >= at + RECORD_AFTER
+
+        let is_listed_as_running =
+            status.last_run.as_ref().is_some_and(|it| it.outcome == RunOutcome::Running);
+        if is_listed_as_running
+            && status.now >= succeeded_at + RECORD_AFTER
             && background.detached_failure.get().is_none()
-            && status.last_run.iter().any(|it| it.outcome == RunOutcome::Running)
         {
-            let (outcome, detail) = (RunOutcome::Succeeded, RunRecord::IN_BACKGROUND);
-            let ended = Some(EndedRun { run: run.record, outcome, detail, output: "", at: Some(at) });
             background.earlier_success.get_or_init(|| status.last_success);
+            let ended = EndedRun {
+                run: run.record,
+                outcome: RunOutcome::Succeeded,
+                detail: RunRecord::IN_BACKGROUND,
+                output: "",
+                at: Some(succeeded_at),
+            };
             // The next poll tries again.
-            self.log.change(run.record.token, &JobChange { ended, ..JobChange::default() }).ok();
+            self.log.change(run.record.token, &JobChange { ended: Some(ended), ..JobChange::default() }).ok();
         }
     }
 }

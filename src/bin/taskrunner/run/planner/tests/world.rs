@@ -11,8 +11,7 @@ use taskrunner::election::RunOutcome;
 use taskrunner::runner::{Missed, Schedule};
 
 use crate::run::exit::Ending;
-use crate::run::planner::record::{Pause, Run};
-use crate::run::planner::state::FinishedRun;
+use crate::run::planner::record::Pause;
 use crate::run::planner::*;
 use crate::timetable::Timetable;
 
@@ -311,10 +310,10 @@ impl World {
         } else {
             let aliases = Vec::from_iter(planner.aliases().iter().map(|name| self.record(name).clone()));
             match self.write(slot, planner.lead(&record, &aliases)) {
-                NextStep::HandOver { .. } => self.release(slot),
+                NextStep::HandOver(_) => self.release(slot),
                 NextStep::Work(Work::Run(planned)) => {
                     self.start(slot, planned.expect("nobody asks for a run").due);
-                    if let Some(run) = planner.started(planned, self.now) {
+                    if let Start::OnlyRecord(run) = planner.started(planned, self.now) {
                         self.finish(&mut planner, &run);
                     }
                 }
