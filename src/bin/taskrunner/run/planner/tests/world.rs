@@ -11,8 +11,7 @@ use taskrunner::election::RunOutcome;
 use taskrunner::runner::{Missed, Schedule};
 
 use crate::run::exit::Ending;
-use crate::run::planner::record::{Pause, Run};
-use crate::run::planner::state::FinishedRun;
+use crate::run::planner::record::Pause;
 use crate::run::planner::*;
 use crate::timetable::Timetable;
 
@@ -269,7 +268,7 @@ impl World {
         }
     }
 
-    fn line(&self, (machine, name): Slot) -> Line {
+    fn line(&self, (machine, name): Slot) -> Definition {
         let schedule = self.schedules[usize::from(self.files[machine].is_frequent)].clone();
         let timetable = Timetable {
             schedule,
@@ -283,14 +282,15 @@ impl World {
             .listings(self.loaded_at[machine])
             .find(|(it, _)| *it == name)
             .expect("it was loaded");
-        Line { timetable, digest: String::new(), listing, is_stopping: false }
+        Definition { timetable, digest: String::new(), listing, is_stopping: false }
     }
 
     fn visit(&mut self, slot @ (machine, name): Slot) {
         let (line, id) = (self.line(slot), machine.to_string());
         let mut planner = self.planners.remove(&slot).unwrap_or_else(|| Planner::new(line.clone()));
-        let definition = |line: &Line| (line.listing.clone(), line.timetable.schedule.timing().to_owned());
-        if self.running != Some(slot) && definition(planner.line()) != definition(&line) {
+        let definition =
+            |line: &Definition| (line.listing.clone(), line.timetable.schedule.timing().to_owned());
+        if self.running != Some(slot) && definition(planner.definition()) != definition(&line) {
             planner.redefine(line);
         }
         let record = self.record(name);
@@ -310,10 +310,10 @@ impl World {
         } else {
             let aliases = Vec::from_iter(planner.aliases().iter().map(|name| self.record(name).clone()));
             match self.write(slot, planner.lead(&record, &aliases)) {
-                NextStep::HandOver { .. } => self.release(slot),
+                NextStep::HandOver(_) => self.release(slot),
                 NextStep::Work(Work::Run(planned)) => {
                     self.start(slot, planned.expect("nobody asks for a run").due);
-                    if let Some(run) = planner.started(planned, self.now) {
+                    if let Start::OnlyRecord(run) = planner.started(planned, self.now) {
                         self.finish(&mut planner, &run);
                     }
                 }
