@@ -346,14 +346,14 @@ impl Connector {
             let kind = error.kind();
             let error = failed(Outcome::NotSent, DOING, address, error, deadline);
             let what = match kind {
-                io::ErrorKind::TimedOut => "did not answer the TLS handshake;",
+                io::ErrorKind::TimedOut => "did not answer the TLS handshake; is this port plaintext? Then use redis://",
                 io::ErrorKind::UnexpectedEof => {
-                    "closed the connection during the TLS handshake, as a proxy does while it has no server; or"
+                    "closed the connection during the TLS handshake, as a proxy does while it has no server; \
+                     if this port is plaintext, use redis://"
                 }
                 _ => return error,
             };
-            CallError::not_sent(format!("{address} {what} is this port plaintext? Then use redis://"))
-                .with_source(error)
+            CallError::not_sent(format!("{address} {what}")).with_source(error)
         })?;
         Ok(Stream::with_tls(stream, LONGEST_GREETING))
     }

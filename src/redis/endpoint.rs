@@ -218,7 +218,7 @@ impl Endpoint {
             {
                 let _defers = defer_on_this_thread();
                 log::warn!(
-                    "getting the credentials failed, so the last ones are used where there are any: {error}"
+                    "getting the credentials failed, so any earlier ones stay in use: {error}"
                 );
             }
             result

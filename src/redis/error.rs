@@ -98,7 +98,7 @@ impl CallError {
         Self::code_in(self)
     }
 
-    /// The same for any error that a call may have caused.
+    /// The code of the server's error reply, if one is this error or among its sources.
     pub(crate) fn code_in(error: &(dyn Error + 'static)) -> Option<ErrorCode> {
         let mut causes = std::iter::successors(Some(error), |&error| error.source());
         causes.find_map(|cause| cause.downcast_ref::<Self>()?.code)

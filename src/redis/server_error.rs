@@ -14,7 +14,7 @@ const MAX_TEXT: usize = 1000;
 
 /// Phrases that mean something if the code is only ERR, in lower case. A script that lacks a right never has the code
 /// NOPERM.
-const PHRASES: &[(&str, ErrorClass)] = &[
+const CLASS_BY_PHRASE: &[(&str, ErrorClass)] = &[
     ("max number of clients", ErrorClass::Transient),
     ("can't run this command", ErrorClass::Permanent),
     ("acl failure in script", ErrorClass::Permanent),
@@ -62,7 +62,7 @@ pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, Str
     }
     let details = error.details().unwrap_or_default();
     let lower = details.to_lowercase();
-    let by_phrase = || PHRASES.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
+    let by_phrase = || CLASS_BY_PHRASE.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
     let class = class_of(code).or_else(by_phrase).unwrap_or(ErrorClass::Transient);
 
     let mut text = shown(error.code(), details);

@@ -11,6 +11,7 @@ use super::connection::Connection;
 use super::deadline::{Deadline, Waker};
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, Outcome, failed};
+use super::error_code::ErrorCode;
 use super::handshake::text;
 use super::server_error::{Usage, classify};
 use crate::clock::Instant;
@@ -180,7 +181,7 @@ impl Subscription {
                 Value::ServerError(error) => {
                     let (class, text) = classify(&error, self.connector.usage.rights);
                     let message = format!("{address} refused SUBSCRIBE: {text}");
-                    return Err(CallError::new(Outcome::Refused, class, message));
+                    return Err(CallError::new(Outcome::Refused, class, message).with_code(ErrorCode::of(&error)));
                 }
                 Value::Push { kind: PushKind::Subscribe, .. } => {}
                 // RESP2, if the server does not know HELLO.

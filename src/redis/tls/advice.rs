@@ -14,7 +14,7 @@ const UNTRUSTED: &str = "no trusted certificate authority has signed the server'
     certificate, or the server's own, to --tls-ca or Tls::with_ca";
 
 const CERTIFICATE_MISSING: &str = "the server wants a client certificate that it trusts: pass one to --tls-cert and \
-    --tls-key, or Tls::with_client_certificate";
+    --tls-key, or Tls::with_client_certificate_files";
 
 const CERTIFICATE_REFUSED: &str = "the server refused the client certificate: it must be valid now, meant for clients, \
     and signed by an authority that the server trusts, with any intermediate certificates after it";

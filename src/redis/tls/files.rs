@@ -42,7 +42,7 @@ impl Pem {
     /// A pipe, such as a shell's `<(command)`, can be read only once, so its text is kept.
     fn open(self, what: &str) -> Result<Self, String> {
         let Self::File(path) = self else { return Ok(self) };
-        let opened = match path.is_file() {
+        let opened = match path.is_file() && can_be_read_again(&path) {
             // The program may change its directory. Links are left unresolved, because a renewal may swap them.
             true => path::absolute(&path).map(Self::File),
             false => fs::read(&path).map(Self::Text),
@@ -105,7 +105,7 @@ impl Identity {
         self.certified.get()
     }
 
-    /// A key changes only together with its certificate.
+    /// Only the chain's file counts, because a key changes only together with its certificate.
     pub(super) fn has_file(&self) -> bool {
         self.chain.path().is_some()
     }
@@ -123,12 +123,20 @@ impl Identity {
     }
 }
 
+/// False for a pipe, a terminal, and the name of a descriptor, whose number may soon be another file's.
+pub(super) fn can_be_read_again(path: &Path) -> bool {
+    let is_descriptor = ["/dev/stdin", "/dev/fd", "/proc/self/fd"].iter().any(|name| path.starts_with(name));
+    let is_special = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+    !is_descriptor && !is_special
+}
+
 /// Refuses a file that has lost certificates and may still be being written.
-pub(super) fn check_complete(path: &Path, before: usize, now: usize) -> Result<(), String> {
+fn check_complete(path: &Path, before: usize, now: usize) -> Result<(), String> {
     if now >= before {
         return Ok(());
     }
-    let Ok(modified) = fs::metadata(path).and_then(|metadata| metadata.modified()) else { return Ok(()) };
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
+    let modified = modified.map_err(|error| format!("the file has fewer certificates, and its age is unknown: {error}"))?;
 
     // The clock of a file server may be ahead of ours.
     let age = modified.elapsed().unwrap_or_else(|ahead| ahead.duration());

@@ -11,7 +11,7 @@ use crate::panics::locked;
 use crate::redis::deadline::Deadline;
 use crate::redis::lookup::{Lookup, Lookups};
 
-/// A connection waits for a read for at most this part of its time.
+/// A connection waits for a read for at most a quarter of its time.
 const PARTS: usize = 4;
 
 /// Nobody waits for a read that began this long ago, so one that hangs delays only the first connections.
@@ -79,7 +79,7 @@ impl Reader {
         let age = Instant::now().saturating_duration_since(*locked(&self.began));
         if age >= HANGS_AFTER && !self.has_warned.swap(true, Ordering::Relaxed) {
             log::warn!(
-                "reading the TLS files again hangs, so their last good version stays in use; check their file system"
+                "reloading the TLS files has taken over {HANGS_AFTER:?}, so their last good version stays in use; check their file system"
             );
         }
 

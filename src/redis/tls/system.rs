@@ -1,14 +1,14 @@
 //! The certificate authorities that the system trusts.
 
-use std::os::unix::fs::FileTypeExt;
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, mem};
 
 use rustls::RootCertStore;
 
-use super::files::check_complete;
+use super::files::can_be_read_again;
 use super::renewal::LastGood;
 use crate::clock::Instant;
 use crate::panics::locked;
@@ -17,25 +17,35 @@ use crate::panics::locked;
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 pub(super) struct SystemAuthorities {
-    reading: LastGood<Reading>,
+    /// Those of the last two readings. One reading may have met a half-written file, so it removes nothing by itself.
+    trusted: LastGood<Arc<RootCertStore>>,
+    last_reading: Mutex<RootCertStore>,
     read_at: Mutex<Instant>,
+    location: Location,
 }
 
-#[derive(Clone)]
-struct Reading {
-    roots: Arc<RootCertStore>,
-    /// Some systems always have a few, such as a file that only root may read.
-    errors: Vec<String>,
+/// The variables that say where the authorities are.
+#[derive(PartialEq)]
+struct Location {
+    file: Option<OsString>,
+    directories: Option<OsString>,
 }
 
 impl SystemAuthorities {
     /// Reads them. That takes as long as the system's files do.
     pub(super) fn new() -> Result<Self, String> {
-        Ok(Self { reading: LastGood::new(read()?), read_at: Mutex::new(Instant::now()) })
+        let location = Location::current();
+        let roots = read()?;
+        Ok(Self {
+            trusted: LastGood::new(Arc::new(roots.clone())),
+            last_reading: Mutex::new(roots),
+            read_at: Mutex::new(Instant::now()),
+            location,
+        })
     }
 
     pub(super) fn roots(&self) -> Arc<RootCertStore> {
-        self.reading.get().roots
+        self.trusted.get()
     }
 
     pub(super) fn is_outdated(&self) -> bool {
@@ -47,41 +57,47 @@ impl SystemAuthorities {
         if !self.is_outdated() {
             return;
         }
-        let file = env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-        let is_pipe = |path| fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
-        if file.as_ref().is_some_and(is_pipe) {
-            // It can be read only once.
-            return;
+        if self.location.can_be_read_again() {
+            let renewed = read().map(|reading| self.add_reading(reading));
+            self.trusted.update("the certificate authorities of this system", renewed);
         }
-
-        let old = self.reading.get();
-        let renewed = read().and_then(|new| {
-            if let Some(error) = new.errors.iter().find(|error| !old.errors.contains(error))
-                && new.roots.len() < old.roots.len()
-            {
-                return Err(format!("some of them can no longer be read: {error}"));
-            }
-            if let Some(file) = &file {
-                check_complete(file, old.roots.len(), new.roots.len())?;
-            }
-            Ok((new.roots.roots != old.roots.roots).then_some(new))
-        });
-        self.reading.update("the certificate authorities of this system", renewed);
         *locked(&self.read_at) = Instant::now();
+    }
+
+    /// Returns what to trust from now on, if that has changed.
+    fn add_reading(&self, reading: RootCertStore) -> Option<Arc<RootCertStore>> {
+        let mut trusted = reading.clone();
+        let previous = mem::replace(&mut *locked(&self.last_reading), reading);
+        for root in previous.roots {
+            if !trusted.roots.contains(&root) {
+                trusted.roots.push(root);
+            }
+        }
+        (trusted.roots != self.trusted.get().roots).then(|| Arc::new(trusted))
     }
 }
 
-fn read() -> Result<Reading, String> {
+impl Location {
+    fn current() -> Self {
+        Self { file: env::var_os("SSL_CERT_FILE"), directories: env::var_os("SSL_CERT_DIR") }
+    }
+
+    /// False for a pipe, and once the program has changed the variables: we would then trust others than it has named.
+    fn can_be_read_again(&self) -> bool {
+        *self == Self::current() && self.file.as_ref().is_none_or(|file| can_be_read_again(Path::new(file)))
+    }
+}
+
+fn read() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
-    let errors = Vec::from_iter(found.errors.iter().map(ToString::to_string));
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
 
     if roots.is_empty() {
-        let errors = errors.iter().map(|error| format!(": {error}")).collect::<String>();
+        let errors = found.errors.iter().map(|error| format!(": {error}")).collect::<String>();
         return Err(format!(
             "this system has no certificate authorities (install them, or pass one to --tls-ca or Tls::with_ca){errors}"
         ));
     }
-    Ok(Reading { roots: Arc::new(roots), errors })
+    Ok(roots)
 }

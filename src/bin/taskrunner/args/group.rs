@@ -44,7 +44,7 @@ pub(crate) struct TlsOptions {
     #[arg(long = "tls-ca", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 
-    /// Client certificate (PEM file, read again for each connection); enables TLS
+    /// Client certificate (PEM file); enables TLS. Each new connection reads the TLS files again
     #[arg(long = "tls-cert", value_name = "FILE", requires = "key")]
     pub(crate) cert: Option<PathBuf>,
 

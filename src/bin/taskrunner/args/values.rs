@@ -114,11 +114,13 @@ pub(super) fn listen_address(text: &str) -> Result<String, String> {
 
 /// Checks that the file of a TLS option can be read.
 pub(super) fn check_pem_file(option: &str, path: &Path) -> Result<(), String> {
-    // Reading a pipe or a terminal here would leave nothing for the store.
-    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir()) {
-        return Ok(());
-    }
-    fs::read(path).map(drop).map_err(|error| {
+    // Reading a pipe or the standard input here would leave nothing for the store.
+    let checked = match fs::metadata(path) {
+        Ok(metadata) if metadata.is_file() => fs::File::open(path).map(drop),
+        Ok(metadata) if !metadata.is_dir() => Ok(()),
+        _ => fs::read(path).map(drop),
+    };
+    checked.map_err(|error| {
         let path = path.to_string_lossy();
         if is_pem(&path) {
             return format!("{option}: {PEM_TEXT}");
