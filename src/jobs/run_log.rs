@@ -18,9 +18,12 @@ const RETRY_LIMIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// In characters.
 const LONGEST_DETAIL: usize = 200;
-/// After this many calls in a row without an answer, the jobs of a crontab share one attempt per [`OUTAGE_PAUSE`].
+/// After this many calls in a row without an answer, the jobs of a crontab share their attempts.
 const OUTAGE_FAILURES: u32 = 3;
-const OUTAGE_PAUSE: Duration = Duration::from_millis(250);
+/// A server usually restarts within this time, so the pause between those attempts is short at first.
+const SHORT_OUTAGE: Duration = Duration::from_secs(5);
+const SHORT_OUTAGE_PAUSE: Duration = Duration::from_millis(50);
+const LONG_OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Records the runs of a job, for [`group_status`](crate::election::group_status), [`history`](crate::election::history) and the command
 /// line.
@@ -77,6 +80,7 @@ pub(super) struct SharedSession {
 
 /// The calls in a row that the server has not answered.
 struct Outage {
+    began_at: Instant,
     failures: u32,
     last_error: CallError,
     retry_at: Instant,
@@ -92,14 +96,18 @@ impl SharedSession {
 
     /// A refusal is an answer, and may concern only one job.
     fn track_outage(&mut self, error: Option<&CallError>) {
-        let failures = self.outage.take().map_or(0, |outage| outage.failures);
-        if let Some(error) = error.filter(|error| error.outcome() != Outcome::Refused) {
-            self.outage = Some(Outage {
-                failures: failures.saturating_add(1),
-                last_error: error.clone(),
-                retry_at: Instant::now() + OUTAGE_PAUSE,
-            });
-        }
+        let before = self.outage.take();
+        let Some(error) = error.filter(|error| error.outcome() != Outcome::Refused) else { return };
+
+        let now = Instant::now();
+        let (began_at, failures) = before.map_or((now, 0), |outage| (outage.began_at, outage.failures));
+        let pause = if now < began_at + SHORT_OUTAGE { SHORT_OUTAGE_PAUSE } else { LONG_OUTAGE_PAUSE };
+        self.outage = Some(Outage {
+            began_at,
+            failures: failures.saturating_add(1),
+            last_error: error.clone(),
+            retry_at: now + pause,
+        });
     }
 }
 

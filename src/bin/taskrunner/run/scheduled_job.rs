@@ -98,7 +98,7 @@ impl ScheduledJob {
             self.last_error = run.detail_with_last_line();
         }
 
-        let record = self.to_record(&status)?;
+        let record = self.read_record(&status)?;
         let mut alias_records = Vec::new();
         for name in self.planner.aliases() {
             alias_records.push(Record::from(&self.log.sibling(name)?.status()?));
@@ -108,7 +108,7 @@ impl ScheduledJob {
     }
 
     /// The planner's view of a status. This reads the history too, if the planner needs it.
-    fn to_record(&self, status: &GroupStatus) -> Result<Record, Error> {
+    fn read_record(&self, status: &GroupStatus) -> Result<Record, Error> {
         let mut record = Record::from(status);
         if self.planner.needs_history(&record) {
             record.history = self.read_history()?;
@@ -172,7 +172,7 @@ impl ScheduledJob {
             // Renewals succeed, so nothing else would let another machine try.
             self.say_repeated("stepping down, because the schedule cannot continue", &error);
             leadership.step_down();
-        } else if leadership.is_valid() && failed.count == 2 {
+        } else if leadership.is_valid() && failed.count >= 2 {
             // A single failure may be just an idle connection that the server has closed.
             self.say_repeated("the schedule is waiting for Redis", &error);
         }
@@ -187,9 +187,10 @@ impl ScheduledJob {
         report(&format!("{}{message}", self.prefix));
     }
 
-    /// All jobs of a crontab have the same Redis errors, so those are counted together.
+    /// All jobs of a crontab have the same Redis errors, so those of one kind are counted together.
     fn say_repeated(&self, what: &str, error: &Error) {
-        report_repeated(what, &format!("{}{what}: {error}", self.prefix));
+        let kind = format!("{what}: {:?}", error.kind());
+        report_repeated(&kind, &format!("{}{what}: {error}", self.prefix));
     }
 }
 

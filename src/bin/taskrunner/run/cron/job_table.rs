@@ -123,13 +123,12 @@ impl<'a> JobTable<'a> {
                     slot.visit_at = now();
                 }
             }
-            JobEvent::WorkEnded { name, job, refusal } => {
+            JobEvent::WorkEnded { name, job, start_error } => {
                 let Some(slot) = self.slots.get_mut(&name) else { return };
                 slot.state = SlotState::Idle(job);
                 slot.visit_at = now();
-                match refusal {
-                    Some(error) => slot.back_off(&name, &error),
-                    None => slot.refusals = 0,
+                if let Some(error) = start_error {
+                    slot.back_off(&name, &error);
                 }
 
                 if slot.line.is_none() {

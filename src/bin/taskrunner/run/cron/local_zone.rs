@@ -12,9 +12,14 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The name of this machine's time zone, unless its times are those of UTC.
 ///
-/// As in the C library, `TZ` overrides `/etc/localtime`, and an empty or unknown `TZ` means UTC.
+/// `TZ` comes first. If that means UTC, the system's cron may still have followed `/etc/localtime`.
 pub(super) fn local_zone() -> Option<String> {
-    let setting = env::var("TZ").unwrap_or_else(|_| LOCALTIME.to_owned());
+    zone_in_variable().or_else(|| zone_in_file(Path::new(LOCALTIME)))
+}
+
+/// As in the C library, an empty or unknown `TZ` means UTC.
+fn zone_in_variable() -> Option<String> {
+    let setting = env::var("TZ").ok()?;
     let name = setting.strip_prefix(':').unwrap_or(&setting);
     if name.starts_with('/') {
         return zone_in_file(Path::new(name));

@@ -31,7 +31,7 @@ pub(crate) enum Start {
 
 /// What follows for the due time of a run that has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Sequel {
+enum DueOutcome {
     /// The run was interrupted, and does not count as an attempt.
     Repeat,
     Retry,
@@ -138,26 +138,26 @@ impl Planner {
         let can_retry = run.planned.is_some_and(|planned| planned.has_retry)
             && !matches!(ending, Ending::DetachedFailed(_));
 
-        let sequel = if result.outcome == RunOutcome::Interrupted {
-            Sequel::Repeat
+        let due_outcome = if result.outcome == RunOutcome::Interrupted {
+            DueOutcome::Repeat
         } else if is_failure && can_retry {
-            Sequel::Retry
+            DueOutcome::Retry
         } else {
-            Sequel::Done
+            DueOutcome::Done
         };
         let change = match run.planned {
-            Some(planned) if sequel == Sequel::Done => self.completion(planned),
+            Some(planned) if due_outcome == DueOutcome::Done => self.completion(planned),
             _ => Change::default(),
         };
 
         let finished = FinishedRun {
             ending: Some(ending),
-            message: self.describe_ending(ending, &result, sequel),
-            notifies: is_failure && sequel == Sequel::Done,
+            message: self.describe_ending(ending, &result, due_outcome),
+            notifies: is_failure && due_outcome == DueOutcome::Done,
             result,
             change,
         };
-        self.memory.unrecorded = (sequel != Sequel::Repeat).then(|| finished.clone());
+        self.memory.unrecorded = (due_outcome != DueOutcome::Repeat).then(|| finished.clone());
         finished
     }
 
@@ -237,19 +237,19 @@ impl Planner {
     }
 
     /// The message about a run that did not succeed.
-    fn describe_ending(&self, ending: Ending, result: &RunResult, sequel: Sequel) -> Option<String> {
+    fn describe_ending(&self, ending: Ending, result: &RunResult, due_outcome: DueOutcome) -> Option<String> {
         if result.outcome == RunOutcome::Succeeded {
             return None;
         }
 
-        let what = match sequel {
-            Sequel::Repeat if result.due.is_some() => "was interrupted and will be repeated",
-            Sequel::Repeat => "was interrupted",
-            Sequel::Retry => &format!(
+        let what = match due_outcome {
+            DueOutcome::Repeat if result.due.is_some() => "was interrupted and will be repeated",
+            DueOutcome::Repeat => "was interrupted",
+            DueOutcome::Retry => &format!(
                 "failed, and is retried in {}",
                 format_duration(self.definition.timetable.retry_delay)
             ),
-            Sequel::Done => "failed",
+            DueOutcome::Done => "failed",
         };
         Some(format!("{} {what}: {ending}", run_name(result.due)))
     }

@@ -23,7 +23,7 @@ use crate::run::term::Term;
 enum ResultWrite {
     Written,
     /// The term has ended before Redis took it.
-    Abandoned,
+    TermEnded,
 }
 
 impl ScheduledJob {
@@ -159,7 +159,7 @@ impl ScheduledJob {
                 "the run due at {} may be repeated, because its result could not be recorded",
                 rfc3339(run.due)
             )),
-            // A requested run is never repeated, so it is over even without its record.
+            // The run is over: it is recorded, or it was requested, and such a run is never repeated.
             _ => self.conclude(active, finished, term, executor),
         }
         write.map(drop)
@@ -189,7 +189,7 @@ impl ScheduledJob {
             } else if term.leadership.is_valid() {
                 executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
             } else {
-                return Ok(ResultWrite::Abandoned);
+                return Ok(ResultWrite::TermEnded);
             }
         }
     }

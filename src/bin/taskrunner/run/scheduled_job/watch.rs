@@ -79,7 +79,7 @@ impl ScheduledJob {
             }
 
             self.planner.shell_succeeded(run.succeeded_at());
-            let Ok(record) = self.to_record(&status) else { continue };
+            let Ok(record) = self.read_record(&status) else { continue };
             let Ok(hang) = self.decide(|planner| planner.watch(&record)) else { continue };
             if let Some(hang) = &hang {
                 notify(hang);

@@ -82,7 +82,7 @@ impl JobTable<'_> {
         self.failed_polls = self.failed_polls.saturating_add(1);
         if self.failed_polls >= QUIET_POLLS {
             let what = "the jobs are waiting for Redis";
-            report_repeated(what, &format!("{what}: {error}"));
+            report_repeated(&format!("{what}: {:?}", error.kind()), &format!("{what}: {error}"));
         }
     }
 

@@ -9,12 +9,14 @@ use taskrunner::election::Leadership;
 
 use crate::output::report_repeated;
 use crate::run::background::Background;
-use crate::run::backoff;
 use crate::run::clock::now;
 use crate::run::cron::crontab::CronJob;
 use crate::run::cron::job_thread::ThreadChannels;
 use crate::run::planner::{Evidence, Listing};
 use crate::run::scheduled_job::ScheduledJob;
+
+/// The pause after a job's command or thread could not be started.
+const FAILED_START_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Slot {
     pub(super) state: SlotState,
@@ -31,8 +33,6 @@ pub(super) struct Slot {
     pub(super) is_last_resort: Option<bool>,
     /// A copy of the planner's, which is out of reach while the job has a thread.
     pub(super) evidence: Option<Evidence>,
-    /// How often in a row the system has refused the job's command or thread.
-    pub(super) refusals: u32,
 }
 
 pub(super) enum SlotState {
@@ -59,7 +59,6 @@ impl Slot {
             visit_at: Duration::ZERO,
             is_last_resort: None,
             evidence: None,
-            refusals: 0,
         }
     }
 
@@ -84,10 +83,9 @@ impl Slot {
         }
     }
 
-    /// Reports that the system has refused the job's command or thread, and postpones the next visit.
+    /// Reports that the job's command or thread could not be started, and postpones the next visit.
     pub(super) fn back_off(&mut self, name: &str, error: &str) {
         report_repeated(error, &format!("{name}: {error}"));
-        self.refusals = self.refusals.saturating_add(1);
-        self.visit_at = now() + backoff::after_refusals(self.refusals);
+        self.visit_at = now() + FAILED_START_PAUSE;
     }
 }
