@@ -180,8 +180,10 @@ impl Runtime {
         }
         if !report_callbacks.is_empty() {
             let group = runtime.group.clone();
-            stopper
-                .spawn(ThreadRole::Callback, "tr-reports", move || report_callbacks.run(&group, &reports))?;
+            let warnings = runtime.warnings.clone();
+            stopper.spawn(ThreadRole::Callback, "tr-reports", move || {
+                report_callbacks.run(&group, &reports, &warnings);
+            })?;
         }
         Ok(Started { runtime, stopper, store, reports_open })
     }

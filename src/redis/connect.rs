@@ -346,7 +346,9 @@ impl Connector {
             let kind = error.kind();
             let error = failed(Outcome::NotSent, DOING, address, error, deadline);
             let what = match kind {
-                io::ErrorKind::TimedOut => "did not answer the TLS handshake; is this port plaintext? Then use redis://",
+                io::ErrorKind::TimedOut => {
+                    "did not answer the TLS handshake; is this port plaintext? Then use redis://"
+                }
                 io::ErrorKind::UnexpectedEof => {
                     "closed the connection during the TLS handshake, as a proxy does while it has no server; \
                      if this port is plaintext, use redis://"

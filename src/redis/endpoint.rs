@@ -217,9 +217,7 @@ impl Endpoint {
                 && let Err(error) = &result
             {
                 let _defers = defer_on_this_thread();
-                log::warn!(
-                    "getting the credentials failed, so any earlier ones stay in use: {error}"
-                );
+                log::warn!("getting the credentials failed, so any earlier ones stay in use: {error}");
             }
             result
         };

@@ -62,7 +62,8 @@ pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, Str
     }
     let details = error.details().unwrap_or_default();
     let lower = details.to_lowercase();
-    let by_phrase = || CLASS_BY_PHRASE.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
+    let by_phrase =
+        || CLASS_BY_PHRASE.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
     let class = class_of(code).or_else(by_phrase).unwrap_or(ErrorClass::Transient);
 
     let mut text = shown(error.code(), details);

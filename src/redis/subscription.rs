@@ -181,7 +181,9 @@ impl Subscription {
                 Value::ServerError(error) => {
                     let (class, text) = classify(&error, self.connector.usage.rights);
                     let message = format!("{address} refused SUBSCRIBE: {text}");
-                    return Err(CallError::new(Outcome::Refused, class, message).with_code(ErrorCode::of(&error)));
+                    return Err(
+                        CallError::new(Outcome::Refused, class, message).with_code(ErrorCode::of(&error))
+                    );
                 }
                 Value::Push { kind: PushKind::Subscribe, .. } => {}
                 // RESP2, if the server does not know HELLO.

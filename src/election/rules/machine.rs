@@ -1112,7 +1112,7 @@ impl Machine {
             return;
         }
         // Another instance's lease ended, and no notification came: that instance crashed, or the connection is dead.
-        // A Go instance has no token, and never sends a notification. That of a later term shows a live connection, too.
+        // A Go instance has no token, and never sends a notification. One for a later term also shows a live connection.
         let last = self.leader.as_ref().filter(|last| last.id != self.id.as_str());
         let was_missed =
             last.and_then(|last| last.token).is_some_and(|token| token > self.last_notified_token);

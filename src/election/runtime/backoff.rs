@@ -11,7 +11,7 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 const JITTER: Duration = Duration::from_millis(50);
 /// After a short outage, the pause is this part of the further time that has passed.
 const GROWTH_PART: u32 = 5;
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The pauses during one outage. They depend only on its length.
 #[derive(Clone, Copy, Debug)]

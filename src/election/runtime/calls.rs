@@ -94,7 +94,8 @@ impl CallQueue {
     pub(super) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
         let mut pending = locked(&self.pending);
         // The job would start only to be stopped, and the release would wait for all calls ahead of it.
-        let is_held_up = self.rules.starts_job() && pending.holds_up(term, self.rules.slow_after());
+        let is_held_up =
+            self.rules.starts_job() && pending.has_slow_calls_before(term, self.rules.slow_after());
         // A guarded election starts no further term, so it needs no limit.
         let is_full = !self.rules.is_awaited() && pending.calls.len() > BACKLOG;
         if (is_held_up || is_full)
@@ -225,7 +226,7 @@ impl PendingCalls {
     }
 
     /// Whether the term's promotion would wait behind slow calls. Quick callbacks see even the shortest term.
-    fn holds_up(&self, term: &TermCall, slow_after: Duration) -> bool {
+    fn has_slow_calls_before(&self, term: &TermCall, slow_after: Duration) -> bool {
         // The election's last release has already waited in vain for this call.
         if self.runs_for(&term.election) {
             return true;

@@ -41,7 +41,7 @@ use crate::election::model::{Answer, Error, Group, LeaseOperation, inspection};
 use crate::election::rules::machine::{Input, Moment};
 use crate::election::store::{Listener, ListenerEvent, Session};
 use crate::log;
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
+use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, Waker};
 
 /// How many messages may wait for the driver. Senders wait if there are more.
 const INBOX: usize = 1024;
@@ -342,7 +342,7 @@ impl Loop {
             }
             Message::Answers(results) => self.batch_answered(results),
             Message::Listener(report) => {
-                self.listener.has_reported();
+                self.listener.cancel_reconnect();
                 match report {
                     Ok(event) => self.listener_received(event),
                     Err(error) => self.listener_failed(error),
@@ -392,7 +392,12 @@ impl Loop {
     }
 
     fn batch_answered(&mut self, results: Vec<Result<Answer, CallError>>) {
-        if results.iter().any(Result::is_ok) {
+        // One shard's key of the wrong type is no outage.
+        let has_run = |result: &Result<Answer, CallError>| match result {
+            Ok(_) => true,
+            Err(error) => error.code() == Some(ErrorCode::WrongType),
+        };
+        if results.iter().any(has_run) {
             self.unsent.batch_succeeded();
         } else {
             self.unsent.batch_failed(moment());

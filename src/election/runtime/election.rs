@@ -580,7 +580,7 @@ impl Election {
             }
             _ if reason.is_failure() => self.handle.log_counted(Topic::DemotionByJob, &message),
             // An outage demotes all shards at once.
-            _ if self.handle.group.is_shard() => self.handle.log_counted(Topic::DemotionByStore, &message),
+            _ if self.handle.group.is_shard() => self.handle.log_counted(Topic::DemotionOfShard, &message),
             _ => {
                 log::warn!("group {group:?}: {message}");
                 // The error that caused it comes next.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::callback_rules::{CallbackRules, CallbackWait};
 use super::clean_up::{CleanUp, Cleaner};
 use super::handle::ElectionHandle;
+use super::warnings::Topic;
 use crate::election::model::Error;
 
 thread_local! {
@@ -80,7 +81,7 @@ impl LateCallbacks {
         let Self { slowest: Some(slowest), reaches_on_error } = std::mem::take(self) else { return };
 
         if slowest.must_log {
-            slowest.election.log(&slowest.error);
+            slowest.election.log_counted(Topic::LateCallbacks, &slowest.error);
         }
         if reaches_on_error {
             slowest.election.announce(slowest.error);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
-use super::backoff::{Backoff, LONGEST_PAUSE};
+use super::backoff::Backoff;
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::clock::Instant;
 use crate::election::model::{Error, Group};
@@ -17,6 +17,9 @@ use crate::redis::{CallError, Deadline, ErrorClass, Waker};
 /// How much later than the next term a notification may arrive. It travels on another connection, and the successor gets
 /// a head start.
 const LATE_NOTIFICATION: Duration = Duration::from_millis(100);
+
+/// A connection that breaks sooner has not ended an outage.
+const LASTING_CONNECTION: Duration = Duration::from_secs(1);
 
 enum Change {
     /// Comes first.
@@ -84,8 +87,8 @@ impl ListenerThread {
         self.reconnect_at = self.reconnect_at.min(now + LATE_NOTIFICATION);
     }
 
-    /// Notes that the thread has received something, or has lost its connection by itself.
-    pub(super) fn has_reported(&mut self) {
+    /// For when the thread has received something, or has lost its connection by itself.
+    pub(super) fn cancel_reconnect(&mut self) {
         self.reconnect_at = Instant::NEVER;
     }
 
@@ -141,8 +144,7 @@ impl ListenerLoop {
                 Err(error) => {
                     log::debug!("release notifications: {error}");
                     let now = Instant::now();
-                    // A connection that breaks at once has not ended the outage.
-                    if listening_since.take().is_some_and(|since| now >= since + LONGEST_PAUSE) {
+                    if listening_since.take().is_some_and(|since| now >= since + LASTING_CONNECTION) {
                         backoff = Backoff::after_loss(now);
                     }
                     let pause = match error.class() {

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::handle::ElectionHandle;
+use super::warnings::{Topic, Warnings};
 use crate::election::model::{Error, Group, Leader};
-use crate::log;
 use crate::panics::{caught, locked};
 
 /// How many reports wait for slow callbacks.
@@ -28,7 +28,7 @@ impl ReportCallbacks {
     }
 
     /// Calls the callbacks until `reports` is closed and empty.
-    pub(crate) fn run(mut self, group: &Group, reports: &Reports) {
+    pub(crate) fn run(mut self, group: &Group, reports: &Reports, warnings: &Warnings) {
         while let Some(report) = reports.pop() {
             let (name, result, election) = match report {
                 Report::Error(election, error) => {
@@ -45,7 +45,8 @@ impl ReportCallbacks {
                 (Ok(_), _) => {}
                 (Err(panic), Some(election)) => election.callback_panicked(name, &panic),
                 (Err(panic), None) => {
-                    log::warn!("group {:?}: {}", group.name(), Error::panicked(name, &panic))
+                    let message = format!("group {:?}: {}", group.name(), Error::panicked(name, &panic));
+                    warnings.log_as(Topic::Panic(name), &message);
                 }
             }
         }

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -14,10 +14,11 @@ use crate::clock::Instant;
 use crate::election::model::{Action, Error, Inspection, LeaseOperation};
 use crate::election::rules::machine::Moment;
 
-/// The most operations in one pipeline. Each carries its script, so this bounds the memory of a request.
+/// The most operations in one pipeline. Each may carry its script, so this bounds the memory of a request.
 const LARGEST_BATCH: usize = 512;
 
-/// A pause takes at most this part of an operation's time. It then ends when a leader would retry its renewal anyway.
+/// A pause takes at most a fifth of an operation's time. That delays no renewal, because a leader retries one after a quarter
+/// of its time limit, which is a fifth of the two together.
 const PAUSE_PART: u32 = 5;
 
 /// An operation for the store, and who wants its result.
@@ -83,18 +84,30 @@ impl SendQueue {
         // A failure must be recorded before its release, or the next term could begin first. A store keeps no order within
         // a batch, so that release waits for the following one.
         let mut recording = BTreeSet::new();
+        let mut held_back = BTreeMap::new();
         let is_ready = |queued: &mut QueuedOperation| match queued.operation.action {
             Action::RecordFailure { .. } => {
                 recording.insert(queued.election);
                 true
             }
-            Action::Release { .. } => !recording.contains(&queued.election),
+            Action::Release { .. } if recording.contains(&queued.election) => {
+                held_back.insert(queued.election, queued.until);
+                false
+            }
             _ => true,
         };
-        self.waiting.extract_if(.., is_ready).take(LARGEST_BATCH).collect()
+        let mut batch = Vec::from_iter(self.waiting.extract_if(.., is_ready).take(LARGEST_BATCH));
+
+        // A record has little time, in case a renewal needs the connection. None follows a release.
+        for queued in &mut batch {
+            if let Some(until) = held_back.get(&queued.election) {
+                queued.until = queued.until.max(*until);
+            }
+        }
+        batch
     }
 
-    /// Notes that at least one operation of a batch has succeeded.
+    /// Notes that the store has executed at least one operation of a batch.
     pub(super) fn batch_succeeded(&mut self) {
         self.outage = None;
     }

@@ -12,18 +12,19 @@ use crate::panics::locked;
 /// Errors that come closer together belong to one outage.
 const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 
-/// What a warning is about. Each topic is counted by itself, so that one cannot hide another.
+/// What a warning is about. Each topic is counted by itself, over all shards of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Topic {
     Store(Option<Operation>, ErrorKind),
-    DemotionByStore,
+    DemotionOfShard,
     TokenFarAhead,
     FailedJob(ErrorKind),
     DemotionByJob,
     /// Leader work waits for `on_promote`.
     WorkHeldUp,
-    /// A clean-up has outlasted its lease.
+    /// The clean-up of leader work or a guard has outlasted its lease.
     LateWork,
+    LateCallbacks,
     /// A clean-up has outlasted the grace period.
     Overrun,
     UnfinishedCleanUp,

@@ -136,7 +136,8 @@ fn check_complete(path: &Path, before: usize, now: usize) -> Result<(), String> 
         return Ok(());
     }
     let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
-    let modified = modified.map_err(|error| format!("the file has fewer certificates, and its age is unknown: {error}"))?;
+    let modified = modified
+        .map_err(|error| format!("the file has fewer certificates, and its age is unknown: {error}"))?;
 
     // The clock of a file server may be ahead of ours.
     let age = modified.elapsed().unwrap_or_else(|ahead| ahead.duration());

@@ -16,7 +16,7 @@ pub(super) enum GroupAction {
     Resign,
     HandOver,
 
-    // This deletes the alarm, the history, the pauses and the record of which runs are due, so only the text offers it.
+    /// Deletes the alarm, the history, the pauses and the record of which runs are due, so only the text offers it.
     Forget,
 }
 

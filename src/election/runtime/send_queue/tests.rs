@@ -35,6 +35,14 @@ fn only_the_release_after_a_failure_waits_for_the_next_batch() {
 }
 
 #[test]
+fn a_record_gets_the_time_of_the_release_that_waits_for_it() {
+    let mut queue = SendQueue::default();
+    queue.waiting.extend([queued(1, RECORD, 100), queued(1, RELEASE, 300), queued(2, RECORD, 100)]);
+    let limits = Vec::from_iter(queue.take_batch(at(0)).iter().map(|queued| queued.until));
+    assert_eq!(limits, [at(300), at(100)]);
+}
+
+#[test]
 fn a_single_failed_batch_causes_no_pause() {
     let mut queue = failed_at(&[0]);
     queue.waiting.push(queued(1, RELEASE, 2_000));
