@@ -26,7 +26,7 @@ use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
 use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
-use crate::runner::worker::{execute, fetch, heartbeat, keeper, listen, reclaim, settle};
+use crate::runner::worker::{fetch, heartbeat, keeper, listen, process, reclaim, settler};
 use std::collections::BTreeMap;
 
 /// What the options stand for, once they are found to be valid.
@@ -93,7 +93,7 @@ impl Builder {
         let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
         let (queues, settlements_received): (Vec<_>, Vec<_>) = served
             .map(|(index, store)| {
-                let (settlements, received) = bounded(settle::MAX_UNRECEIVED);
+                let (settlements, received) = bounded(settler::MAX_UNRECEIVED);
                 (QueueState::new(index, store, settings.largest_batch(), settlements), received)
             })
             .unzip();
@@ -198,12 +198,12 @@ impl Builder {
             let exiting = Arc::clone(&instance.exiting);
             runner.threads.callbacks.spawn("tr-policy", move || run_policy(&exiting))?;
         }
-        execute::resize_pool(instance, instance.settings.workers)?;
+        process::resize_pool(instance, instance.settings.workers)?;
 
         let keepers = &runner.threads.keepers;
         for (index, received) in settlements_received.into_iter().enumerate() {
             spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
-                settle::settle(instance, &instance.queues[index], &received, connection);
+                settler::settle(instance, &instance.queues[index], &received, connection);
             })?;
             spawn_connected(instance, keepers, "tr-heartbeat", true, move |instance, connection| {
                 heartbeat::keep_alive(instance, &instance.queues[index], connection);

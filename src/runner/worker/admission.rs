@@ -1,128 +1,184 @@
-//! Checking a fetched task against its limits, just before it starts.
+//! Checking a fetched task against its rate and concurrency limits, just before it starts.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::handler::Handler;
-use super::instance::Instance;
+use super::held_task::{HeldTask, TaskFailure};
 use super::limits::set_timer;
-use super::queue::QueueState;
 use super::settlement::{EndedTask, Settlement, StartedTask};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
 };
-use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Admission, StartRequest, fits_script};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What its limits mean for a task that is about to start.
+pub(super) enum LimitCheck {
+    /// No limit keeps the task from starting.
+    Passed,
+    Cancelled,
+    /// The task's limits cannot be applied to it.
+    Failed(TaskFailure<'static>),
+    /// The task was held back, replaced, taken over or handed back. The worker has nothing left to settle.
+    Released,
+}
+
+/// Checks a task's limits, and charges its start to them. It asks the server only if the entry's permit is not enough.
+pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
+    let entry = task.entry();
+    let store = &task.queue.store;
+
+    // Skipping the members of a cancelled batch must not use up their rate.
+    if task.is_cancelled() && entry.tag().batch.is_some() {
+        return LimitCheck::Cancelled;
+    }
+
+    // A task that is unknown or was given up will not run, so it needs no permit.
+    let (Some(handler), Ok(message)) = (task.handler, task.message) else { return LimitCheck::Passed };
+    if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
+        return LimitCheck::Passed;
+    }
+
+    let limits = handler.task.limits();
+    let lanes = match limits.lanes(handler.task.name(), message.payload) {
+        Ok(lanes) => lanes,
+        Err(error) if error.kind() == ErrorKind::Payload => {
+            return could_not_start(task, FailureKind::UnreadablePayload, error);
+        }
+        Err(error) => return could_not_start(task, FailureKind::Failed(NextAttempt::ByBackoff), error),
+    };
+    handler.check_queue(&store.name);
+
+    // In a stream that keeps its entries, the permit may be another group's.
+    let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
+    if has_permit && !limits.has_rate() {
+        return LimitCheck::Passed;
+    }
+
+    // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
+    let may_charge_later = has_permit && !limits.has_slow_rate();
+    if may_charge_later && try_charge_later(task) {
+        return LimitCheck::Passed;
+    }
+
+    if lanes.is_empty() {
+        handler.warn_of_missing_limits();
+    }
+    if !fits_script(entry) {
+        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
+        return could_not_start(task, FailureKind::Permanent, error);
+    }
+
+    let request = StartRequest {
+        entry,
+        consumer: &task.fetched.batch.consumer,
+        lanes: &lanes,
+        expires: message.expires_at.is_some(),
+        may_be_uncharged: may_charge_later && entry.deliveries > 1,
+    };
+    ask_server(task, &request)
+}
+
+/// Leaves it to the settler to charge the task's start. Returns false if the worker has to ask the server itself.
+fn try_charge_later(task: &HeldTask<'_>) -> bool {
+    let HeldTask { queue, fetched, .. } = task;
+    if fetched.batch.is_reclaimed() || task.is_cancelled() || queue.is_charge_failing.load(Ordering::Relaxed)
+    {
+        return false;
+    }
+
+    // The flag comes first, since the settler skips a task that does not have it.
+    fetched.set_uncharged(true);
+    let is_sent = queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok();
+    if !is_sent {
+        fetched.set_uncharged(false);
+    }
+    is_sent
+}
+
+/// Asks the server whether the task may start. If it may not, this also settles or releases the entry.
+fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let mut connection = instance.worker_connection(queue);
+    let (admission, timer) = match queue.store.admit(&mut connection, request) {
+        Ok(reply) => reply,
+        Err(error) => {
+            hand_back_unchecked(task, error);
+            return LimitCheck::Released;
+        }
+    };
+    if let Some(timer) = timer {
+        set_timer(queue, timer);
+    }
+
+    match admission {
+        Admission::Run => LimitCheck::Passed,
+        Admission::Cancelled => {
+            fetched.batch.cancel(&HashSet::from([task.entry().task_id().to_owned()]));
+            LimitCheck::Cancelled
+        }
+        Admission::Replaced => {
+            let replaced = EndedTask {
+                entry: fetched.clone(),
+                ending: Ending::Replaced,
+                effects: Effects::of_failure(task.result_ms(), String::new()),
+                lock: task.unique_lock(),
+            };
+            instance.settle(queue, Settlement::End(Box::new(replaced)));
+            LimitCheck::Released
+        }
+        Admission::Gone => {
+            fetched.end_heartbeats();
+            LimitCheck::Released
+        }
+        Admission::Duplicate => {
+            instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
+            LimitCheck::Released
+        }
+    }
+}
+
+fn could_not_start(task: &HeldTask<'_>, kind: FailureKind<'static>, cause: Error) -> LimitCheck {
+    let attempt = task.fetched.describe(task.name(), &task.queue.store.name);
+    let error = Error::with(cause.kind(), format!("{attempt} could not start"), cause);
+    LimitCheck::Failed(TaskFailure { kind, error })
+}
+
+/// Reports why a check before a task's start has failed, and hands the entry back.
+pub(super) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let is_permanent = error.kind() == ErrorKind::Permanent;
+    instance.report_unless(&instance.exiting, error);
+
+    if is_permanent {
+        instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
+    } else {
+        instance.stopping.wait(FAILURE_PAUSE);
+        instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
+    }
+}
 
 /// Whether the entry's task needs or may hold permits.
 pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
 }
 
-/// The key of a task that coalesces. Most entries have it in their permit.
+/// The key of a task that coalesces.
 pub(super) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
-    let limits = Some(handler.task.limits()).filter(|limits| limits.coalesces())?;
-    match entry.only_lane() {
-        Some(lane) => LaneList::key_of(str::from_utf8(lane).ok()?),
-        None => {
-            LaneList::key_of(&limits.lanes(handler.task.name(), message.payload).ok()?.coalescing_lane()?)
-        }
+    let limits = handler.task.limits();
+    if !limits.coalesces() {
+        return None;
     }
-}
 
-/// Returns whether the caller goes on with the entry: to run its task, unless that is cancelled by then.
-pub(super) fn admit(
-    instance: &Instance,
-    queue: &QueueState,
-    handler: &Handler,
-    message: &TaskMessage<'_>,
-    fetched: &FetchedEntry,
-) -> Result<bool, (FailureKind<'static>, Error)> {
-    let (entry, task, store) = (fetched.entry(), &handler.task, &queue.store);
-    if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
-        return Ok(true);
+    // Most entries have the key in their permit, which saves calling the user's closure.
+    if let Some(lane) = entry.only_lane() {
+        return LaneList::key_of(str::from_utf8(lane).ok()?);
     }
-    let refuse = |failure, error: Error| {
-        let what = format!("{} could not start", fetched.describe(task.name(), &store.name));
-        (failure, Error::with(error.kind(), what, error))
-    };
-    let lanes = task.limits().lanes(task.name(), message.payload).map_err(|error| match error.kind() {
-        ErrorKind::Payload => refuse(FailureKind::UnreadablePayload, error),
-        _ => refuse(FailureKind::Failed(NextAttempt::ByBackoff), error),
-    })?;
-    handler.check_queue(&store.name);
-    // In a stream that keeps its entries, the permit may be another group's.
-    let is_admitted = store.options.delete_on_ack && entry.is_admitted(&lanes);
-    if is_admitted && !task.limits().has_rate() {
-        return Ok(true);
-    }
-    // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
-    let charges_later = is_admitted && !task.limits().has_slow_rate();
-    let must_ask = fetched.batch.is_reclaimed()
-        || fetched.cancelled_at().is_some()
-        || queue.is_charge_failing.load(Ordering::Relaxed);
-    if charges_later && !must_ask {
-        fetched.set_uncharged(true);
-        if queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok() {
-            return Ok(true);
-        }
-        fetched.set_uncharged(false);
-    }
-    if lanes.is_empty() {
-        handler.warn_of_missing_limits();
-    }
-    if !fits_script(entry) {
-        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
-        return Err(refuse(FailureKind::Permanent, error));
-    }
-    let mut connection = instance.worker_connection(queue);
-    let request = StartRequest {
-        entry,
-        consumer: &fetched.batch.consumer,
-        lanes: &lanes,
-        expires: message.expires_at.is_some(),
-        may_be_uncharged: charges_later && entry.deliveries > 1,
-    };
-    let reply = store.admit(&mut connection, &request);
-    if let Ok((_, Some(timer))) = reply {
-        set_timer(queue, timer);
-    }
-    match reply.map(|(admission, _)| admission) {
-        Ok(Admission::Run) => return Ok(true),
-        Ok(Admission::Cancelled) => {
-            fetched.batch.cancel(&HashSet::from([entry.task_id().to_owned()]));
-            return Ok(true);
-        }
-        Ok(Admission::Replaced) => {
-            let effects = Effects::of_failure(task.result_ms(), String::new());
-            let ended =
-                EndedTask { entry: fetched.clone(), ending: Ending::Replaced, effects, lock: message.lock() };
-            instance.settle(queue, Settlement::End(Box::new(ended)));
-        }
-        Ok(Admission::Gone) => fetched.end_heartbeats(),
-        Ok(Admission::Duplicate) => instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay),
-        Err(error) => hand_back_unchecked(instance, queue, fetched, error),
-    }
-    Ok(false)
-}
-
-/// Reports why a check before a task's start has failed, and hands the entry back.
-pub(super) fn hand_back_unchecked(
-    instance: &Instance,
-    queue: &QueueState,
-    fetched: &FetchedEntry,
-    error: Error,
-) {
-    let is_permanent = error.kind() == ErrorKind::Permanent;
-    instance.report_unless(&instance.exiting, error);
-    if is_permanent {
-        return instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
-    }
-    instance.stopping.wait(FAILURE_PAUSE);
-    instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
+    let lanes = limits.lanes(handler.task.name(), message.payload).ok()?;
+    LaneList::key_of(&lanes.coalescing_lane()?)
 }

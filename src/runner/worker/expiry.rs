@@ -6,12 +6,11 @@
 
 use std::time::SystemTime;
 
-use super::instance::Instance;
+use super::held_task::HeldTask;
 use super::queue::QueueState;
 use crate::log;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, TaskMessage, unix_ms};
-use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RunUpdate};
 
 /// What its deadline means for a fetched task.
@@ -25,26 +24,30 @@ pub(super) enum Expiry {
     InDoubt,
 }
 
-/// The server has to agree that a task is late, since this machine's clock may be ahead.
-pub(super) fn check_expiry(
-    instance: &Instance,
-    queue: &QueueState,
-    fetched: &FetchedEntry,
-    deadline: u64,
-) -> Result<Expiry, Error> {
-    let (entry, store) = (fetched.entry(), &queue.store);
+/// Checks a task against its deadline in Unix ms. The server must agree that it is late, since our clock may be ahead.
+pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry, Error> {
     if unix_ms(SystemTime::now()) <= deadline {
         return Ok(Expiry::MayRun);
     }
-    let connection = &mut instance.worker_connection(queue);
-    let failed = |error| Error::call(format!("check whether task {} has expired", entry.task_id()), error);
-    let may_run = store.server_millis(connection).map_err(failed)? <= deadline
-        || fetched.may_have_run() && store.has_run_record(connection, entry.task_id())?;
-    Ok(match entry.counts().crashes {
-        _ if may_run => Expiry::MayRun,
-        0 => Expiry::Expired,
-        _ => Expiry::InDoubt,
-    })
+
+    let entry = task.entry();
+    let store = &task.queue.store;
+    let connection = &mut task.instance.worker_connection(task.queue);
+    let server_now = store
+        .server_millis(connection)
+        .map_err(|error| Error::call(format!("check whether task {} has expired", entry.task_id()), error))?;
+    if server_now <= deadline {
+        return Ok(Expiry::MayRun);
+    }
+
+    let has_started = task.fetched.may_have_run() && store.has_run_record(connection, entry.task_id())?;
+    if has_started {
+        Ok(Expiry::MayRun)
+    } else if entry.counts().crashes == 0 {
+        Ok(Expiry::Expired)
+    } else {
+        Ok(Expiry::InDoubt)
+    }
 }
 
 /// Takes back the first deliveries of the tasks that can expire. Call it before any worker gets these entries.
@@ -58,14 +61,18 @@ pub(super) fn uncount_expiring(
         entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
     };
     let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
+
     if let Err(error) = queue.store.uncount_deliveries(connection, consumer, &ids) {
         // This matters only after a crash, which then leaves them in doubt.
         log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
     }
 }
 
+/// Records on the server that a task with a deadline has started.
+///
 /// The task runs even if this fails, since its counted delivery keeps it from being dropped.
-pub(super) fn record_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
+pub(super) fn record_start(task: &HeldTask<'_>) {
+    let HeldTask { instance, queue, fetched, .. } = task;
     let connection = &mut instance.worker_connection(queue);
     match queue.store.save_run(connection, fetched.entry(), &fetched.batch.consumer, RunUpdate::Start) {
         // If the entry is lost, its next heartbeat tells the task.

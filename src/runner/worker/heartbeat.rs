@@ -84,7 +84,7 @@ fn send_heartbeats(
     let (batches, stream) = (Vec::from_iter(due.iter().map(|due| &*due.batch)), &queue.store.keys.stream);
     if !due.is_empty() {
         on_one_server(connection, stream, |connection, generation| {
-            confirm(instance, queue, (connection, generation), &batches, |_| true)
+            confirm(instance, queue, connection, generation, &batches, |_| true)
         })
         .map_err(|error| {
             due.iter().for_each(|due| queue.fetched.heartbeat_failed(due));

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crossbeam_channel::never;
 
-use super::execute::resize_pool;
 use super::history::{RECORD_RUNS_EVERY, record_runs};
 use super::instance::Instance;
 use super::leader_check::LeaderCheck;
 use super::overdue::end_overdue_tasks;
 use super::poll::PollState;
+use super::process::resize_pool;
 use super::queue::all_of;
 use super::upkeep::keep_up;
 use crate::clock::Instant;

@@ -2,9 +2,9 @@
 //!
 //! 1. `tr-fetch-N` reads new entries ([`fetch`]), and `tr-reclaim` takes over idle ones ([`reclaim`]). Both add them to
 //!    the [`pool`].
-//! 2. `tr-work-N` checks a task's earlier [`crashes`], its [`expiry`] and its limits ([`admission`]), runs it, and asks the
-//!    model what happens to it next ([`execute`]).
-//! 3. `tr-settle` tells the server, in batches ([`settle`]).
+//! 2. `tr-work-N` takes an entry from the pool and [`process`]es it. It checks the task's earlier [`crashes`], its
+//!    [`expiry`] and its limits ([`admission`]), executes it, and sends a [`settlement`] that says how it has ended.
+//! 3. `tr-settle`, the [`settler`], writes the settlements to the server in batches. It acknowledges the entry.
 //!
 //! Each queue has its own `tr-reclaim`, `tr-settle` and `tr-heartbeat`. The [`keeper`] and the others serve all queues.
 //!
@@ -16,12 +16,12 @@ mod cap;
 mod confirm;
 mod crashes;
 mod custody;
-pub(crate) mod execute;
 mod expiry;
 pub(crate) mod fetch;
 pub(crate) mod handler;
 pub(crate) mod health;
 pub(crate) mod heartbeat;
+mod held_task;
 pub(crate) mod history;
 pub(crate) mod instance;
 pub(crate) mod keeper;
@@ -29,16 +29,15 @@ mod leader_check;
 mod limits;
 pub(crate) mod listen;
 pub(crate) mod metrics;
-mod operations;
 mod overdue;
 mod poll;
 pub(crate) mod pool;
+pub(crate) mod process;
 pub(crate) mod queue;
 pub(crate) mod reclaim;
-mod retry_queue;
 pub(crate) mod returns;
-pub(crate) mod settle;
 mod settlement;
+pub(crate) mod settler;
 mod suspects;
 #[cfg(test)]
 mod tests;

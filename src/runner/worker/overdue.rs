@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::execute::substitute_workers;
 use super::handler::Handler;
 use super::instance::Instance;
+use super::process::substitute_workers;
 use crate::clock::Instant;
 use crate::runner::error::{Error, ErrorKind};
 

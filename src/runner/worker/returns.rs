@@ -51,7 +51,7 @@ pub(super) fn recover(
     let interruptions = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
         let (interruptions, all) = (store.interruptions(), queue.fetched.all());
         let all = Vec::from_iter(all.iter().map(|batch| &**batch));
-        confirm(instance, queue, (connection, generation), &all, |batch| {
+        confirm(instance, queue, connection, generation, &all, |batch| {
             batch.confirmation().generation != generation
         })?;
         Ok::<_, CallError>(interruptions)

@@ -1,4 +1,4 @@
-//! What a worker asks the settling thread to do with an entry.
+//! The messages from the workers to the [`settler`](super::settler), which writes them to the server.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use crate::runner::model::{Counts, Effects, Ending, NextInstance, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::PendingDeadLetter;
 
-/// What the server has to know about an entry of this instance. One that has ended is held until then.
+/// What the settler has to write about an entry. The instance holds the entry until that is done.
 pub(crate) enum Settlement {
     /// The task has started, which counts against its rate.
     Charge(StartedTask),
-    /// The task has ended: acknowledges the entry and releases the lock.
+    /// A plain task has succeeded: acknowledges the entry and releases the lock.
     Acknowledge(Acknowledgement),
-    /// The same for a tracked task, from whose end something follows.
+    /// A tracked task has ended: does the same in a script, which also writes what follows from it.
     End(Box<EndedTask>),
     /// The task has failed and is tried again later. Boxed, so that it makes no other settlement larger.
     Retry(Box<ScheduledRetry>),
@@ -35,36 +35,19 @@ pub(crate) struct Acknowledgement {
     pub(crate) lock: Option<UniqueLock>,
 }
 
+/// A task that becomes a dead letter.
 pub(crate) struct GivenUpTask {
     pub(crate) entry: FetchedEntry,
     pub(crate) letter: PendingDeadLetter,
 }
 
-/// A tracked task that has ended.
+/// A tracked task that has ended. A task is tracked if its end takes more than an acknowledgement: it has a result,
+/// follow-ups, a batch, permits or a record, its queue keeps finished tasks, or it did not succeed.
 pub(crate) struct EndedTask {
     pub(crate) entry: FetchedEntry,
     pub(crate) ending: Ending,
     pub(crate) effects: Effects,
     pub(crate) lock: Option<UniqueLock>,
-}
-
-/// An [`EndedTask`] whose result and follow-ups take more memory than its entry frees. A full server has to refuse it, or it
-/// could grow without bound.
-pub(crate) struct GrowingTask(pub(crate) EndedTask);
-
-impl EndedTask {
-    pub(super) fn is_growing(&self, deletes_entry: bool) -> bool {
-        /// So that a chain goes on although its steps differ a little.
-        const SLACK: usize = 256;
-        let (effects, entry) = (&self.effects, self.entry.entry());
-        match deletes_entry {
-            true => {
-                effects.follow_up_count() + usize::from(effects.result_ms > 0) > 1
-                    || effects.size() > entry.size() + SLACK
-            }
-            false => effects.follow_up_count() > 0 || effects.size() > SLACK,
-        }
-    }
 }
 
 /// A failed task that waits for its next attempt.
@@ -74,11 +57,11 @@ pub(crate) struct ScheduledRetry {
     pub(crate) counts: Counts,
     /// Its lock, and how long that has to last from now on.
     pub(crate) lock: Option<(UniqueLock, Duration)>,
-    /// Why it has failed, for people.
+    /// Its error, as listings show it.
     pub(crate) error: String,
 }
 
-/// Who takes over a pending entry.
+/// An entry that is handed back, and who may take it over.
 pub(crate) struct Reassignment {
     pub(crate) entry: FetchedEntry,
     pub(crate) to: NextInstance,

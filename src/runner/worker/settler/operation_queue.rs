@@ -1,15 +1,14 @@
-//! Operations that wait to be sent to the server, with a backoff after a failure.
+//! The operations of one kind that wait to be sent, with a backoff after a failed call.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::operations::{CAPACITY, Operation, OperationContext, TURN};
+use super::operation::{CAPACITY, Operation, OperationContext, TURN};
 use crate::clock::Instant;
 use crate::runner::backoff::Backoff;
-use crate::runner::shared::fetched::FetchedEntry;
 
 /// Operations of one kind, the oldest first. After a failure they all pause.
-pub(super) struct RetryQueue<T> {
+pub(super) struct OperationQueue<T> {
     items: VecDeque<T>,
     backoff: Backoff,
     /// Until when the queue pauses, if the last call failed.
@@ -19,40 +18,69 @@ pub(super) struct RetryQueue<T> {
 }
 
 /// What the settler does with each of its queues, whatever their kind.
-pub(super) trait AnyRetryQueue {
+pub(super) trait AnyOperationQueue {
     /// How long until the next call can be made. `None` if the queue is empty.
     fn pause(&self, now: Instant) -> Option<Duration>;
     /// How many more items it takes before the workers have to wait.
     fn room(&self) -> usize;
-    /// How many entries are pending until their operation is sent.
+    /// How many stream entries stay pending until these operations are sent.
     fn entries(&self) -> usize;
     /// Whether a stop has nothing to wait for.
     fn is_flushed(&self) -> bool;
-    fn retry_now(&mut self, now: Instant);
+    /// Lets the next call go out at once, if a stop has to wait for it.
+    fn end_pause(&mut self, now: Instant);
     /// Sends items for one [`TURN`], unless the queue pauses.
     fn send(&mut self, context: &mut OperationContext<'_>);
 }
 
-impl<T> Default for RetryQueue<T> {
+impl<T> Default for OperationQueue<T> {
     fn default() -> Self {
         Self { items: VecDeque::new(), backoff: Backoff::default(), paused_until: None, dropped: 0 }
     }
 }
 
-impl<T: Operation> RetryQueue<T> {
-    /// Adds an item, and drops the oldest one if the server has refused too many.
+impl<T: Operation> OperationQueue<T> {
+    /// Adds an item, and drops the oldest one if too many wait.
     pub(super) fn push(&mut self, item: T) {
         self.items.push_back(item);
-        if T::MAX_WAITING.is_some_and(|max| self.items.len() > max) {
-            self.items.pop_front().iter().filter_map(T::entry).for_each(FetchedEntry::end_heartbeats);
+
+        let is_overfull = T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
+        if is_overfull && let Some(oldest) = self.items.pop_front() {
+            if let Some(fetched) = oldest.entry() {
+                fetched.end_heartbeats();
+            }
             self.dropped += 1;
         }
     }
 
+    /// Makes one call with the oldest items.
+    fn send_next_call(&mut self, context: &mut OperationContext<'_>) {
+        let count = T::per_call(context, self.items.iter()).min(self.items.len());
+        let mut items = Vec::from_iter(self.items.drain(..count));
+        let result = context.send_checked(&mut items);
+
+        // Unsent items go to the back, so that the next call tries others.
+        self.items.extend(items);
+        self.record(result.is_ok(), Instant::now());
+
+        if let Err(error) = result {
+            context.report(error);
+        }
+        if self.dropped > 0 {
+            T::report_dropped(context, std::mem::take(&mut self.dropped));
+        }
+    }
+
+    /// Begins a pause after a failed call, and ends it after a successful one.
     fn record(&mut self, has_succeeded: bool, now: Instant) {
-        self.paused_until = (!has_succeeded).then(|| now + self.backoff.next());
+        if !has_succeeded {
+            self.paused_until = Some(now + self.backoff.next());
+            return;
+        }
+
+        self.paused_until = None;
         // Items that are left may have failed before, and keep their long pauses.
-        if has_succeeded && self.items.is_empty() {
+        if self.items.is_empty() {
             self.backoff.reset();
         }
     }
@@ -64,32 +92,38 @@ impl<T: Operation> RetryQueue<T> {
 
     /// Drops all items. Returns how many were dropped since the last report.
     pub(super) fn clear(&mut self) -> usize {
-        self.items.drain(..).count() + std::mem::take(&mut self.dropped)
+        let count = self.items.len() + std::mem::take(&mut self.dropped);
+        self.items.clear();
+        count
     }
 }
 
-impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
+impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
     fn pause(&self, now: Instant) -> Option<Duration> {
-        let left = || self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
-        (!self.items.is_empty()).then(left)
+        if self.items.is_empty() {
+            return None;
+        }
+        Some(self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
     }
 
     fn room(&self) -> usize {
-        // One that fails drops its oldest items instead, so that it delays no other queue.
-        let drops = self.paused_until.is_some() && T::MAX_WAITING.is_some();
-        if drops { CAPACITY } else { CAPACITY.saturating_sub(self.items.len()) }
+        // A failing queue drops its oldest items instead of filling up, so that it delays no other queue.
+        let drops_oldest = self.paused_until.is_some() && T::MAX_WAITING.is_some();
+        if drops_oldest { CAPACITY } else { CAPACITY.saturating_sub(self.items.len()) }
     }
 
     fn entries(&self) -> usize {
-        self.items.front().and_then(T::entry).map_or(0, |_| self.items.len())
+        // Either all operations of a kind have an entry, or none does.
+        let has_entries = self.items.front().and_then(T::entry).is_some();
+        if has_entries { self.items.len() } else { 0 }
     }
 
     fn is_flushed(&self) -> bool {
-        self.items.is_empty() || self.entries() == 0 && self.paused_until.is_some()
+        // A stop does not wait for refused operations that keep no entry pending.
+        self.items.is_empty() || (self.entries() == 0 && self.paused_until.is_some())
     }
 
-    fn retry_now(&mut self, now: Instant) {
-        // A stop does not wait for the others.
+    fn end_pause(&mut self, now: Instant) {
         if self.entries() > 0 {
             self.paused_until = self.paused_until.map(|until| until.min(now));
         }
@@ -99,18 +133,10 @@ impl<T: Operation> AnyRetryQueue for RetryQueue<T> {
         if self.items.is_empty() {
             return;
         }
-        let end = Instant::now() + TURN;
-        while self.pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end {
-            let count = T::per_call(context, self.items.iter()).min(self.items.len());
-            let mut items = Vec::from_iter(self.items.drain(..count));
-            let result = context.send(&mut items);
-            // At the back, so that the next call tries others.
-            self.items.extend(items);
-            self.record(result.is_ok(), Instant::now());
-            result.unwrap_or_else(|error| context.report(error));
-            if self.dropped > 0 {
-                T::report_dropped(context, std::mem::take(&mut self.dropped));
-            }
+
+        let end_of_turn = Instant::now() + TURN;
+        while self.pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end_of_turn {
+            self.send_next_call(context);
         }
     }
 }
@@ -123,8 +149,8 @@ mod tests {
 
     #[test]
     fn after_a_failure_a_queue_pauses_longer_and_longer_until_it_is_empty() {
-        let (mut queue, now) = (RetryQueue::<Arc<str>>::default(), Instant::now());
-        let fail = |queue: &mut RetryQueue<_>| {
+        let (mut queue, now) = (OperationQueue::<Arc<str>>::default(), Instant::now());
+        let fail = |queue: &mut OperationQueue<_>| {
             queue.record(false, now);
             queue.pause(now).expect("it has an item")
         };
@@ -144,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_holds_up_the_workers_until_it_fails_and_then_drops_the_oldest() {
-        let mut queue = RetryQueue::<Arc<str>>::default();
+        let mut queue = OperationQueue::<Arc<str>>::default();
         (0..10_002).for_each(|number| queue.push(number.to_string().into()));
         assert_eq!((&*queue.items[0], queue.dropped, queue.room()), ("2", 2, 0));
         queue.record(false, Instant::now());

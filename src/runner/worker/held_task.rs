@@ -1,0 +1,97 @@
+//! The task that a worker is processing, which each step of [`process`](super::process) receives.
+
+use std::sync::atomic::Ordering;
+
+use super::handler::Handler;
+use super::instance::Instance;
+use super::queue::QueueState;
+use crate::runner::error::Error;
+use crate::runner::model::{Entry, FailureKind, RetryLimits, TaskMessage, UniqueLock};
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::fits_script;
+
+/// An entry that a worker has taken, with its parsed message and its handler.
+pub(super) struct HeldTask<'a> {
+    pub(super) instance: &'a Instance,
+    pub(super) queue: &'a QueueState,
+    pub(super) fetched: FetchedEntry,
+    /// The error says why the message is invalid.
+    pub(super) message: Result<&'a TaskMessage<'a>, &'a String>,
+    /// `None` if the message is invalid, or the task is not registered on this instance.
+    pub(super) handler: Option<&'a Handler>,
+    pub(super) retry_limits: RetryLimits,
+}
+
+/// Why a task could not start, or did not succeed.
+pub(super) struct TaskFailure<'a> {
+    /// Decides what happens to the task next.
+    pub(super) kind: FailureKind<'a>,
+    pub(super) error: Error,
+}
+
+impl HeldTask<'_> {
+    pub(super) fn entry(&self) -> &Entry {
+        self.fetched.entry()
+    }
+
+    /// Identifies the task in a message.
+    pub(super) fn full_id(&self) -> String {
+        full_id(self.queue, self.entry())
+    }
+
+    /// The name in its message, or an empty string if the message is invalid.
+    pub(super) fn name(&self) -> &str {
+        self.message.map_or("", |message| &message.task_name)
+    }
+
+    /// This can become true at any moment, and then stays true.
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.fetched.cancelled_at().is_some()
+    }
+
+    /// When the task must start at the latest, in Unix ms. A task that has run before no longer expires.
+    pub(super) fn start_deadline(&self) -> Option<u64> {
+        let deadline = self.message.ok()?.expires_at?;
+        (!self.entry().has_run()).then_some(deadline)
+    }
+
+    /// The lock of a unique task.
+    pub(super) fn unique_lock(&self) -> Option<UniqueLock> {
+        self.message.ok()?.lock()
+    }
+
+    /// How long its result is kept, or 0 if it is not.
+    pub(super) fn result_ms(&self) -> u64 {
+        self.handler.map_or(0, |handler| handler.task.result_ms())
+    }
+
+    /// Whether a retry would wait in the set of retries. Otherwise the failed entry stays pending until it is reclaimed.
+    ///
+    /// A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
+    pub(super) fn stores_retry(&self) -> bool {
+        fits_script(self.entry()) && self.instance.go_leader().is_none()
+    }
+
+    /// Passes an error of this task to the log and to `on_error`.
+    pub(super) fn report(&self, error: Error) {
+        let name = self.handler.map(|handler| handler.task.name());
+        self.instance.callbacks.report_of(name, error);
+    }
+
+    /// Counts an entry that this instance cannot read, or has no handler for.
+    pub(super) fn count_rejected(&self) {
+        self.instance.counters.queues[self.queue.index].rejected.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl TaskFailure<'_> {
+    /// A failure that no further attempt can fix.
+    pub(super) fn permanent(error: Error) -> Self {
+        Self { kind: FailureKind::Permanent, error }
+    }
+}
+
+/// A task's id together with its queue, which the id alone does not name.
+pub(super) fn full_id(queue: &QueueState, entry: &Entry) -> String {
+    format!("{} in queue {:?}", entry.task_id(), queue.store.name)
+}

@@ -1,0 +1,208 @@
+//! A worker's first step: deciding whether an entry's task runs. For a plain task, none of the checks calls the server.
+
+use std::sync::Arc;
+
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{Counts, Entry, FailureKind, TaskMessage, belongs_to_other_group};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::text::counted;
+use crate::runner::worker::admission::{FAILURE_PAUSE, LimitCheck, check_limits, hand_back_unchecked};
+use crate::runner::worker::confirm::confirm_for_start;
+use crate::runner::worker::crashes::{count_start, limits_of, take_turn};
+use crate::runner::worker::expiry::{Expiry, check_expiry};
+use crate::runner::worker::handler::Handler;
+use crate::runner::worker::held_task::{HeldTask, TaskFailure};
+use crate::runner::worker::instance::Instance;
+use crate::runner::worker::queue::QueueState;
+
+/// Whether this instance should process an entry, whatever its task is.
+pub(super) enum DeliveryCheck {
+    /// This instance holds the entry, and goes on to check its task.
+    Held(FetchedEntry),
+    /// The entry is meant for another group that reads the same stream.
+    OtherGroup(FetchedEntry),
+    /// The queue is paused, or the server did not confirm that this instance still holds the entry.
+    HandBack(FetchedEntry),
+    /// While the entry waited for a worker, it was handed back or another instance took it over.
+    Withdrawn,
+}
+
+/// Whether a task runs.
+pub(super) enum Verdict<'a> {
+    Run(RunnableTask<'a>),
+    Cancelled,
+    /// It has missed its deadline to start.
+    Expired,
+    /// It fails without running.
+    Fail(TaskFailure<'a>),
+    /// A check has already settled the entry, or found that this instance no longer holds it.
+    Released,
+}
+
+/// The parts of a task that has passed every check.
+pub(super) struct RunnableTask<'a> {
+    pub(super) handler: &'a Handler,
+    pub(super) message: &'a TaskMessage<'a>,
+    pub(super) counts: Counts,
+}
+
+/// Marks an entry as running, and checks that it is this instance's to run.
+pub(super) fn check_delivery(
+    instance: &Instance,
+    queue: &QueueState,
+    batch: &Arc<EntryBatch>,
+    index: usize,
+) -> DeliveryCheck {
+    // This comes first, since it withdraws the entries that this instance has lost.
+    let is_confirmed = ensure_confirmed(instance, queue, batch);
+    if !batch.begin(index) {
+        return DeliveryCheck::Withdrawn;
+    }
+
+    // This keeps the entry's heartbeats going until it is settled. Without them, another instance would run it again.
+    let fetched = FetchedEntry { batch: Arc::clone(batch), index };
+    let store = &queue.store;
+    if belongs_to_other_group(fetched.entry(), &store.keys.group, store.options.delete_on_ack) {
+        DeliveryCheck::OtherGroup(fetched)
+    } else if queue.is_paused() || !is_confirmed {
+        DeliveryCheck::HandBack(fetched)
+    } else {
+        DeliveryCheck::Held(fetched)
+    }
+}
+
+/// Asks the server about a batch whose confirmation is out of date. Returns false if that call fails.
+fn ensure_confirmed(instance: &Instance, queue: &QueueState, batch: &EntryBatch) -> bool {
+    if queue.is_confirmed(batch) {
+        return true;
+    }
+
+    if let Err(error) = confirm_for_start(instance, queue, batch) {
+        instance.report_unless(&instance.exiting, error);
+        instance.stopping.wait(FAILURE_PAUSE);
+        return false;
+    }
+    true
+}
+
+/// The error says why the entry has no valid message.
+pub(super) fn parse_message(entry: &Entry) -> Result<TaskMessage<'_>, String> {
+    match entry.message() {
+        Some(field) => TaskMessage::parse(field),
+        None => Err("it has no field payload".to_owned()),
+    }
+}
+
+/// Finds the handler and the retry limits for an entry's message.
+pub(super) fn look_up_task<'a>(
+    instance: &'a Instance,
+    queue: &'a QueueState,
+    fetched: FetchedEntry,
+    message: &'a Result<TaskMessage<'a>, String>,
+) -> HeldTask<'a> {
+    let message = message.as_ref();
+    let handler = message.ok().and_then(|message| instance.handlers.get(&*message.task_name));
+    let retries = handler.map_or(0, Handler::retries);
+    let retry_limits = limits_of(instance, queue, fetched.entry(), retries);
+    HeldTask { instance, queue, fetched, message, handler, retry_limits }
+}
+
+/// Checks a task's earlier crashes, its expiry, its limits, and whether this instance can run it.
+///
+/// A cancellation takes precedence over an expiry or a failure, even if it arrives during the checks.
+pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let is_redelivered = task.entry().deliveries > 1;
+
+    // A task that may have crashed its earlier instances waits for its turn, so that the next crash has one suspect.
+    if is_redelivered && task.handler.is_some() && !take_turn(instance, queue, fetched, task.retry_limits) {
+        return Verdict::Released;
+    }
+
+    // The fetch has counted every other delivery. These count only now that a worker has taken them.
+    let deadline = task.start_deadline();
+    if (is_redelivered || deadline.is_some()) && !count_start(instance, queue, fetched) {
+        return Verdict::Released;
+    }
+
+    if let Some(deadline) = deadline {
+        match check_expiry(task, deadline) {
+            Ok(Expiry::MayRun) => {}
+            Ok(Expiry::Expired | Expiry::InDoubt) if task.is_cancelled() => return Verdict::Cancelled,
+            Ok(Expiry::Expired) => return Verdict::Expired,
+            Ok(Expiry::InDoubt) => return Verdict::Fail(expiry_in_doubt(task)),
+            Err(error) => {
+                hand_back_unchecked(task, error);
+                return Verdict::Released;
+            }
+        }
+    }
+
+    match check_limits(task) {
+        LimitCheck::Released => Verdict::Released,
+        LimitCheck::Cancelled => Verdict::Cancelled,
+        LimitCheck::Passed | LimitCheck::Failed(_) if task.is_cancelled() => Verdict::Cancelled,
+        LimitCheck::Failed(failure) => Verdict::Fail(failure),
+        LimitCheck::Passed => check_runnable(task),
+    }
+}
+
+/// Fails a task that was given up before, has an invalid message or no handler, or has crashed too often.
+fn check_runnable<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
+    let counts = task.entry().counts();
+    // Such a task has come back only for another try of the callback for failed tasks.
+    if let Some(given_up) = &counts.given_up {
+        return Verdict::Fail(TaskFailure::permanent(given_up.error()));
+    }
+
+    let message = match task.message {
+        Ok(message) => message,
+        Err(why) => {
+            task.count_rejected();
+            return Verdict::Fail(invalid_message(task, why));
+        }
+    };
+    let Some(handler) = task.handler else {
+        task.count_rejected();
+        return Verdict::Fail(unknown_task(task, &message.task_name));
+    };
+
+    if counts.attempts > task.retry_limits.last_attempt() && !task.retry_limits.is_spared {
+        return Verdict::Fail(too_many_crashes(task, handler.task.name(), &counts));
+    }
+    Verdict::Run(RunnableTask { handler, message, counts })
+}
+
+fn expiry_in_doubt(task: &HeldTask<'_>) -> TaskFailure<'static> {
+    let what = format!(
+        "task {:?} ({}) is past its expiry, but may have started on an instance that is gone; a requeue runs it late",
+        task.name(),
+        task.full_id(),
+    );
+    TaskFailure::permanent(Error::new(ErrorKind::Failed, what))
+}
+
+fn invalid_message(task: &HeldTask<'_>, why: &str) -> TaskFailure<'static> {
+    let what = format!("could not read the entry {}: {why}", task.full_id());
+    TaskFailure::permanent(Error::new(ErrorKind::Payload, what))
+}
+
+fn unknown_task<'a>(task: &HeldTask<'_>, name: &'a str) -> TaskFailure<'a> {
+    let id = task.full_id();
+    let what = format!("entry {id} needs task {name:?}, which is not registered on this instance");
+    TaskFailure {
+        kind: FailureKind::UnknownTask { name, has_waited: task.entry().has_waited },
+        error: Error::new(ErrorKind::UnknownTask, what),
+    }
+}
+
+fn too_many_crashes(task: &HeldTask<'_>, name: &str, counts: &Counts) -> TaskFailure<'static> {
+    let what = format!(
+        "task {name:?} ({}) was delivered {} times and is given up, because {} ended without a result; check \
+         whether it crashes its process",
+        task.full_id(),
+        counts.attempts,
+        counted(counts.crashes, "attempt"),
+    );
+    TaskFailure::permanent(Error::new(ErrorKind::Failed, what))
+}

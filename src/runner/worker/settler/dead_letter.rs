@@ -1,0 +1,38 @@
+//! Moving tasks that were given up to the dead letters, one in each call.
+
+use super::operation::{CAPACITY, Operation, OperationContext, finish};
+use crate::runner::error::Error;
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::worker::settlement::GivenUpTask;
+
+impl Operation for GivenUpTask {
+    const MAX_WAITING: Option<usize> = Some(CAPACITY);
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        1
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let OperationContext { instance, queue, .. } = *context;
+        let Self { entry: fetched, letter } = &mut items[0];
+        let entry = fetched.entry();
+
+        match queue.store.move_dead_letter(context.connection, entry, &fetched.batch.consumer, letter) {
+            Ok(Some(id)) => instance.report_dead_letter(queue, &id, &letter.error),
+            Ok(None) => {}
+            Err(error) => return context.give_up_if_permanent(items, error),
+        }
+
+        // The script has counted the task in its batch's record.
+        if entry.tag().batch.is_some() {
+            instance.note_records(queue);
+        }
+        context.unreleased.extend(letter.lock.take());
+        finish(items);
+        Ok(())
+    }
+}

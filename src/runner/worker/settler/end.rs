@@ -1,0 +1,141 @@
+//! Ending tracked tasks. One script acknowledges them and writes what follows, such as results and follow-ups.
+
+use super::operation::{Operation, OperationContext, finish};
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::model::{NextInstance, UniqueLock};
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::{EndRequest, LastRun, endings_per_call};
+use crate::runner::worker::limits::{CHARGES_PER_CALL, set_timer};
+use crate::runner::worker::settlement::{EndedTask, Reassignment};
+
+/// By how many bytes a task's effects may exceed its entry without counting as growth. This lets a chain go on although
+/// its steps differ a little.
+const GROWTH_SLACK: usize = 256;
+
+impl Operation for EndedTask {
+    const CHARGES_STARTS: bool = true;
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.lock.take()
+    }
+
+    fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        let mut charges = 0;
+        let chargeable = waiting.take_while(|task| {
+            charges += usize::from(task.entry.is_uncharged());
+            charges <= CHARGES_PER_CALL
+        });
+
+        let endings = chargeable.map(|task| (task.entry.entry(), task.ending, &task.effects));
+        endings_per_call(&context.queue.store, endings)
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let needs_memory = false;
+        end_runs(context, items.iter(), needs_memory)
+            .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
+        finish(items);
+        Ok(())
+    }
+}
+
+/// An [`EndedTask`] whose result and follow-ups take more memory than its entry frees.
+///
+/// A full server has to refuse it, or it could grow without bound. Such tasks have their own queue, so that they delay no
+/// other.
+pub(super) struct GrowingTask(pub(super) EndedTask);
+
+/// Whether a task has to end as a [`GrowingTask`].
+pub(super) fn is_growing(task: &EndedTask, deletes_entry: bool) -> bool {
+    let effects = &task.effects;
+    if !deletes_entry {
+        return effects.follow_up_count() > 0 || effects.size() > GROWTH_SLACK;
+    }
+
+    // One follow-up or one result can take the place of the deleted entry.
+    let written = effects.follow_up_count() + usize::from(effects.result_ms > 0);
+    written > 1 || effects.size() > task.entry.entry().size() + GROWTH_SLACK
+}
+
+impl Operation for GrowingTask {
+    /// None is dropped, since that would cost it an attempt. The settler stops the fetchers instead.
+    const MAX_WAITING: Option<usize> = Some(usize::MAX);
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        self.0.entry()
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.0.take_lock()
+    }
+
+    fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        EndedTask::per_call(context, waiting.map(|Self(task)| task))
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let needs_memory = true;
+        match end_runs(context, items.iter().map(|Self(task)| task), needs_memory) {
+            Ok(()) => finish(items),
+            // A stop cannot wait for memory, and must not cost the tasks an attempt.
+            Err(error) if error.is_out_of_memory() && context.instance.stopping.is_set() => {
+                hand_back_all(items, context)?;
+                let error = context.acknowledgement_failed(items.len(), error);
+                context.report(error.and(", so they will run again"));
+                items.clear();
+            }
+            Err(error) => return Err(context.acknowledgement_failed(items.len(), error)),
+        }
+        Ok(())
+    }
+}
+
+fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> Result<(), Error> {
+    let reassignment = |GrowingTask(task): &GrowingTask| Reassignment {
+        entry: task.entry.clone(),
+        to: NextInstance::AnyAtOnce,
+    };
+    let mut remaining = Vec::from_iter(tasks.iter().map(reassignment));
+
+    while !remaining.is_empty() {
+        Reassignment::send(&mut remaining, context)?;
+    }
+    Ok(())
+}
+
+/// Ends tasks with one call, and passes on the chores that it leaves. With `needs_memory`, a full server refuses it.
+fn end_runs<'a>(
+    context: &mut OperationContext<'_>,
+    tasks: impl Iterator<Item = &'a EndedTask> + Clone,
+    needs_memory: bool,
+) -> Result<(), CallError> {
+    let OperationContext { instance, queue, .. } = *context;
+    let requests = tasks.clone().map(|task| EndRequest {
+        entry: task.entry.entry(),
+        consumer: &task.entry.batch.consumer,
+        ending: task.ending,
+        letter: None,
+        effects: &task.effects,
+        lock: task.lock.as_ref(),
+        is_uncharged: task.entry.is_uncharged(),
+        run: task.entry.run().map(|run| LastRun { began: run.began, host: &instance.host }),
+    });
+    let ended = queue.store.end_runs(context.connection, requests.collect(), needs_memory)?;
+
+    for task in tasks {
+        task.entry.set_uncharged(false);
+    }
+    if let Some(after) = ended.timer {
+        set_timer(queue, after);
+    }
+    if ended.needs_upkeep {
+        instance.note_records(queue);
+    }
+    context.unreleased.extend(ended.unreleased);
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! Handing entries back to the group, with one call for each consumer and recipient.
+
+use std::sync::Arc;
+
+use super::operation::{Operation, OperationContext, TURN, finish};
+use crate::clock::Instant;
+use crate::runner::error::Error;
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::text::counted;
+use crate::runner::worker::returns::hand_back;
+use crate::runner::worker::settlement::Reassignment;
+
+impl Operation for Reassignment {
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let end_of_turn = Instant::now() + TURN;
+        while !items.is_empty() && Instant::now() < end_of_turn {
+            send_next_call(items, context)?;
+        }
+        Ok(())
+    }
+}
+
+/// Hands back the first item, and all others with the same consumer and recipient.
+fn send_next_call(items: &mut Vec<Reassignment>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+    let consumer = Arc::clone(&items[0].entry.batch.consumer);
+    let to = items[0].to.clone();
+    let shares_call = |item: &Reassignment| item.entry.batch.consumer == consumer && item.to == to;
+
+    let in_call = items.iter().filter(|item| shares_call(item));
+    let entries = Vec::from_iter(in_call.map(|item| item.entry.entry().returned()));
+    if let Err(error) =
+        hand_back(context.instance, context.queue, context.connection, &consumer, &to, &entries)
+    {
+        let tasks = counted(entries.len(), "task");
+        return Err(Error::call(format!("hand {tasks} back to the group"), error));
+    }
+
+    let mut handed_back = Vec::from_iter(items.extract_if(.., |item| shares_call(item)));
+    finish(&mut handed_back);
+    Ok(())
+}
