@@ -49,21 +49,30 @@ impl Handler {
         P: DeserializeOwned,
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
-        let run = Arc::new(run);
-        let shared = Arc::clone(&run);
+        let user_code = Arc::new(run);
+
+        let shared = Arc::clone(&user_code);
         let bare = move |context: &Context, json: &RawValue| -> TaskResult {
-            shared(context, serde_json::from_str(json.get()).map_err(Retry::never)?).map_err(Into::into)
+            let payload = serde_json::from_str(json.get()).map_err(Retry::never)?;
+            shared(context, payload).map_err(Into::into)
         };
+
         let run = move |hooks: &Hooks, context: &Context, json: &RawValue| {
-            // Outside the middleware, which could otherwise discard a task that another version can read.
+            // This is outside the middleware, which could otherwise discard a task that another version can read.
             let payload = serde_json::from_str(json.get()).map_err(RunError::Payload)?;
+
+            // The middleware sees a panic as an error.
             let mut has_panicked = false;
             let result = hooks.run(context, json.get(), || {
-                caught(|| run(context, payload).map_err(Into::into)).inspect_err(|_| has_panicked = true)
+                let result = caught(|| user_code(context, payload).map_err(Into::into));
+                has_panicked |= result.is_err();
+                result
             });
+
             let failure = if has_panicked { RunError::Panicked } else { RunError::Failed };
             result.map_err(|error| failure(TextError::new(&*error), NextAttempt::of(&*error)))
         };
+
         let read = |payload: &RawValue| serde_json::from_str::<P>(payload.get()).map(drop);
         Self {
             task: task.into(),
@@ -116,6 +125,7 @@ impl Handler {
         self.task.timeout()
     }
 
+    /// Reads the payload, and runs the user's code inside the middleware. It catches any panic of either.
     pub(crate) fn run(&self, hooks: &Hooks, context: &Context, payload: &RawValue) -> Result<(), RunError> {
         caught(|| (self.run)(hooks, context, payload))
             .unwrap_or_else(|panic| Err(RunError::Panicked(TextError(panic), NextAttempt::ByBackoff)))

@@ -70,6 +70,12 @@ pub(crate) struct Instance {
     pub(crate) health: HealthState,
 }
 
+/// Entries that the server has delivered to one of this instance's consumers.
+pub(crate) struct Delivery {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) confirmation: Confirmation,
+}
+
 pub(crate) type QueueSchedules = (Arc<QueueStore>, Vec<DeclaredSchedule>);
 
 /// What has happened since the start. The handlers count their own runs.
@@ -145,22 +151,27 @@ impl Instance {
         }
     }
 
-    /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks
-    /// with the ids in `cancelled` are not run. Returns the last batch.
+    /// Adds a delivery to the pool, and begins its heartbeats. The tasks with the ids in `cancelled` will not run.
+    ///
+    /// Returns the last of the batches that it is split into.
     pub(crate) fn accept(
         &self,
         queue: &QueueState,
         consumer: &Arc<str>,
-        (entries, confirmation): (Vec<Entry>, Confirmation),
+        delivery: Delivery,
         cancelled: &HashSet<String>,
     ) -> Option<Arc<EntryBatch>> {
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
-        let mut batches = EntryBatch::split(consumer, entries, queue.heartbeat_interval());
+        let mut batches = EntryBatch::split(consumer, delivery.entries, queue.heartbeat_interval());
+
         for batch in &batches {
-            batch.confirm(confirmation);
+            batch.confirm(delivery.confirmation);
             batch.cancel(cancelled);
             queue.fetched.add(batch);
-            if !self.pool.add(queue.index, priority, queue.cap.as_ref(), batch) {
+
+            // A stop has closed the pool, and hands the withdrawn entries back.
+            let is_added = self.pool.add(queue.index, priority, queue.cap.as_ref(), batch);
+            if !is_added {
                 queue.fetched.withdraw(batch);
             }
         }
@@ -217,21 +228,24 @@ impl Instance {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Hands over a settlement, and waits if too many are not done. If the thread that takes them has panicked, the
-    /// entry stays pending, and another instance runs it again.
+    /// Sends a settlement to the queue's settler, and waits while its channel is full.
+    ///
+    /// If the settler has panicked, the entry stays pending, and another instance runs it again.
     pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {
-        // A blocked send would wake a worker for each settlement that is taken, which takes longer than a short task.
+        // Workers poll a full channel. A blocked send would wake a worker for each settlement that is taken, which takes
+        // longer than a short task.
         let mut pause = SHORTEST_SETTLE_PAUSE;
         loop {
             let Err(error) = queue.settlements.try_send(settlement) else { return };
             let is_full = error.is_full();
             settlement = error.into_inner();
-            // A stop must not overtake it.
             if !is_full || self.stopping.wait(pause) {
                 break;
             }
             pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
         }
+
+        // During a stop the send blocks, so that the stop's flush cannot overtake it. It fails if the settler is gone.
         select! {
             send(queue.settlements, settlement) -> sent => if sent.is_err() {
                 queue.unsettled.fetch_add(1, Ordering::Relaxed);

@@ -16,16 +16,18 @@ use crate::runner::threads::{GracePeriod, StopSignal, Threads};
 
 /// The worker threads, and the entries that wait for one.
 ///
-/// To wake a thread takes longer than to run a small task. So a new batch wakes one worker, which wakes the next one if
+/// Waking a thread takes longer than running a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes. Workers take entries from a batch without the lock.
 #[derive(Default)]
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// How many entries wait for a worker.
     waiting: AtomicUsize,
+    /// How many workers are processing an entry.
     busy: AtomicU32,
     /// How many entries the fetchers are asking the server for.
     reserved: AtomicU32,
+    /// How many entries the workers have finished since the start.
     finished: AtomicU64,
     /// Wakes a fetcher that waits for room.
     room: Wakeup,
@@ -44,11 +46,11 @@ struct PoolState {
     batches: VecDeque<Arc<SharedBatch>>,
     /// How many workers there should be.
     target: u32,
-    /// How many there are beyond that, in the place of workers whose tasks do not end when they should.
+    /// How many more there should be, to replace workers whose tasks are overdue.
     substitutes: u32,
-    /// How many there are.
+    /// How many worker threads exist.
     workers: u32,
-    /// The last one is woken first, since its core still has its data.
+    /// The parked workers. The last one is woken first, since its core still has its data.
     sleeping: Vec<Thread>,
     /// The worker that was woken and does not run yet.
     waking: Option<ThreadId>,
@@ -58,11 +60,13 @@ struct PoolState {
 /// A batch from which workers take entries.
 #[derive(Debug)]
 pub(crate) struct SharedBatch {
+    /// The index of its queue.
     pub(crate) queue: usize,
     pub(crate) batch: Arc<EntryBatch>,
     /// The first entry that no worker has taken. It can be past the end.
     next: AtomicUsize,
     added: Instant,
+    /// The queue's weight under strict priority, and otherwise 0.
     priority: u32,
     cap: Option<Arc<WorkerCap>>,
     /// A batch with a higher priority has arrived, so the workers have to leave this one.
@@ -70,6 +74,8 @@ pub(crate) struct SharedBatch {
 }
 
 impl SharedBatch {
+    /// Whether the batch is from this queue and may be handed back.
+    ///
     /// An entry that has waited its hour for a handler stays, because handing it back would restart that wait.
     pub(crate) fn can_return_to(&self, queue: usize) -> bool {
         self.queue == queue && (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
@@ -80,29 +86,49 @@ impl SharedBatch {
         self.batch.len().saturating_sub(self.next.load(Ordering::Relaxed))
     }
 
+    /// Takes the next entry, and returns its index.
     fn take(&self) -> Option<usize> {
         if self.left() == 0 {
             return None;
         }
-        // Other workers may have taken the rest since.
-        Some(self.next.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < self.batch.len())
+
+        // Other workers may have taken the rest since that check.
+        let index = self.next.fetch_add(1, Ordering::Relaxed);
+        (index < self.batch.len()).then_some(index)
     }
 
     /// Takes all entries that are left, and returns how many.
     fn take_all(&self) -> usize {
-        let count = self.batch.len().saturating_sub(self.next.swap(self.batch.len(), Ordering::Relaxed));
-        self.cap.iter().for_each(|cap| cap.remove_entries(count));
+        let next = self.next.swap(self.batch.len(), Ordering::Relaxed);
+        let count = self.batch.len().saturating_sub(next);
+        if let Some(cap) = &self.cap {
+            cap.remove_entries(count);
+        }
         count
     }
 
+    /// Whether it has an entry left, and its queue's cap allows another worker.
     fn is_startable(&self) -> bool {
         self.left() > 0 && !self.cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 }
 
 impl PoolState {
+    /// How many workers there should be, including substitutes.
     fn most_workers(&self) -> u32 {
         self.target.saturating_add(self.substitutes)
+    }
+
+    /// Removes the leading batches whose entries are all taken.
+    fn drop_leading_taken(&mut self) {
+        while self.batches.front().is_some_and(|shared| shared.left() == 0) {
+            self.batches.pop_front();
+        }
+    }
+
+    /// Whether a second worker may find an entry, too.
+    fn has_several_entries(&self) -> bool {
+        self.batches.len() > 1 || self.batches.front().is_some_and(|shared| shared.left() > 1)
     }
 }
 
@@ -118,8 +144,7 @@ impl Pool {
         self.spawn_missing(state, body)
     }
 
-    /// Lets other workers take the place of those whose tasks do not end when they should: at most as many as there should
-    /// be workers.
+    /// Adds a substitute for each of the `overdue` workers, but at most doubles the pool.
     pub(crate) fn substitute<B: FnOnce() + Send + 'static>(
         &self,
         overdue: usize,
@@ -134,24 +159,26 @@ impl Pool {
         self.spawn_missing(state, body)
     }
 
+    /// Starts threads until there are enough, and wakes the others so that any surplus ends.
     fn spawn_missing<B: FnOnce() + Send + 'static>(
         &self,
         mut state: MutexGuard<'_, PoolState>,
         body: impl Fn() -> B,
     ) -> Result<(), Error> {
         let mut spawned = Ok(());
-        while state.workers < state.most_workers() && spawned.is_ok() {
+        while state.workers < state.most_workers() {
             // A surplus worker that has not ended yet may have the same name.
             spawned = self.threads.spawn(&format!("tr-work-{}", state.workers), body());
-            match spawned {
-                Ok(()) => state.workers += 1,
-                Err(_) => {
-                    state.target = state.target.min(state.workers);
-                    state.substitutes = state.workers - state.target;
-                }
+            if spawned.is_err() {
+                // The pool keeps the size that the system allows.
+                state.target = state.target.min(state.workers);
+                state.substitutes = state.workers - state.target;
+                break;
             }
+            state.workers += 1;
         }
-        self.count_excess(&state);
+
+        self.publish_excess(&state);
         Self::wake_all(state);
         self.room.wake();
         spawned
@@ -181,13 +208,16 @@ impl Pool {
     pub(crate) fn idle(&self) -> i64 {
         let state = self.lock();
         let workers = state.workers.min(state.most_workers());
-        let entries =
-            self.waiting.load(Ordering::SeqCst).saturating_add(self.busy.load(Ordering::SeqCst) as usize);
+        let waiting = self.waiting.load(Ordering::SeqCst);
+        let busy = self.busy.load(Ordering::SeqCst);
+
+        let entries = waiting.saturating_add(busy as usize);
         i64::from(workers) - i64::try_from(entries).unwrap_or(i64::MAX)
     }
 
-    /// Reserves room for entries before they are fetched. `fetch_count` decides for how many; it gets the number of
-    /// [idle](Self::idle) workers and that of entries already reserved. Returns `None` if it returns 0.
+    /// Reserves room for entries before they are fetched, or returns `None` if there is no room.
+    ///
+    /// `fetch_count` decides for how many, from the number of [idle](Self::idle) workers and of entries already reserved.
     pub(crate) fn reserve(&self, fetch_count: impl Fn(i64, u32) -> u32) -> Option<Reservation<'_>> {
         let idle = self.idle();
         let mut reserved = self.reserved.load(Ordering::SeqCst);
@@ -196,16 +226,20 @@ impl Pool {
             if count == 0 {
                 return None;
             }
-            let sum = reserved.saturating_add(count);
-            match self.reserved.compare_exchange(reserved, sum, Ordering::SeqCst, Ordering::SeqCst) {
-                Ok(_) => {
-                    if idle > i64::from(sum) {
-                        self.wake_fetcher();
-                    }
-                    return Some(Reservation { pool: self, count: sum - reserved });
-                }
-                Err(now) => reserved = now,
+
+            let total = reserved.saturating_add(count);
+            if let Err(current) =
+                self.reserved.compare_exchange(reserved, total, Ordering::SeqCst, Ordering::SeqCst)
+            {
+                reserved = current;
+                continue;
             }
+
+            // Another fetcher can use the room that is left.
+            if idle > i64::from(total) {
+                self.wake_fetcher();
+            }
+            return Some(Reservation { pool: self, count: total - reserved });
         }
     }
 
@@ -214,19 +248,26 @@ impl Pool {
     pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &StopSignal) {
         self.room_at.store(finished, Ordering::SeqCst);
         let _waiting = WaitingFetcher::new(self);
-        // Either may have happened before this fetcher was counted.
+
+        // Room that was made before this fetcher was counted has woken nobody.
         if self.finished() >= finished || self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
             return;
         }
         self.room.wait(stop, timeout);
     }
 
-    /// The lowest priority among the entries that would start if all workers came free at once. One that cannot be handed
-    /// back does not count, since it may wait for long.
+    /// The lowest priority among the entries that would start if all workers came free at once.
+    ///
+    /// An entry that cannot be handed back does not count, since it may wait for a long time.
     pub(crate) fn lowest_next_priority(&self) -> Option<u32> {
         let state = self.lock();
-        let (mut lowest, mut entries) = (None, 0);
-        for shared in state.batches.iter().filter(|it| it.is_startable() && it.can_return_to(it.queue)) {
+        let mut lowest = None;
+        let mut entries = 0;
+
+        for shared in &state.batches {
+            if !shared.is_startable() || !shared.can_return_to(shared.queue) {
+                continue;
+            }
             lowest = Some(shared.priority);
             entries += shared.left();
             if entries >= state.target as usize {
@@ -269,10 +310,17 @@ impl Pool {
         if batch.len() == 0 {
             return true;
         }
+
         self.waiting.fetch_add(batch.len(), Ordering::SeqCst);
-        cap.iter().for_each(|cap| cap.add_entries(batch.len()));
-        let at = state.batches.partition_point(|other| other.priority >= priority);
-        state.batches.range(at..).for_each(|later| later.is_overtaken.store(true, Ordering::Relaxed));
+        if let Some(cap) = cap {
+            cap.add_entries(batch.len());
+        }
+
+        let position = state.batches.partition_point(|other| other.priority >= priority);
+        for later in state.batches.range(position..) {
+            later.is_overtaken.store(true, Ordering::Relaxed);
+        }
+
         let shared = SharedBatch {
             queue,
             batch: Arc::clone(batch),
@@ -282,7 +330,7 @@ impl Pool {
             cap: cap.cloned(),
             is_overtaken: AtomicBool::new(false),
         };
-        state.batches.insert(at, Arc::new(shared));
+        state.batches.insert(position, Arc::new(shared));
         Self::wake_worker(state);
         true
     }
@@ -296,12 +344,17 @@ impl Pool {
         self.take_waiting(|_| true)
     }
 
-    /// Takes the entries of some batches that no worker has taken, and returns those batches.
+    /// Removes the batches for which `is_taken` is true, so that no worker takes their remaining entries. Returns them.
     pub(crate) fn take_waiting(&self, is_taken: impl Fn(&SharedBatch) -> bool) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
         let batches = Vec::from_iter(state.batches.iter().filter(|shared| is_taken(shared)).cloned());
         state.batches.retain(|shared| !is_taken(shared));
-        self.waiting.fetch_sub(batches.iter().map(|shared| shared.take_all()).sum(), Ordering::SeqCst);
+
+        let mut count = 0;
+        for shared in &batches {
+            count += shared.take_all();
+        }
+        self.waiting.fetch_sub(count, Ordering::SeqCst);
         self.wake_fetcher();
         batches
     }
@@ -331,7 +384,9 @@ impl Pool {
     fn wake_all(mut state: MutexGuard<'_, PoolState>) {
         let workers = std::mem::take(&mut state.sleeping);
         drop(state);
-        workers.iter().for_each(Thread::unpark);
+        for worker in workers {
+            worker.unpark();
+        }
     }
 
     /// Releases the lock until this worker is woken. It may also return earlier.
@@ -340,63 +395,78 @@ impl Pool {
         let id = worker.id();
         state.sleeping.push(worker);
         drop(state);
+
         thread::park();
+
+        // A worker that nobody has woken is still on the list.
         let mut state = self.lock();
         if state.waking == Some(id) {
             state.waking = None;
-        } else if let Some(at) = state.sleeping.iter().rposition(|worker| worker.id() == id) {
-            state.sleeping.remove(at);
+        } else if let Some(position) = state.sleeping.iter().rposition(|worker| worker.id() == id) {
+            state.sleeping.remove(position);
         }
         state
     }
 
     /// Waits for a batch with entries that no worker has taken. `None` tells the worker to end.
+    ///
+    /// If the batch's queue has a cap, the worker counts against it until it drops the [`CappedWorker`].
     pub(crate) fn next_batch(&self) -> Option<(Arc<SharedBatch>, Option<CappedWorker>)> {
         let mut state = self.lock();
         loop {
-            while state.batches.front().is_some_and(|shared| shared.left() == 0) {
-                state.batches.pop_front();
-            }
-            let has_more =
-                state.batches.len() > 1 || state.batches.front().is_some_and(|shared| shared.left() > 1);
+            state.drop_leading_taken();
             if state.is_closed || state.workers > state.most_workers() {
-                state.workers -= 1;
-                self.count_excess(&state);
-                // This worker may have been woken for entries that another one has to take now.
-                if !state.batches.is_empty() {
-                    Self::wake_worker(state);
-                }
+                self.retire_worker(state);
                 return None;
             }
+
+            let has_more = state.has_several_entries();
+            // Finished batches would otherwise pile up behind one that has reached its cap.
             if state.batches.front().is_some_and(|shared| shared.cap.is_some()) {
-                // Finished batches would pile up behind one that has reached its cap.
                 state.batches.retain(|shared| shared.left() > 0);
             }
-            if let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()) {
-                shared.is_overtaken.store(false, Ordering::Relaxed);
-                let shared = (Arc::clone(shared), shared.cap.as_ref().map(WorkerCap::enter));
-                if has_more {
-                    Self::wake_worker(state);
-                }
-                return Some(shared);
+
+            let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()).cloned() else {
+                state = self.sleep(state);
+                continue;
+            };
+            shared.is_overtaken.store(false, Ordering::Relaxed);
+            let capped = shared.cap.as_ref().map(WorkerCap::enter);
+            if has_more {
+                Self::wake_worker(state);
             }
-            state = self.sleep(state);
+            return Some((shared, capped));
         }
     }
 
-    /// Takes the next entry of a batch. `None` if there is no other, another batch comes first, or a worker has to end.
+    /// Removes the calling worker from the count, since it is about to end.
+    fn retire_worker(&self, mut state: MutexGuard<'_, PoolState>) {
+        state.workers -= 1;
+        self.publish_excess(&state);
+
+        // It may have been woken for entries that another worker has to take now.
+        if !state.batches.is_empty() {
+            Self::wake_worker(state);
+        }
+    }
+
+    /// Takes the next entry of a batch, and returns its index. The worker counts as busy until it drops the guard.
+    ///
+    /// Returns `None` if no entry is left, another batch comes first, or a worker has to end.
     pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
         if self.excess.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
             return None;
         }
         let index = shared.take()?;
+
         // In this order, so that `idle` never misses the entry.
         self.busy.fetch_add(1, Ordering::SeqCst);
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        Some((index, BusyWorker(self, shared.cap.as_deref())))
+        Some((index, BusyWorker { pool: self, cap: shared.cap.as_deref() }))
     }
 
-    fn count_excess(&self, state: &PoolState) {
+    /// Lets the workers see without the lock whether any of them has to end.
+    fn publish_excess(&self, state: &PoolState) {
         self.excess.store(state.workers.saturating_sub(state.most_workers()), Ordering::Relaxed);
     }
 
@@ -422,15 +492,22 @@ impl Drop for WaitingFetcher<'_> {
 }
 
 /// Counts a worker that runs a task.
-pub(crate) struct BusyWorker<'a>(&'a Pool, Option<&'a WorkerCap>);
+pub(crate) struct BusyWorker<'a> {
+    pool: &'a Pool,
+    cap: Option<&'a WorkerCap>,
+}
 
 impl Drop for BusyWorker<'_> {
     fn drop(&mut self) {
-        let pool = self.0;
-        self.1.iter().for_each(|cap| cap.remove_entries(1));
+        let pool = self.pool;
+        if let Some(cap) = self.cap {
+            cap.remove_entries(1);
+        }
+
         // In this order, so that a fetcher never counts an entry as finished without the room that it has left.
         pool.busy.fetch_sub(1, Ordering::SeqCst);
-        if pool.finished.fetch_add(1, Ordering::SeqCst) + 1 >= pool.room_at.load(Ordering::SeqCst) {
+        let finished = pool.finished.fetch_add(1, Ordering::SeqCst) + 1;
+        if finished >= pool.room_at.load(Ordering::SeqCst) {
             pool.wake_fetcher();
         }
     }

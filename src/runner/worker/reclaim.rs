@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::crashes::excuse_suspects;
 use super::expiry::uncount_expiring;
 use super::handler::Handler;
-use super::instance::Instance;
+use super::instance::{Delivery, Instance};
 use super::queue::QueueState;
 use super::returns::return_withdrawn;
 use crate::clock::Instant;
@@ -267,7 +267,8 @@ fn read_claimed(
                 deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
                 if !entries.is_empty() {
                     uncount_expiring(queue, connection, consumer, &entries);
-                    accepted = instance.accept(queue, consumer, (entries, confirmation), &cancelled);
+                    accepted =
+                        instance.accept(queue, consumer, Delivery { entries, confirmation }, &cancelled);
                 }
             }
             Err(error) if error.outcome() == Outcome::Unknown => {

@@ -12,12 +12,14 @@ const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// How fast the workers finish entries.
 #[derive(Debug)]
 pub(super) struct Throughput {
+    /// How many entries the workers had finished at the last measurement.
     finished: u64,
     measured_at: Instant,
-    /// How many entries the workers finish in the time ahead, by the last two measurements.
+    /// How many entries the workers finish in one window, by the last two measurements, the latest first. The window is
+    /// [`FETCH_AHEAD`] plus two round trips.
     ahead: [u64; 2],
-    /// How many entries have both begun and ended within that time, lately. It grows with each fetch, where the measurements
-    /// would take many round trips to notice fast workers.
+    /// How many entries have lately both begun and ended within one window. This grows with each fetch, whereas the
+    /// measurements would take many round trips to notice fast workers.
     short: u64,
 }
 
@@ -26,20 +28,24 @@ impl Throughput {
         Self { finished: 0, measured_at: now, ahead: [0; 2], short: 0 }
     }
 
-    /// Measures these workers, which have finished this many entries since the start.
+    /// Updates the estimate for these workers, which have finished this many entries since the start.
     pub(super) fn measure(&mut self, finished: u64, workers: u64, round_trip: Duration, now: Instant) {
         let window = FETCH_AHEAD + 2 * round_trip.min(LONGEST_ROUND_TRIP);
-        let (time, count) =
-            (now.saturating_duration_since(self.measured_at), finished.saturating_sub(self.finished));
-        // A shorter measurement would be a matter of chance.
-        if time < window {
+        let elapsed = now.saturating_duration_since(self.measured_at);
+        let count = finished.saturating_sub(self.finished);
+
+        // A shorter measurement would be a matter of chance. But each worker can have begun only one entry before it.
+        if elapsed < window {
             self.short = self.short.max(count.saturating_sub(workers));
             return;
         }
-        let ahead = u128::from(count) * window.as_nanos() / time.as_nanos();
-        self.ahead = [u64::try_from(ahead).unwrap_or(u64::MAX), self.ahead[0]];
-        self.short = self.ahead[0].saturating_sub(workers);
-        (self.finished, self.measured_at) = (finished, now);
+
+        let per_window = u128::from(count) * window.as_nanos() / elapsed.as_nanos();
+        let per_window = u64::try_from(per_window).unwrap_or(u64::MAX);
+        self.ahead = [per_window, self.ahead[0]];
+        self.short = per_window.saturating_sub(workers);
+        self.finished = finished;
+        self.measured_at = now;
     }
 
     /// The least room that is worth a fetch. Fast workers would otherwise cause one for every few entries.
@@ -47,7 +53,8 @@ impl Throughput {
         (self.ahead() / 10).max(1)
     }
 
-    /// The lower measurement, since long tasks that end at the same time by chance look fast once.
+    /// How many entries should wait in the pool. It takes the lower measurement, since long tasks that happen to end
+    /// together look fast once.
     pub(super) fn ahead(&self) -> u64 {
         self.ahead[0].min(self.ahead[1]).max(self.short)
     }
@@ -56,9 +63,14 @@ impl Throughput {
     /// waiting entries; `reserved` is how many entries are being fetched.
     pub(super) fn fetch_count(&self, idle: i64, reserved: u32, fetchers: u32) -> u32 {
         let room = i64::try_from(self.ahead()).unwrap_or(i64::MAX).saturating_add(idle);
-        let room = u64::try_from(room).ok().filter(|room| *room >= self.least_room()).unwrap_or(0);
-        let own = room.saturating_sub(reserved.into()).min(room.div_ceil(fetchers.into()));
-        u32::try_from(own).unwrap_or(u32::MAX)
+        let room = u64::try_from(room).unwrap_or(0);
+        if room < self.least_room() {
+            return 0;
+        }
+
+        let unreserved = room.saturating_sub(reserved.into());
+        let share = room.div_ceil(fetchers.into());
+        u32::try_from(unreserved.min(share)).unwrap_or(u32::MAX)
     }
 }
 

@@ -6,7 +6,7 @@ pub(super) mod sizer;
 
 use std::time::Duration;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::reply::{list, malformed, pairs, text, unexpected, unsigned};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
@@ -21,7 +21,7 @@ const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
 const READ_NEW: Script = script!("fetch/read_new");
-/// The bytes after which that script stops.
+/// The script `read_new` stops after this many bytes.
 pub(crate) const READ_BYTES: usize = 1 << 20;
 /// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
 const ENTRY_DEPTH: usize = 3;
@@ -67,47 +67,70 @@ impl FencedStore<'_> {
     }
 }
 
-/// Reads up to `count` undelivered entries from each of these queues, waiting up to `block` for the first. There must be
-/// at least one queue, and [may be several](QueueStore::reads_queues_together). A count above
-/// [`MAX_PLAIN_READ`] reads only the first queue, and does not wait.
+/// Which undelivered entries to read.
+pub(crate) struct ReadRequest<'a> {
+    /// At least one queue. There [may be several](QueueStore::reads_queues_together).
+    pub(crate) queues: &'a [&'a QueueStore],
+    pub(crate) consumer: &'a str,
+    /// The most entries from each queue. A count above [`MAX_PLAIN_READ`] reads only the first queue, and does not wait.
+    pub(crate) count: u32,
+    /// How long to wait for the first entry.
+    pub(crate) block: Option<Duration>,
+}
+
+/// Reads undelivered entries, and returns a list for each queue of the request.
 pub(crate) fn read_new(
-    queues: &[&QueueStore],
     connection: &mut BoundedConnection,
-    consumer: &str,
-    count: u32,
-    block: Option<Duration>,
+    request: &ReadRequest<'_>,
     stopping: &StopSignal,
 ) -> Result<Vec<Vec<Entry>>, CallError> {
-    let keys = &queues[0].keys;
-    let mut read;
-    if count > MAX_PLAIN_READ {
-        read = READ_NEW.eval(&[&keys.stream]);
-        read.arg(&keys.group).arg(consumer).arg(count).arg(READ_BYTES);
-    } else {
-        read = cmd("XREADGROUP");
-        read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
-        read.arg(block.map(|block| ("BLOCK", millis(block)))).arg("STREAMS");
-        queues.iter().for_each(|queue| _ = read.arg(&queue.keys.stream));
-        queues.iter().for_each(|_| _ = read.arg(">"));
-    }
-    let read = Request::one(&keys.stream, &read).pack_lists_at(ENTRY_DEPTH);
+    let stream = &request.queues[0].keys.stream;
+    let read = Request::one(stream, &read_command(request)).pack_lists_at(ENTRY_DEPTH);
+
     // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
     // command after later ones from another connection, such as those that return entries.
-    let reply = match block {
-        Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read),
-        None => connection.request(&read),
+    let reply = match request.block {
+        Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read)?,
+        None => connection.request(&read)?,
     };
-    let streams = match reply? {
-        // RESP3, and RESP2.
+
+    let streams = match reply {
+        // RESP3 has a map of streams, and RESP2 a list of pairs.
         Value::Map(streams) => Some(streams),
         Value::Array(streams) => streams.into_iter().map(|stream| pairs(stream)?.pop()).collect(),
         Value::Nil => Some(Vec::new()),
         other => return Err(unexpected(&other)),
     };
-    streams.and_then(|streams| by_queue(queues, streams)).ok_or_else(malformed)
+    streams.and_then(|streams| by_queue(request.queues, streams)).ok_or_else(malformed)
 }
 
-/// The reply leaves out the streams that have no entries.
+/// A plain XREADGROUP for a small count. A larger one needs the script, which bounds the bytes of its reply.
+fn read_command(request: &ReadRequest<'_>) -> Cmd {
+    let ReadRequest { queues, consumer, count, block } = *request;
+    let keys = &queues[0].keys;
+    if count > MAX_PLAIN_READ {
+        let mut eval = READ_NEW.eval(&[&keys.stream]);
+        eval.arg(&keys.group).arg(consumer).arg(count).arg(READ_BYTES);
+        return eval;
+    }
+
+    let mut read = cmd("XREADGROUP");
+    read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
+    if let Some(block) = block {
+        read.arg("BLOCK").arg(millis(block));
+    }
+
+    read.arg("STREAMS");
+    for queue in queues {
+        read.arg(&queue.keys.stream);
+    }
+    for _ in queues {
+        read.arg(">");
+    }
+    read
+}
+
+/// Parses each stream's entries, and puts them in the order of `queues`. The reply leaves out the streams that have none.
 fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
     let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
     for (stream, entries) in streams {
