@@ -1,4 +1,4 @@
-//! Dispatching tasks: now, later or in bulk.
+//! Dispatching tasks: now, later or in bulk. These are the public methods; all of them lead to [`send`].
 
 mod builder;
 mod receipt;
@@ -39,7 +39,7 @@ impl Client {
     /// On a cluster, the lock of a unique task can outlive an error if its node does not answer. The task is then a
     /// `Duplicate` until the lock expires.
     pub fn dispatch(&self, task: &str, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
-        self.add(&self.task(task)?, payload)
+        self.dispatch_one(&self.task(task)?, payload)
     }
 
     /// Adds a task to the queue for each payload, much faster than one by one. Returns for each of them, in their order, its id or
@@ -77,7 +77,7 @@ impl Client {
         payloads: impl IntoIterator<Item = impl Serialize>,
     ) -> Vec<Result<String, Error>> {
         match self.task(task) {
-            Ok(task) => self.add_many(&task, payloads),
+            Ok(task) => self.dispatch_all(&task, payloads),
             Err(error) => fail_all(payloads, &error),
         }
     }
@@ -99,7 +99,7 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
         delay: Duration,
     ) -> Result<DelayedTask, Error> {
-        self.add_later(&self.task(task)?, payload, DueTime::After(delay))
+        self.dispatch_later(&self.task(task)?, payload, DueTime::After(delay))
     }
 
     /// Adds a task that goes to the queue at this time, by the server's clock. A time in the past means at once. At
@@ -114,32 +114,33 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
         time: SystemTime,
     ) -> Result<DelayedTask, Error> {
-        self.add_later(&self.task(task)?, payload, due_at(time))
+        self.dispatch_later(&self.task(task)?, payload, due_at(time))
     }
 
-    fn add<B: Serialize + ?Sized>(&self, task: &AnyTask, payload: &B) -> Result<String, Error> {
-        self.add_many::<B, _>(task, [payload]).swap_remove(0)
+    fn dispatch_one<B: Serialize + ?Sized>(&self, task: &AnyTask, payload: &B) -> Result<String, Error> {
+        self.dispatch_all::<B, _>(task, [payload]).swap_remove(0)
     }
 
-    fn add_many<B: Serialize + ?Sized, P: Borrow<B>>(
+    fn dispatch_all<B: Serialize + ?Sized, P: Borrow<B>>(
         &self,
         task: &AnyTask,
         payloads: impl IntoIterator<Item = P>,
     ) -> Vec<Result<String, Error>> {
         match Dispatcher::new(self, task, &SendOptions::default()) {
-            Ok(dispatcher) => dispatcher.now(payloads),
+            Ok(dispatcher) => dispatcher.send_now(payloads),
             Err(error) => fail_all(payloads, &error),
         }
     }
 
-    fn add_later<B: Serialize + ?Sized>(
+    fn dispatch_later<B: Serialize + ?Sized>(
         &self,
         task: &AnyTask,
         payload: &B,
         due: DueTime,
     ) -> Result<DelayedTask, Error> {
         let dispatcher = Dispatcher::new(self, task, &SendOptions::default())?;
-        dispatcher.later::<B>(due, [payload]).swap_remove(0).map(Dispatched::into_delayed)
+        let dispatched = dispatcher.send_later::<B>(due, [payload]).swap_remove(0)?;
+        Ok(dispatched.into_delayed())
     }
 }
 
@@ -157,7 +158,7 @@ impl<P> Task<P> {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        client.add(self.as_ref(), payload)
+        client.dispatch_one(self.as_ref(), payload)
     }
 
     /// Adds this task to its queue for each payload, like [`Client::dispatch_many`]. The payloads are `P`s or
@@ -175,7 +176,7 @@ impl<P> Task<P> {
     where
         P: Serialize,
     {
-        client.add_many::<P, _>(self.as_ref(), payloads)
+        client.dispatch_all::<P, _>(self.as_ref(), payloads)
     }
 
     /// Adds this task to its queue after a delay, like [`Client::dispatch_after`].
@@ -193,7 +194,7 @@ impl<P> Task<P> {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        client.add_later(self.as_ref(), payload, DueTime::After(delay))
+        client.dispatch_later(self.as_ref(), payload, DueTime::After(delay))
     }
 
     /// Adds this task to its queue at this time, like [`Client::dispatch_at`].
@@ -206,6 +207,6 @@ impl<P> Task<P> {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        client.add_later(self.as_ref(), payload, due_at(time))
+        client.dispatch_later(self.as_ref(), payload, due_at(time))
     }
 }

@@ -26,7 +26,7 @@ const MAX_HEADER_BYTES: usize = 8 << 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageOptions {
     pub(super) key: Option<IdempotencyKey>,
-    /// Whether the key stands for each different payload.
+    /// Whether the key applies to each different payload, and not to the dispatch as a whole.
     pub(super) is_bulk: bool,
     /// In Unix ms.
     pub(super) expires_at: Option<u64>,
@@ -44,6 +44,7 @@ pub(super) struct Preparer<'a> {
     task: &'a AnyTask,
     headers: Option<Arc<str>>,
     options: MessageOptions,
+    /// The JSON of a message without a lock, up to its payload.
     before_payload: String,
 }
 
@@ -55,60 +56,89 @@ impl<'a> Preparer<'a> {
         options: MessageOptions,
     ) -> Self {
         let mut preparer = Self { client, task, headers, options, before_payload: String::new() };
-        preparer.before_payload = preparer.message(None, RawValue::NULL);
-        preparer.before_payload.truncate(preparer.before_payload.len() - "null}".len());
+
+        // The payload is a message's last field.
+        let mut template = preparer.message(None, RawValue::NULL);
+        template.truncate(template.len() - "null}".len());
+        preparer.before_payload = template;
         preparer
     }
 
+    /// Prepares a task that goes to the queue at once.
     pub(super) fn prepare(&self, payload: &(impl Serialize + ?Sized)) -> Result<PreparedTask, Error> {
-        let (task, name) = (self.task, self.task.name());
-        if !task.is_unique() && task.limits().is_empty() && self.options.key.is_none() {
-            return Ok(self.with_message(write_between(name, &self.before_payload, payload, "}")?));
+        let task = self.task;
+        let name = task.name();
+
+        // Nothing else needs a plain task's payload, so it is written straight into the message.
+        let is_plain = !task.is_unique() && task.limits().is_empty() && self.options.key.is_none();
+        if is_plain {
+            let message = write_between(name, &self.before_payload, payload, "}")?;
+            return Ok(self.with_message(message));
         }
+
         let payload = to_json(name, payload)?;
         let prepared = match task.lock(&payload)? {
-            Some(lock) => self.with_lock(lock, &payload)?,
-            None => self.with_message(check_size(name, format!("{}{payload}}}", self.before_payload))?),
+            Some((lock_name, lasts)) => self.with_lock(lock_name, lasts, &payload)?,
+            None => {
+                let message = check_size(name, format!("{}{payload}}}", self.before_payload))?;
+                self.with_message(message)
+            }
         };
-        let (lanes, fingerprint) = (task.limits().lanes(name, &payload)?, self.fingerprint(&payload));
+
+        let lanes = task.limits().lanes(name, &payload)?;
+        let fingerprint = self.fingerprint(&payload);
         Ok(PreparedTask { lanes, fingerprint, ..prepared })
     }
 
     /// A task that needs a unique lock with this name, for this long.
     pub(super) fn with_lock(
         &self,
-        (name, lasts): (String, Duration),
+        lock_name: String,
+        lasts: Duration,
         payload: &RawValue,
     ) -> Result<PreparedTask, Error> {
-        let task = self.task.name();
-        // On a cluster, a repeat has to recognise the lock that an interrupted dispatch has taken.
-        let nonce = self.fingerprint(payload).map_or_else(random_bytes, |it| Ok(it.digest))?;
-        let lock = UniqueLock::new(self.client.stream(), task, name, &nonce);
-        let message = check_size(task, self.message(Some((&lock.name, &lock.value)), payload))?;
+        let name = self.task.name();
+        let nonce = match self.fingerprint(payload) {
+            // On a cluster, a repeat has to recognise the lock that an interrupted dispatch has taken.
+            Some(fingerprint) => fingerprint.digest,
+            None => random_bytes()?,
+        };
+
+        let lock = UniqueLock::new(self.client.stream(), name, lock_name, &nonce);
+        let message = check_size(name, self.message(Some((&lock.name, &lock.value)), payload))?;
         Ok(PreparedTask { lock: Some((lock, lasts)), ..self.with_message(message) })
     }
 
+    /// A plain task with this message.
     pub(super) fn with_message(&self, message: String) -> PreparedTask {
-        let (queue, headers) = (Arc::clone(self.client.shared_queue_name()), self.headers.clone());
-        PreparedTask { message, lock: None, queue, headers, lanes: LaneList::default(), fingerprint: None }
+        PreparedTask {
+            message,
+            lock: None,
+            queue: Arc::clone(self.client.shared_queue_name()),
+            headers: self.headers.clone(),
+            lanes: LaneList::default(),
+            fingerprint: None,
+        }
     }
 
+    /// A message as JSON. `lock` has the name and the value of a unique lock.
     fn message(&self, lock: Option<(&str, &str)>, payload: &RawValue) -> String {
-        let idempotency_key = self.options.key.as_ref().map(|key| key.text.clone());
-        TaskMessage {
-            idempotency_key,
+        let message = TaskMessage {
+            idempotency_key: self.options.key.as_ref().map(|key| key.text.clone()),
             expires_at: self.options.expires_at,
             ..self.task.message(lock, payload)
-        }
-        .to_json()
+        };
+        message.to_json()
     }
 
+    /// What identifies a repeat of this dispatch, if it has an idempotency key.
     fn fingerprint(&self, payload: &RawValue) -> Option<Fingerprint> {
-        let MessageOptions { key, is_bulk, .. } = &self.options;
-        Some(key.as_ref()?.fingerprint(self.task.name(), is_bulk.then(|| payload.get())))
+        let key = self.options.key.as_ref()?;
+        let payload = self.options.is_bulk.then(|| payload.get());
+        Some(key.fingerprint(self.task.name(), payload))
     }
 
-    /// A [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock. A
+    /// Prepares a [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock. A
     /// follow-up or a member says which queue it `waits_in`, and always names its lock.
     pub(super) fn draft(
         &self,
@@ -118,66 +148,98 @@ impl<'a> Preparer<'a> {
     ) -> Result<DelayedDraft, Error> {
         let name = &**self.task.name();
         let payload = to_json(name, payload)?;
+
         // A worker would refuse a bad key only once the task is due.
         if self.task.limits().coalesces() {
             self.task.limits().lanes(name, &payload)?;
         }
-        let lock = match with_lock.then(|| self.task.lock(&payload)) {
-            Some(Err(error)) if waits_in.is_some() => return Err(error),
-            // If the key's closure fails, the leader calls it again and reports that.
-            lock => lock.and_then(Result::ok).flatten(),
+
+        let lock = if with_lock { self.task.lock(&payload) } else { Ok(None) };
+        let lock = match lock {
+            Ok(lock) => lock,
+            Err(error) if waits_in.is_some() => return Err(error),
+            // The leader calls the key's closure again, and reports its failure.
+            Err(_) => None,
         };
-        let optional = [
-            ("headers", self.headers.as_deref().map(str::to_owned)),
-            ("lock", lock.map(|(lock, lasts)| json!([lock, millis(lasts)]).to_string())),
-            ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
-            ("start_by_ms", self.options.expires_at.map(|ms| ms.to_string())),
-        ];
-        let optional = String::from_iter(
-            optional.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))),
-        );
-        let queue = match waits_in.filter(|name| *name != self.client.queue_name()) {
-            Some(name) => format!(r#"{},"target":{}"#, json!(name), json!(self.client.queue_name())),
-            None => json!(self.client.queue_name()).to_string(),
-        };
-        let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
-        let (variant, random) = uuid[uuid.len() - DelayedDraft::RANDOM_CHARS..].split_at(1);
-        // With this variant, `delayed/add.lua` writes the time of the dispatch into the id.
-        let variant = if self.task.limits().coalesces() { "c" } else { variant };
+
+        let optional = self.optional_fields(lock);
+        let queue = self.queue_fields(waits_in);
+        let id_suffix = self.random_id_suffix()?;
         Ok(DelayedDraft {
-            before_time: format!(r#"{variant}{random}","task":{},"time":"#, json!(name)),
+            before_time: format!(r#"{id_suffix}","task":{},"time":"#, json!(name)),
             after_time: check_size(name, format!(r#","queue":{queue}{optional},"payload":{payload}}}"#))?,
             fingerprint: self.fingerprint(&payload),
         })
     }
+
+    /// The JSON fields that only some delayed tasks have, each after a comma.
+    fn optional_fields(&self, lock: Option<(String, Duration)>) -> String {
+        let fields = [
+            ("headers", self.headers.as_deref().map(str::to_owned)),
+            ("lock", lock.map(|(name, lasts)| json!([name, millis(lasts)]).to_string())),
+            ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
+            ("start_by_ms", self.options.expires_at.map(|ms| ms.to_string())),
+        ];
+        fields.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))).collect()
+    }
+
+    /// The value of a delayed task's field `queue`. If it waits in another queue than its own, `target` follows.
+    fn queue_fields(&self, waits_in: Option<&str>) -> String {
+        let own = self.client.queue_name();
+        match waits_in {
+            Some(other) if other != own => format!(r#"{},"target":{}"#, json!(other), json!(own)),
+            _ => json!(own).to_string(),
+        }
+    }
+
+    /// The random end of a delayed task's id. The server puts the due time before it.
+    fn random_id_suffix(&self) -> Result<String, Error> {
+        let mut suffix = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
+        suffix.drain(..suffix.len() - DelayedDraft::RANDOM_CHARS);
+
+        // The first digit is the UUID's variant. With `c`, `delayed/add.lua` writes the time of the dispatch into the id.
+        if self.task.limits().coalesces() {
+            suffix.replace_range(..1, "c");
+        }
+        Ok(suffix)
+    }
 }
 
-/// Checks the headers and writes them as JSON, with the tag. `None` if there are none.
+/// Checks the headers, and writes them as a JSON object that includes the tag. `None` if that would be empty.
 pub(super) fn encode_headers(
     task: &AnyTask,
     headers: &BTreeMap<String, String>,
     tag: Tag<'_>,
 ) -> Result<Option<Arc<str>>, Error> {
+    if headers.is_empty() && tag.is_empty() {
+        return Ok(None);
+    }
+    if let Some(problem) = header_problem(headers) {
+        return Err(Error::new(ErrorKind::Payload, format!("task {:?} has {problem}", task.name())));
+    }
+
+    let tag = (!tag.is_empty()).then(|| tag.to_string());
+    let tag_header = tag.as_ref().map(|tag| (Tag::HEADER, tag));
+    let all = BTreeMap::from_iter(headers.iter().map(|(name, value)| (&**name, value)).chain(tag_header));
+    Ok(Some(json!(all).to_string().into()))
+}
+
+/// What is wrong with these headers, if anything.
+fn header_problem(headers: &BTreeMap<String, String>) -> Option<String> {
+    let count = headers.len();
     let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
-    let problem = match headers.len() {
-        0 if tag.is_empty() => return Ok(None),
-        count if count > MAX_HEADERS => format!("{count} headers; the limit is {MAX_HEADERS}"),
-        _ if bytes > MAX_HEADER_BYTES => {
-            format!(
-                "{bytes} bytes of headers; the limit is {MAX_HEADER_BYTES}, so put the data into the payload"
-            )
-        }
-        _ if headers.contains_key("") => "a header with an empty name".to_owned(),
-        _ => {
-            let tag = (!tag.is_empty()).then(|| tag.to_string());
-            let all = headers
-                .iter()
-                .map(|(name, value)| (&**name, value))
-                .chain(tag.iter().map(|tag| (Tag::HEADER, tag)));
-            return Ok(Some(json!(BTreeMap::from_iter(all)).to_string().into()));
-        }
-    };
-    Err(Error::new(ErrorKind::Payload, format!("task {:?} has {problem}", task.name())))
+
+    if count > MAX_HEADERS {
+        Some(format!("{count} headers; the limit is {MAX_HEADERS}"))
+    } else if bytes > MAX_HEADER_BYTES {
+        Some(format!(
+            "{bytes} bytes of headers; the limit is {MAX_HEADER_BYTES}, so put the data into the payload"
+        ))
+    } else if headers.contains_key("") {
+        Some("a header with an empty name".to_owned())
+    } else {
+        None
+    }
 }
 
 pub(super) fn random_bytes() -> Result<[u8; 16], Error> {

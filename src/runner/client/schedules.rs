@@ -36,10 +36,10 @@ impl Client {
         let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
         let preparer = Preparer::new(self, &task, None, MessageOptions::default());
         let prepared = match message.unique {
-            true => preparer.with_lock((message.unique_key.into_owned(), lasts), message.payload),
+            true => preparer.with_lock(message.unique_key.into_owned(), lasts, message.payload),
             false => Ok(preparer.with_message(schedule.message.clone())),
         };
-        let id = self.add_all(&task, iter::once(prepared)).swap_remove(0)?;
+        let id = self.add_prepared(&task, iter::once(prepared)).swap_remove(0)?;
         // The task is in the queue even if this fails.
         self.with_store(|store, connection| store.set_last_run(connection, name, &id)).ok();
         Ok(id)

@@ -145,9 +145,12 @@ impl<'a, T> Dispatch<'a, T> {
         payloads: impl IntoIterator<Item = impl Borrow<B>>,
         is_bulk: bool,
     ) -> Vec<Result<Dispatched, Error>> {
-        let task = self.task.as_ref().map_err(Error::clone);
-        let dispatcher = task.and_then(|task| Dispatcher::new(self.client, task, &self.options));
-        match dispatcher {
+        let task = match &self.task {
+            Ok(task) => task,
+            Err(error) => return fail_all(payloads, error),
+        };
+
+        match Dispatcher::new(self.client, task, &self.options) {
             Ok(dispatcher) => dispatcher.in_bulk(is_bulk).send(self.due, payloads),
             Err(error) => fail_all(payloads, &error),
         }

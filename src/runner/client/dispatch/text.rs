@@ -76,16 +76,22 @@ impl Dispatch<'_, AnyTask> {
 
 impl<T> Dispatch<'_, T> {
     fn write(&self, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
-        let (task, mut options) = (self.task.as_ref().map_err(Error::clone)?, self.options.clone());
-        let random = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
-        let random = IdempotencyKey { text: random, window: DEFAULT_WINDOW };
-        let key = options.message.key.get_or_insert(random).clone();
+        let task = self.task.as_ref().map_err(Error::clone)?;
+        let mut options = self.options.clone();
+
+        let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid().to_string();
+        let random_key = IdempotencyKey { text: uuid, window: DEFAULT_WINDOW };
+        let key = options.message.key.get_or_insert(random_key).clone();
         self.client.hooks().apply(task.name(), &mut options.headers)?;
+
         // Whatever would keep it from being sent has to fail before the commit.
-        let (dispatcher, payload) =
-            (Dispatcher::without_hooks(self.client, task, &options)?, to_json(task.name(), payload)?);
-        self.due.iter().try_for_each(|due| dispatcher.check(*due))?;
+        let dispatcher = Dispatcher::without_hooks(self.client, task, &options)?;
+        let payload = to_json(task.name(), payload)?;
+        if let Some(due) = self.due {
+            dispatcher.check_due(due)?;
+        }
         dispatcher.preparer().prepare(&payload)?;
+
         let stored = StoredDispatch {
             taskrunner: FORMAT,
             group: self.client.group().to_owned(),
@@ -136,11 +142,15 @@ impl<'a> StoredDispatch<'a> {
     pub(in crate::runner::client) fn send(self, client: &Client) -> Result<Dispatched, Error> {
         let key = Some(IdempotencyKey { text: self.idempotency_key, window: self.window });
         let message = MessageOptions { key, expires_at: self.expires_at, is_bulk: false };
-        let (task, options) =
-            (self.task.into(), SendOptions { headers: self.headers, message, ..SendOptions::default() });
+        let options = SendOptions { headers: self.headers, message, ..SendOptions::default() };
+        let task = self.task.into();
+
         let invalid = |error| Error::with(ErrorKind::Payload, "a stored task has invalid options", error);
         let dispatcher = Dispatcher::without_hooks(client, &task, &options).map_err(invalid)?;
-        self.due.iter().try_for_each(|due| dispatcher.check(*due)).map_err(invalid)?;
+        if let Some(due) = self.due {
+            dispatcher.check_due(due).map_err(invalid)?;
+        }
+
         dispatcher.send::<RawValue>(self.due, [self.payload]).swap_remove(0)
     }
 }

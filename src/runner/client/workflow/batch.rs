@@ -161,11 +161,11 @@ impl Batch {
         self.stage = BatchStage::Uncounted;
         let added = match delay {
             Some(delay) => dispatcher
-                .later(DueTime::After(delay), payloads)
+                .send_later(DueTime::After(delay), payloads)
                 .into_iter()
                 .map(|task| Ok(task?.id().to_owned()))
                 .collect(),
-            None => dispatcher.now_with(payloads, |task| {
+            None => dispatcher.send_now_with(payloads, |task| {
                 self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone()));
             }),
         };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::dispatch::dispatching;
-use super::dispatch::parts::{MAX_TASKS_IN_PART, send_in_parts};
+use super::dispatch::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::registry::Registry;
 use super::reply::decode;
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
@@ -84,7 +84,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         replicas: u32,
         task: &AnyTask,
-        (set, due): (DelayedSet, DueTime),
+        set: DelayedSet,
+        due: DueTime,
         drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
     ) -> Vec<Result<(String, DelayedDraft), Error>> {
         let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
@@ -102,14 +103,12 @@ impl QueueStore {
             let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;
             Ok((id, draft))
         };
-        let limits = (MAX_TASKS_IN_PART, (|draft| draft.after_time.len()) as fn(&DelayedDraft) -> usize);
-        send_in_parts(
-            (connection, replicas, &key),
-            (task, drafts),
-            limits,
-            |sender, drafts| sender.send_repeating(drafts, 1, |draft| draft.fingerprint.is_some(), command),
-            read,
-        )
+        let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
+            sender.send_repeating(drafts, 1, |draft| draft.fingerprint.is_some(), command)
+        };
+
+        let parts = PartSplitter::new(drafts, MAX_TASKS_IN_PART, |draft| draft.after_time.len());
+        PartSender::new(connection, replicas, &key).send_in_parts(task, parts, send_part, read)
     }
 }
 

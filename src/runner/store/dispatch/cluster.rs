@@ -1,19 +1,25 @@
 //! Dispatching a unique task on a cluster.
+//!
+//! The lock and the stream can be on different nodes, so one call takes the lock and another adds the task. If the process
+//! dies in between, the lock stays until it expires.
+
+use std::time::Duration;
 
 use redis::Value;
 
-use super::parts::{PartSender, error_of_later, is_unknown};
+use super::parts::{PartSender, error_for_remaining, is_unknown};
 use super::{duplicate, entry_id};
 use crate::clock::Instant;
-use crate::redis::{CallError, Outcome};
+use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, Fingerprint, PreparedTask};
+use crate::runner::model::{AnyTask, PreparedTask};
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RECALL: Script = script!("dispatch/recall");
 
 impl QueueStore {
+    /// Adds the tasks one by one. After a failure that would affect the remaining tasks too, it does not send them.
     pub(super) fn dispatch_unique_on_cluster(
         &self,
         connection: &mut BoundedConnection,
@@ -21,83 +27,125 @@ impl QueueStore {
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        let mut failed: Option<Error> = None;
+        let mut error_of_remaining: Option<Error> = None;
         let add_one = |prepared: Result<PreparedTask, Error>| {
-            failed.clone().map_or(Ok(()), Err)?;
-            let added = self.lock_and_add(connection, replicas, task, prepared?);
-            failed = added.as_ref().err().and_then(|error| error_of_later(task, error));
+            if let Some(error) = &error_of_remaining {
+                return Err(error.clone());
+            }
+            let prepared = prepared?;
+
+            // A dispatch with an idempotency key may repeat its calls, and gets more time for that.
+            let call_limits = if prepared.fingerprint.is_some() { 2 } else { 1 };
+            let deadline = Instant::now() + connection.call_limit() * call_limits;
+            let added = UniqueDispatch { store: self, connection, replicas, task, deadline }.run(prepared);
+
+            if let Err(error) = &added {
+                error_of_remaining = error_for_remaining(task, error);
+            }
             added
         };
         tasks.map(add_one).collect()
     }
+}
 
-    /// The lock and the stream can be on different nodes. If the process dies in between, the lock stays until it expires.
-    fn lock_and_add(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        task: &AnyTask,
-        mut prepared: PreparedTask,
-    ) -> Result<String, Error> {
-        let (keys, (lock, lasts)) = (&self.keys, &prepared.lock.take().expect("a unique task has a lock"));
-        let has_key = prepared.fingerprint.is_some();
-        let deadline = Instant::now() + connection.call_limit() * (1 + u32::from(has_key));
-        // Each step leaves time for those after it.
-        let quarters = |count: u32| deadline.saturating_duration_since(Instant::now()) / 4 * count;
-        let recall = |connection: &mut BoundedConnection, fingerprint: Option<Fingerprint>| {
-            let (sent, _) = keys.idempotency_keys([fingerprint]);
-            let script = |_: &[()]| RECALL.eval(&[&sent[0], &sent[1]]);
-            let send = |connection: &mut BoundedConnection| {
-                PartSender::new(connection, replicas, &keys.stream).send_repeating(
-                    &[()],
-                    1,
-                    |()| true,
-                    script,
-                )
-            };
-            let first =
-                fingerprint.map(|_| connection.until(Instant::now() + quarters(2), send).swap_remove(0));
-            first.filter(|first| !matches!(first, Ok(Value::Nil)))
-        };
-        // Otherwise the first task's lock would make its repeat a duplicate.
-        if let Some(first) = recall(connection, prepared.fingerprint) {
-            return entry_id(task, &prepared, first);
+/// The calls that dispatch one unique task.
+struct UniqueDispatch<'a> {
+    store: &'a QueueStore,
+    connection: &'a mut BoundedConnection,
+    replicas: u32,
+    task: &'a AnyTask,
+    /// For all calls together.
+    deadline: Instant,
+}
+
+impl UniqueDispatch<'_> {
+    /// Takes the task's lock, and then adds the task. Returns its id.
+    fn run(mut self, mut prepared: PreparedTask) -> Result<String, Error> {
+        let task = self.task;
+        let (lock, lasts) = prepared.lock.take().expect("a unique task has a lock");
+
+        // This comes first, or the lock of the first dispatch would make its repeat a duplicate.
+        if let Some(earlier) = self.recall(&prepared) {
+            return entry_id(task, &prepared, earlier);
         }
-        let lock_keys = keys.lock_keys(&lock.name, lock.scope());
-        let request =
-            LockRequest { keys: lock_keys, value: &lock.value, lasts: *lasts, ignores_maxmemory: false };
-        let mut taken = request.take(connection, quarters(2));
+
+        let keys = self.store.keys.lock_keys(&lock.name, lock.scope());
+        let request = LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: false };
+        let mut taken = request.take(self.connection, self.quarters(2));
         let may_be_taken = taken.as_ref().is_err_and(|error: &CallError| error.outcome() == Outcome::Unknown);
         if may_be_taken {
             // If the first attempt has taken the lock, the script recognises its value.
-            taken = request.take(connection, quarters(2));
+            taken = request.take(self.connection, self.quarters(2));
         }
-        // Another producer may have sent the same key meanwhile. No task would then release this lock.
-        if let Some(first) = recall(connection, prepared.fingerprint.filter(|_| taken.is_ok())) {
-            request.release(connection, quarters(4)).ok();
-            return entry_id(task, &prepared, first);
-        }
-        prepared.message = match taken {
-            Ok(None) => return Err(duplicate(task, &lock.name)),
-            Ok(Some(taken)) => taken.lock.put_into(&prepared.message).into_owned(),
+
+        let taken = match taken {
+            Ok(taken) => taken,
             Err(error) => {
-                let (task, lock) = (task.name(), &lock.name);
-                let mut action = format!("take the lock {lock:?}, so task {task:?} was not dispatched");
-                if may_be_taken && request.release(connection, quarters(4)).is_err() {
+                let mut action =
+                    format!("take the lock {:?}, so task {:?} was not dispatched", lock.name, task.name());
+                if may_be_taken && !self.release(&request) {
                     action.push_str(&format!("; the lock may be held until it expires, in {lasts:?}"));
                 }
                 // Whether or not the lock is taken, the task was not added.
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        let add = |connection: &mut BoundedConnection| {
-            self.send_by_rules(&mut PartSender::new(connection, replicas, &keys.stream), &[&prepared], 1)
-        };
-        let added = connection.until(Instant::now() + quarters(3), add).swap_remove(0);
+
+        // Another producer may have sent the same idempotency key meanwhile. No task would then release this lock.
+        if let Some(earlier) = self.recall(&prepared) {
+            self.release(&request);
+            return entry_id(task, &prepared, earlier);
+        }
+        let Some(taken) = taken else { return Err(duplicate(task, &lock.name)) };
+
+        prepared.message = taken.lock.put_into(&prepared.message).into_owned();
+        let added = self.add(&prepared);
         if added.is_err() && !is_unknown(&added) {
-            // If this fails, the lock expires.
-            request.release(connection, quarters(4)).ok();
+            self.release(&request);
         }
         entry_id(task, &prepared, added)
+    }
+
+    /// Looks for an earlier dispatch with the task's idempotency key. Returns the reply, unless there is no such dispatch.
+    fn recall(&mut self, prepared: &PreparedTask) -> Option<Reply> {
+        let fingerprint = prepared.fingerprint?;
+        let keys = &self.store.keys;
+        let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
+        let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
+
+        let end = Instant::now() + self.quarters(2);
+        let mut replies = self.connection.until(end, |connection| {
+            PartSender::new(connection, self.replicas, &keys.stream).send_repeating(
+                &[()],
+                1,
+                |()| true,
+                script,
+            )
+        });
+        match replies.swap_remove(0) {
+            Ok(Value::Nil) => None,
+            reply => Some(reply),
+        }
+    }
+
+    /// Adds a task whose lock is taken.
+    fn add(&mut self, prepared: &PreparedTask) -> Reply {
+        let store = self.store;
+        let end = Instant::now() + self.quarters(3);
+        let mut replies = self.connection.until(end, |connection| {
+            let mut sender = PartSender::new(connection, self.replicas, &store.keys.stream);
+            store.send_by_rules(&mut sender, &[prepared], 1)
+        });
+        replies.swap_remove(0)
+    }
+
+    /// Returns whether the call succeeded. Otherwise the lock stays until it expires.
+    fn release(&mut self, request: &LockRequest<'_>) -> bool {
+        request.release(self.connection, self.quarters(4)).is_ok()
+    }
+
+    /// This many quarters of the remaining time. A step takes fewer than four to leave time for those after it.
+    fn quarters(&self, count: u32) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()) / 4 * count
     }
 }

@@ -10,7 +10,10 @@ impl QueueKeys {
         fingerprints: impl IntoIterator<Item = Option<Fingerprint>>,
     ) -> (Vec<String>, u64) {
         let mut fingerprints = fingerprints.into_iter().flatten().peekable();
-        let window = fingerprints.peek().map_or(0, |it| millis(it.window));
-        (fingerprints.flat_map(|it| it.names()).map(|name| self.idempotency_key(&name)).collect(), window)
+        let window = fingerprints.peek().map_or(0, |fingerprint| millis(fingerprint.window));
+
+        let names = fingerprints.flat_map(|fingerprint| fingerprint.names());
+        let keys = names.map(|name| self.idempotency_key(&name)).collect();
+        (keys, window)
     }
 }

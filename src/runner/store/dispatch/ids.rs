@@ -18,32 +18,37 @@ pub(super) const ID_STEP: u64 = 1000;
 /// What one producer knows about its stream.
 #[derive(Debug, Default)]
 pub(crate) struct IdSource {
-    /// A time of the server in Unix µs, and when it had passed.
+    /// A reading of the server's clock in Unix µs, and when the reply with it arrived.
     reading: Option<(u64, Instant)>,
+    /// When the stream last refused an id that was chosen here.
     pub(super) overtaken_at: Option<Instant>,
+    /// When the server last refused to run the script.
     pub(super) scripts_denied_at: Option<Instant>,
 }
 
 impl IdSource {
     /// The first id for a call, if the producer can choose it. It is never ahead of the server's clock.
     pub(super) fn choose(&self, seed: u32, now: Instant) -> Option<(u64, u64)> {
-        let (micros, at) = self.reading.filter(|_| !is_recent(self.overtaken_at, now))?;
+        let (micros, read_at) = self.reading?;
+        let elapsed = now.saturating_duration_since(read_at);
+        if elapsed >= READING_LASTS || is_recent(self.overtaken_at, now) {
+            return None;
+        }
+
         // The clocks may differ by 1 % in speed.
-        let elapsed = Some(now.saturating_duration_since(at)).filter(|elapsed| *elapsed < READING_LASTS)?;
-        Some(id_at(micros + 1 + elapsed.as_micros() as u64 * 99 / 100, seed))
+        let elapsed_on_server = elapsed.as_micros() as u64 * 99 / 100;
+        Some(id_at(micros + 1 + elapsed_on_server, seed))
     }
 
     pub(super) fn may_run_scripts(&self, now: Instant) -> bool {
         !is_recent(self.scripts_denied_at, now)
     }
 
-    /// Notes the first id of a script with this seed. One from a stream that is ahead of the clock tells nothing.
-    pub(super) fn note(&mut self, (ms, number): (u64, u64), seed: u32, now: Instant) {
-        let micros = ms
-            .checked_mul(1000)
-            .and_then(|micros| micros.checked_add((number / 1_000_000).checked_sub(1000)? / 9));
-        self.reading =
-            micros.filter(|micros| id_at(*micros, seed) == (ms, number)).map(|micros| (micros, now));
+    /// Reads the server's time from the first id of a script with this seed. An id from a stream that is ahead of the
+    /// clock does not have it.
+    pub(super) fn note(&mut self, id: (u64, u64), seed: u32, now: Instant) {
+        let micros = time_of(id).filter(|micros| id_at(*micros, seed) == id);
+        self.reading = micros.map(|micros| (micros, now));
     }
 }
 
@@ -51,8 +56,15 @@ fn is_recent(refused_at: Option<Instant>, now: Instant) -> bool {
     refused_at.is_some_and(|at| now < at + REFUSAL_LASTS)
 }
 
-/// The first id that `append.lua` gives at this time.
+/// The first id that `append.lua` gives at this time in Unix µs, as its ms and its number.
 fn id_at(micros: u64, seed: u32) -> (u64, u64) {
     let seed = u64::from(seed);
     (micros / 1000, (1000 + micros % 1000 * 9 + seed % 9) * 1_000_000 + 100_001 + seed % 700_001)
+}
+
+/// The inverse of [`id_at`]: the time in Unix µs at which `append.lua` would give this id.
+fn time_of(id: (u64, u64)) -> Option<u64> {
+    let (ms, number) = id;
+    let micros_within_ms = (number / 1_000_000).checked_sub(1000)? / 9;
+    ms.checked_mul(1000)?.checked_add(micros_within_ms)
 }

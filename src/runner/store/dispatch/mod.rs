@@ -1,4 +1,7 @@
 //! Adding tasks to the queue, one or many at once.
+//!
+//! A plain task takes one `XADD`, or a script that only chooses its id ([`ids`]). A task with a lock, limits or an
+//! idempotency key takes a script that applies those rules.
 
 pub(super) mod cluster;
 mod idempotency;
@@ -8,14 +11,14 @@ pub(super) mod parts;
 use redis::{Cmd, Value};
 
 use self::ids::ID_STEP;
-use self::parts::{MAX_TASKS_IN_PART, PartSender, send_in_parts};
+use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
-use crate::redis::{CallError, Outcome, Reply};
+use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
 
@@ -43,90 +46,61 @@ impl QueueStore {
         if self.keys.is_cluster && task.is_unique() {
             return self.dispatch_unique_on_cluster(connection, replicas, task, tasks);
         }
+
         let is_limited = !task.limits().is_empty();
-        let (most, per_script) = if is_limited {
-            (MAX_LIMITED_TASKS, MAX_LIMITED_TASKS)
-        } else {
-            (MAX_TASKS_IN_PART, MAX_TASKS_IN_SCRIPT)
+        let per_part = if is_limited { MAX_LIMITED_TASKS } else { MAX_TASKS_IN_PART };
+        let per_script = if is_limited { MAX_LIMITED_TASKS } else { MAX_TASKS_IN_SCRIPT };
+        let parts = PartSplitter::new(tasks, per_part, PreparedTask::size);
+
+        let send_part = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| {
+            if tasks.iter().all(|task| task.is_plain()) {
+                self.send_plain(sender, tasks)
+            } else {
+                self.send_by_rules(sender, tasks, per_script)
+            }
         };
-        let size = |task: &PreparedTask| task.message.len() + task.headers.as_deref().map_or(0, str::len);
-        let send = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| match tasks
-            .iter()
-            .all(|task| task.is_plain())
-        {
-            true => self.send_plain(sender, tasks),
-            false => self.send_by_rules(sender, tasks, per_script),
-        };
-        send_in_parts(
-            (connection, replicas, &self.keys.stream),
-            (task, tasks),
-            (most, size),
-            send,
-            |prepared, reply| entry_id(task, &prepared, reply),
-        )
+        let read_reply = |prepared, reply| entry_id(task, &prepared, reply);
+
+        let sender = PartSender::new(connection, replicas, &self.keys.stream);
+        sender.send_in_parts(task, parts, send_part, read_reply)
     }
 
-    fn send_by_rules(
-        &self,
-        sender: &mut PartSender<'_>,
-        tasks: &[&PreparedTask],
-        count: usize,
-    ) -> Vec<Reply> {
-        let script = |tasks: &[&PreparedTask]| self.dispatch_script(tasks, id_seed());
-        let mut replies = Vec::new();
-        loop {
-            replies.extend(sender.send_repeating(
-                &tasks[replies.len()..],
-                count,
-                |task| task.fingerprint.is_some(),
-                script,
-            ));
-            // A script that has used up its budget leaves the last tasks, but never the first.
-            let Some(left) = replies.iter().position(|reply| matches!(reply, Ok(Value::Int(0)))) else {
-                return replies;
-            };
-            replies.truncate(left);
-        }
-    }
-
-    /// Adds tasks under ids that are chosen here if that is possible, and otherwise by a script.
+    /// Adds plain tasks with `XADD` if this producer can choose their ids, and otherwise by a script.
     fn send_plain(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
-        let chosen = locked(&self.ids).choose(id_seed(), Instant::now());
-        let Some((ms, first)) = chosen else { return self.send_by_script(sender, tasks) };
-        let mut numbers = (first..).step_by(ID_STEP as usize);
+        let first_id = locked(&self.ids).choose(id_seed(), Instant::now());
+        let Some((ms, first_number)) = first_id else { return self.send_plain_by_script(sender, tasks) };
+
+        let mut numbers = (first_number..).step_by(ID_STEP as usize);
         let mut replies = sender.send(tasks, 1, |tasks| {
-            self.xadd(&format!("{ms}-{}", numbers.next().unwrap_or(first)), tasks[0])
+            let number = numbers.next().unwrap_or(first_number);
+            self.xadd(&format!("{ms}-{number}"), tasks[0])
         });
-        let is_overtaken =
-            |reply: &Reply| reply.as_ref().is_err_and(|error| error.to_string().contains("equal or smaller"));
-        let (refused, tasks): (Vec<_>, Vec<_>) =
+
+        // The stream refuses an id if another producer has added a later one meanwhile.
+        let (refusals, refused_tasks): (Vec<_>, Vec<_>) =
             replies.iter_mut().zip(tasks).filter(|(reply, _)| is_overtaken(reply)).unzip();
-        if !refused.is_empty() {
+        if !refusals.is_empty() {
             locked(&self.ids).overtaken_at = Some(Instant::now());
-            refused
-                .into_iter()
-                .zip(self.send_by_script(sender, &tasks))
-                .for_each(|(reply, again)| *reply = again);
+            let new_replies = self.send_plain_by_script(sender, &refused_tasks);
+            for (reply, new_reply) in refusals.into_iter().zip(new_replies) {
+                *reply = new_reply;
+            }
         }
         replies
     }
 
-    /// A plain task needs a script only for its id, so a producer that may not run one leaves that to the stream.
-    fn send_by_script(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
-        let (seed, may_run_scripts) = (id_seed(), locked(&self.ids).may_run_scripts(Instant::now()));
+    /// Adds plain tasks by a script that chooses their ids. If this user may not run scripts, the stream chooses them.
+    fn send_plain_by_script(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
+        let seed = id_seed();
+        let may_run_scripts = locked(&self.ids).may_run_scripts(Instant::now());
         if may_run_scripts {
             let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks| self.dispatch_script(tasks, seed));
-            let lacks_scripts = |error: &CallError| {
-                error.outcome() == Outcome::Refused
-                    && (is_denied(error) || error.to_string().contains("unknown command"))
-            };
-            if !replies.iter().all(|reply| reply.as_ref().is_err_and(lacks_scripts)) {
-                let first_of_last = replies.iter().step_by(MAX_TASKS_IN_SCRIPT).next_back();
-                let id = first_of_last.and_then(|reply| parse_id(text(reply.as_ref().ok()?)?));
-                id.into_iter().for_each(|id| locked(&self.ids).note(id, seed, Instant::now()));
+            if !replies.iter().all(is_script_denied) {
+                self.note_server_time(&replies, seed);
                 return replies;
             }
         }
+
         let replies = sender.send(tasks, 1, |tasks| self.xadd("*", tasks[0]));
         if may_run_scripts && replies.iter().any(Result::is_ok) {
             log::debug!(
@@ -138,29 +112,84 @@ impl QueueStore {
         replies
     }
 
+    /// Reads the server's time from the first id of the last script, so that this producer can choose the next ids.
+    fn note_server_time(&self, replies: &[Reply], seed: u32) {
+        let first_of_last_script = replies.iter().step_by(MAX_TASKS_IN_SCRIPT).next_back();
+        if let Some(Ok(reply)) = first_of_last_script
+            && let Some(id) = text(reply).and_then(parse_id)
+        {
+            locked(&self.ids).note(id, seed, Instant::now());
+        }
+    }
+
+    /// Adds tasks that have a lock, limits or an idempotency key, `per_script` of them with each script.
+    fn send_by_rules(
+        &self,
+        sender: &mut PartSender<'_>,
+        tasks: &[&PreparedTask],
+        per_script: usize,
+    ) -> Vec<Reply> {
+        let script = |tasks: &[&PreparedTask]| self.dispatch_script(tasks, id_seed());
+        let has_idempotency_key = |task: &PreparedTask| task.fingerprint.is_some();
+
+        let mut replies = Vec::new();
+        loop {
+            let remaining = &tasks[replies.len()..];
+            replies.extend(sender.send_repeating(remaining, per_script, has_idempotency_key, script));
+
+            // A script that has used up its budget replies 0 for its last tasks, but never for the first.
+            match replies.iter().position(|reply| matches!(reply, Ok(Value::Int(0)))) {
+                Some(first_skipped) => replies.truncate(first_skipped),
+                None => return replies,
+            }
+        }
+    }
+
     fn xadd(&self, id: &str, task: &PreparedTask) -> Cmd {
         let mut command = Cmd::with_capacity(5, self.keys.stream.len() + task.message.len() + 40);
         command.arg("XADD").arg(&self.keys.stream).arg(id).arg(FIELD).arg(&task.message);
-        command.arg(task.headers.as_deref().map(|headers| (Entry::HEADERS_FIELD, headers))).take()
+        if let Some(headers) = task.headers.as_deref() {
+            command.arg(Entry::HEADERS_FIELD).arg(headers);
+        }
+        command
     }
 
-    /// The script that adds these tasks and takes their locks.
+    /// The script that adds these tasks. The first task decides which script that is.
     fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
-        let (keys, first) = (&self.keys, tasks[0]);
+        let first = tasks[0];
         if !first.lanes.is_empty() {
-            return self.add_limited(tasks);
+            self.add_limited(tasks)
+        } else if first.is_plain() {
+            self.plain_script(tasks, seed)
+        } else {
+            self.once_script(tasks, seed)
         }
-        let headers = first.headers.as_deref().unwrap_or_default();
-        if first.is_plain() {
-            let mut eval = DISPATCH_PLAIN.eval(&[&keys.stream]).arg(seed).arg(headers).take();
-            tasks.iter().for_each(|task| _ = eval.arg(&task.message));
-            return eval;
+    }
+
+    /// The call of `plain.lua`.
+    fn plain_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
+        let headers = tasks[0].headers.as_deref().unwrap_or_default();
+        let mut eval = DISPATCH_PLAIN.eval(&[&self.keys.stream]);
+        eval.arg(seed).arg(headers);
+
+        for task in tasks {
+            eval.arg(&task.message);
         }
+        eval
+    }
+
+    /// The call of `once.lua`, which takes the tasks' locks and skips duplicates and repeats.
+    fn once_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
+        let keys = &self.keys;
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
-        let locks = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
-        let (sent, window) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
-        let all = Vec::from_iter([&keys.stream].into_iter().chain(&sent).chain(&locks).map(String::as_str));
-        let mut eval = DISPATCH_ONCE.eval(&all).arg(seed).arg(sent.len()).arg(window).arg(headers).take();
+        let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
+        let (idempotency_keys, window) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
+        let all_keys = [&keys.stream].into_iter().chain(&idempotency_keys).chain(&lock_keys);
+
+        let headers = tasks[0].headers.as_deref().unwrap_or_default();
+        let mut eval = DISPATCH_ONCE.eval(&Vec::from_iter(all_keys.map(String::as_str)));
+        eval.arg(seed).arg(idempotency_keys.len()).arg(window).arg(headers);
+
         for task in tasks {
             let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));
             eval.arg(&task.message).arg(lock.unwrap_or_default());
@@ -169,17 +198,38 @@ impl QueueStore {
     }
 }
 
+/// Whether the stream has refused an id because it already has a later one.
+fn is_overtaken(reply: &Reply) -> bool {
+    reply.as_ref().is_err_and(|error| error.to_string().contains("equal or smaller"))
+}
+
+/// Whether the server has refused to run a script at all.
+fn is_script_denied(reply: &Reply) -> bool {
+    let Err(error) = reply else { return false };
+    error.outcome() == Outcome::Refused && (is_denied(error) || error.to_string().contains("unknown command"))
+}
+
+/// Reads a task's reply: its id, or nil if another task holds its lock.
 pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) -> Result<String, Error> {
     let failed = |error| Error::call(dispatching(task), error);
-    match (reply.map_err(failed)?, &prepared.lock) {
-        (Value::Nil, Some((lock, _))) => Err(duplicate(task, &lock.name)),
-        (id, _) => bytes(id).and_then(|id| String::from_utf8(id).ok()).ok_or_else(|| failed(malformed())),
+    let value = reply.map_err(failed)?;
+    if let (Value::Nil, Some((lock, _))) = (&value, &prepared.lock) {
+        return Err(duplicate(task, &lock.name));
     }
+
+    let id = bytes(value).and_then(|id| String::from_utf8(id).ok());
+    id.ok_or_else(|| failed(malformed()))
 }
 
 impl PreparedTask {
+    /// Whether it has no lock, limits or idempotency key.
     fn is_plain(&self) -> bool {
         self.lock.is_none() && self.lanes.is_empty() && self.fingerprint.is_none()
+    }
+
+    /// The bytes of its message and headers.
+    fn size(&self) -> usize {
+        self.message.len() + self.headers.as_deref().map_or(0, str::len)
     }
 
     /// The fields and values of its entry, with the message first.
@@ -196,7 +246,7 @@ pub(crate) fn duplicate(task: &AnyTask, lock: &str) -> Error {
     Error::new(ErrorKind::Duplicate, what)
 }
 
-/// What was being done, for errors.
+/// The action that a failed dispatch names in its error.
 pub(super) fn dispatching(task: &AnyTask) -> String {
     format!("dispatch task {:?}", task.name())
 }

@@ -1,6 +1,6 @@
 //! Sending any number of tasks, in parts of a bounded size.
 
-use std::iter;
+use std::iter::{self, Fuse};
 use std::time::Duration;
 
 use redis::{Cmd, Value};
@@ -19,64 +19,175 @@ pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
 /// How many bytes of tasks are sent together. A single task can have more.
 const MAX_BYTES_IN_PART: usize = 256 << 10;
 
-/// Sends tasks of one name to one key. A task counts as added once this many `replicas` have it.
+/// Splits tasks into parts. It takes them from their iterator only as it needs them.
+pub(crate) struct PartSplitter<T, I> {
+    tasks: Fuse<I>,
+    max_tasks: usize,
+    size_of: fn(&T) -> usize,
+}
+
+impl<T, I: Iterator<Item = Result<T, Error>>> PartSplitter<T, I> {
+    /// An error in `tasks` stands for a task that could not be prepared. `size_of` returns a task's bytes.
+    pub(crate) fn new(tasks: I, max_tasks: usize, size_of: fn(&T) -> usize) -> Self {
+        Self { tasks: tasks.fuse(), max_tasks, size_of }
+    }
+
+    /// The next part, which is empty at the end.
+    fn next_part(&mut self) -> Vec<Result<T, Error>> {
+        let mut part = Vec::new();
+        let mut bytes = 0;
+        while part.len() < self.max_tasks && bytes < MAX_BYTES_IN_PART {
+            let Some(task) = self.tasks.next() else { break };
+            bytes += task.as_ref().map_or(0, self.size_of);
+            part.push(task);
+        }
+        part
+    }
+}
+
+/// Sends tasks of one name to one key.
 pub(crate) struct PartSender<'a> {
-    pub(crate) connection: &'a mut BoundedConnection,
-    pub(crate) replicas: u32,
-    pub(crate) key: &'a str,
+    connection: &'a mut BoundedConnection,
+    /// A task counts as added once this many replicas have it.
+    replicas: u32,
+    key: &'a str,
     /// Prepares the next part while the server works. It is safe to call again.
     meanwhile: Option<&'a mut dyn FnMut()>,
 }
 
-/// Returns a result for each task, and stops after a failure that would affect the rest. `send` gets up to `most` tasks,
-/// and returns a reply for each.
-pub(crate) fn send_in_parts<T, R>(
-    (connection, replicas, key): (&mut BoundedConnection, u32, &str),
-    (task, tasks): (&AnyTask, impl Iterator<Item = Result<T, Error>>),
-    (most, size): (usize, fn(&T) -> usize),
-    send: impl Fn(&mut PartSender<'_>, &[&T]) -> Vec<Reply>,
-    read: impl Fn(T, Reply) -> Result<R, Error>,
-) -> Vec<Result<R, Error>> {
-    let (mut tasks, mut results) = (tasks.fuse(), Vec::new());
-    let mut next_part = || {
-        let (mut part, mut bytes) = (Vec::new(), 0);
-        while part.len() < most
-            && bytes < MAX_BYTES_IN_PART
-            && let Some(task) = tasks.next()
-        {
-            bytes += task.as_ref().map_or(0, size);
-            part.push(task);
-        }
-        part
-    };
-    let mut part = next_part();
-    while !part.is_empty() {
-        let mut next = None;
-        let meanwhile = &mut || _ = next.get_or_insert_with(&mut next_part);
-        let replies = send(
-            &mut PartSender { connection, replicas, key, meanwhile: Some(meanwhile) },
-            &Vec::from_iter(part.iter().flatten()),
-        );
-        let (first, mut replies, next) =
-            (results.len(), replies.into_iter(), next.unwrap_or_else(&mut next_part));
-        results.extend(
-            part.into_iter().map(|sent| read(sent?, replies.next().unwrap_or_else(|| Err(malformed())))),
-        );
-        if let Some(error) =
-            results[first..].iter().find_map(|added| error_of_later(task, added.as_ref().err()?))
-        {
-            results.extend(iter::repeat_n(error, next.len() + tasks.count()).map(Err));
-            break;
-        }
-        part = next;
+impl<'a> PartSender<'a> {
+    pub(crate) fn new(connection: &'a mut BoundedConnection, replicas: u32, key: &'a str) -> Self {
+        Self { connection, replicas, key, meanwhile: None }
     }
-    results
+
+    /// Sends one part after another, and returns a result for each task. After a failure that would affect the remaining
+    /// tasks too, it fails them without sending them.
+    ///
+    /// `send_part` returns a reply for each task of a part, and `read_reply` turns that into the task's result.
+    pub(crate) fn send_in_parts<T, R>(
+        self,
+        task: &AnyTask,
+        mut parts: PartSplitter<T, impl Iterator<Item = Result<T, Error>>>,
+        send_part: impl Fn(&mut PartSender<'_>, &[&T]) -> Vec<Reply>,
+        read_reply: impl Fn(T, Reply) -> Result<R, Error>,
+    ) -> Vec<Result<R, Error>> {
+        let Self { connection, replicas, key, .. } = self;
+        let mut results = Vec::new();
+        let mut part = parts.next_part();
+
+        while !part.is_empty() {
+            // The sender prepares the next part while it waits for the server, if it can.
+            let mut next = None;
+            let mut prepare_next = || {
+                if next.is_none() {
+                    next = Some(parts.next_part());
+                }
+            };
+            let mut sender = PartSender { connection, replicas, key, meanwhile: Some(&mut prepare_next) };
+            let replies = send_part(&mut sender, &Vec::from_iter(part.iter().flatten()));
+            let next = next.unwrap_or_else(|| parts.next_part());
+
+            // A task that could not be prepared was not sent, and has no reply.
+            let first_of_part = results.len();
+            let mut replies = replies.into_iter();
+            results.extend(part.into_iter().map(|prepared| {
+                let sent = prepared?;
+                read_reply(sent, replies.next().unwrap_or_else(|| Err(malformed())))
+            }));
+
+            let mut errors = results[first_of_part..].iter().filter_map(|result| result.as_ref().err());
+            if let Some(error) = errors.find_map(|error| error_for_remaining(task, error)) {
+                let remaining = next.len() + parts.tasks.count();
+                results.extend(iter::repeat_n(error, remaining).map(Err));
+                break;
+            }
+            part = next;
+        }
+        results
+    }
+
+    /// Sends one command for every `per_command` tasks, all in one round trip, and returns a reply for each task.
+    ///
+    /// A command must reply with a list that has a value for each of its tasks, or with just the value for a single task.
+    pub(crate) fn send<T>(
+        &mut self,
+        tasks: &[T],
+        per_command: usize,
+        mut command: impl FnMut(&[T]) -> Cmd,
+    ) -> Vec<Reply> {
+        let is_one_command = (1..=per_command).contains(&tasks.len());
+        if is_one_command && self.replicas == 0 {
+            let reply = self.connection.send(self.key, &command(tasks));
+            return split_reply(reply, tasks.len());
+        }
+
+        let mut request = Request::about(self.key);
+        for chunk in tasks.chunks(per_command) {
+            request.add(&command(chunk));
+        }
+
+        let split_replies = |replies: Vec<Reply>| {
+            let by_command = replies.into_iter().zip(tasks.chunks(per_command));
+            by_command.flat_map(|(reply, chunk)| split_reply(reply, chunk.len())).collect()
+        };
+        if self.replicas > 0 {
+            return self.connection.send_durably(&request, self.replicas, split_replies);
+        }
+
+        let replies = self.connection.send_and(&request, || {
+            if let Some(meanwhile) = &mut self.meanwhile {
+                meanwhile();
+            }
+        });
+        split_replies(replies)
+    }
+
+    /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call limits in all.
+    pub(crate) fn send_repeating<T: Copy>(
+        &mut self,
+        tasks: &[T],
+        per_command: usize,
+        is_repeatable: impl Fn(T) -> bool,
+        mut command: impl FnMut(&[T]) -> Cmd,
+    ) -> Vec<Reply> {
+        let end = Instant::now() + 2 * self.connection.call_limit();
+        let mut replies = self.send(tasks, per_command, &mut command);
+
+        let mut backoff = Backoff::default();
+        let mut pause = Duration::ZERO;
+        loop {
+            let (unknown_replies, unknown_tasks): (Vec<_>, Vec<T>) = replies
+                .iter_mut()
+                .zip(tasks)
+                .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
+                .unzip();
+            if unknown_tasks.is_empty() || !self.connection.pause_before(pause, end) {
+                return replies;
+            }
+
+            let new_replies = self.connection.until(end, |connection| {
+                PartSender::new(connection, self.replicas, self.key).send(
+                    &unknown_tasks,
+                    per_command,
+                    &mut command,
+                )
+            });
+            for (reply, new_reply) in unknown_replies.into_iter().zip(new_replies) {
+                // A repeat that fails says nothing about the first attempt.
+                if new_reply.is_ok() {
+                    *reply = new_reply;
+                }
+            }
+            pause = backoff.next();
+        }
+    }
 }
 
-/// The error for the tasks after one that failed, if its error says something about them.
-pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
+/// The error for the tasks that follow a failed one. `None` if the failure concerns only that task.
+pub(super) fn error_for_remaining(task: &AnyTask, error: &Error) -> Option<Error> {
     let kind = match error.kind() {
         ErrorKind::Payload | ErrorKind::Panicked | ErrorKind::Duplicate => return None,
+        // The remaining tasks were not sent, so their outcome is known.
         ErrorKind::Unknown => ErrorKind::Transient,
         kind => kind,
     };
@@ -84,81 +195,21 @@ pub(super) fn error_of_later(task: &AnyTask, error: &Error) -> Option<Error> {
     Some(Error::with(kind, what, error.clone()))
 }
 
-impl<'a> PartSender<'a> {
-    pub(super) fn new(connection: &'a mut BoundedConnection, replicas: u32, key: &'a str) -> Self {
-        Self { connection, replicas, key, meanwhile: None }
-    }
-
-    /// Like [`send`](Self::send). Tasks that are `repeatable` are sent again while their outcome is unknown, for two call
-    /// limits in all.
-    pub(crate) fn send_repeating<T: Copy>(
-        &mut self,
-        tasks: &[T],
-        count: usize,
-        is_repeatable: impl Fn(T) -> bool,
-        mut command: impl FnMut(&[T]) -> Cmd,
-    ) -> Vec<Reply> {
-        let end = Instant::now() + 2 * self.connection.call_limit();
-        let mut replies = self.send(tasks, count, &mut command);
-        let (mut backoff, mut pause) = (Backoff::default(), Duration::ZERO);
-        loop {
-            let (unknown, tasks): (Vec<_>, Vec<T>) = (replies.iter_mut().zip(tasks))
-                .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
-                .unzip();
-            if tasks.is_empty() || !self.connection.pause_before(pause, end) {
-                return replies;
-            }
-            let (replicas, key) = (self.replicas, self.key);
-            let again = self.connection.until(end, |connection| {
-                PartSender::new(connection, replicas, key).send(&tasks, count, &mut command)
-            });
-            // A repeat that fails says nothing about the first attempt.
-            unknown
-                .into_iter()
-                .zip(again)
-                .filter(|(_, again)| again.is_ok())
-                .for_each(|(it, again)| *it = again);
-            pause = backoff.next();
-        }
-    }
-
-    /// Sends a command for each `count` tasks, whose reply is a list with a value for each, or just the value for one.
-    pub(crate) fn send<T>(
-        &mut self,
-        tasks: &[T],
-        count: usize,
-        mut command: impl FnMut(&[T]) -> Cmd,
-    ) -> Vec<Reply> {
-        if self.replicas == 0 && (1..=count).contains(&tasks.len()) {
-            return split_reply(self.connection.send(self.key, &command(tasks)), tasks.len());
-        }
-        let mut request = Request::about(self.key);
-        tasks.chunks(count).for_each(|tasks| request.add(&command(tasks)));
-        let split = |replies: Vec<Reply>| {
-            replies
-                .into_iter()
-                .zip(tasks.chunks(count))
-                .flat_map(|(reply, tasks)| split_reply(reply, tasks.len()))
-                .collect()
-        };
-        match self.replicas {
-            0 => split(self.connection.send_and(&request, || self.meanwhile.iter_mut().for_each(|it| it()))),
-            replicas => self.connection.send_durably(&request, replicas, split),
-        }
-    }
-}
-
 pub(super) fn is_unknown(reply: &Reply) -> bool {
     reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
 }
 
-/// One reply for each of a command's tasks.
+/// Splits a command's reply into one for each of its `count` tasks.
 fn split_reply(reply: Reply, count: usize) -> Vec<Reply> {
-    let of_task =
-        |value| if let Value::ServerError(error) = &value { Err(USAGE.refused(error)) } else { Ok(value) };
+    let task_reply = |value| match &value {
+        Value::ServerError(error) => Err(USAGE.refused(error)),
+        _ => Ok(value),
+    };
+
     match reply {
-        Ok(Value::Array(values)) if values.len() == count => values.into_iter().map(of_task).collect(),
+        Ok(Value::Array(values)) if values.len() == count => values.into_iter().map(task_reply).collect(),
         Ok(_) if count > 1 => vec![Err(malformed()); count],
+        // A single task's value, or an error that applies to all.
         reply => vec![reply; count],
     }
 }
