@@ -194,7 +194,7 @@ impl FencedStore<'_> {
                     .map(drop)
                     .inspect_err(|_| *result = MoveResult::Refused),
                 (MoveResult::Moved, MoveTarget::DeadLetters(why)) if store.is_awaited(&planned.entry) => {
-                    store.end_delayed(connection, None, &[&planned.entry], (Ending::Dead, why)).map(drop)
+                    store.end_delayed(connection, None, &[&planned.entry], Ending::Dead, why).map(drop)
                 }
                 _ => continue,
             };

@@ -142,7 +142,7 @@ impl InspectedQueue {
                 let awaited =
                     Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| store.is_awaited(head)));
                 if !awaited.is_empty() {
-                    store.end_delayed(connection, None, &awaited, (Ending::Cancelled, ""))?;
+                    store.end_delayed(connection, None, &awaited, Ending::Cancelled, "")?;
                 }
                 return Ok((next, heads.len() as u64));
             }

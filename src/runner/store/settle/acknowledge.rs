@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value, cmd};
 
-use crate::redis::{CallError, Outcome};
+use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, confirmations, release_command};
+use crate::runner::store::reply::malformed;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
@@ -21,9 +22,11 @@ pub(crate) struct Acknowledged {
 }
 
 impl QueueStore {
-    /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` where possible. The
-    /// tasks in `ended` are removed from the index, and from the cancelled ones: this instance may not have heard of
-    /// them all.
+    /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` unless this
+    /// is a cluster.
+    ///
+    /// The tasks in `ended` are also removed from the index and from the set of cancelled tasks, where they may be
+    /// without this instance knowing.
     pub(crate) fn acknowledge<'a>(
         &self,
         connection: &mut BoundedConnection,
@@ -31,51 +34,75 @@ impl QueueStore {
         locks: impl Iterator<Item = &'a UniqueLock>,
         ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {
-        let (keys, deletes) = (&self.keys, self.options.delete_on_ack);
-        // A crash or a failover can cut the pipeline short, and nobody would release the lock of an acknowledged entry.
-        let mut commands = Vec::from_iter(locks.filter(|_| !keys.is_cluster).map(release_command));
-        let releases = commands.len();
+        let keys = &self.keys;
+        let deletes = self.options.delete_on_ack;
+        let cancelled_key = keys.cancelled();
+        let xdel = || with_ids(cmd("XDEL").arg(&keys.stream), ids.clone());
+
+        // The locks come first. A crash or a failover can cut the pipeline short, and nobody would release the lock of an
+        // acknowledged entry.
+        let mut commands = Vec::new();
+        if !keys.is_cluster {
+            commands.extend(locks.map(release_command));
+        }
+        let lock_count = commands.len();
         commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
-        let mut trim = deletes.then(|| self.trimmer.plan(keys, ids.clone())).flatten();
-        commands.extend(trim.as_mut().map(|trim| trim.command.take()));
-        let delete = || with_ids(cmd("XDEL").arg(&keys.stream), ids.clone());
-        if deletes && !trim.as_ref().is_some_and(|trim| trim.deletes_rest) {
-            commands.push(delete());
+
+        // A trim deletes many entries faster than XDEL does. XDEL still follows, unless the trim deletes the rest itself.
+        let mut trim = if deletes { self.trimmer.plan(keys, ids.clone()) } else { None };
+        if let Some(trim) = &mut trim {
+            commands.push(trim.command.take());
         }
-        let moved =
-            ended.clone().filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id)));
-        let moved = Vec::from_iter(moved);
-        if !moved.is_empty() {
-            // If this fails, the leader sweeps them.
-            commands.push(cmd("ZREM").arg(keys.stream_index()).arg(moved).take());
+        let sends_xdel = deletes && !trim.as_ref().is_some_and(|trim| trim.deletes_rest);
+        if sends_xdel {
+            commands.push(xdel());
         }
-        let cancelled = keys.cancelled();
-        commands.push(cmd("EXISTS").arg(&cancelled).take());
+
+        commands.extend(self.unindex_command(ended.clone()));
+        commands.push(cmd("EXISTS").arg(&cancelled_key).take());
+
+        // The replies are in the order of the commands.
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        let unlocked = confirmations(replies.drain(..releases).collect());
-        if let Some(trim) = trim {
-            self.trimmer.record(&trim, &replies[1]);
-            if !trim.deletes_rest {
-                // Only the reply to the XDEL counts.
-                drop(replies.remove(1));
-            } else if replies[0].is_ok()
-                && replies[1].as_ref().is_err_and(|it| it.outcome() == Outcome::Refused)
-            {
-                // XDEL may work where the script does not. The caller's `on_one_server` keeps it from reaching a new primary.
-                replies[1] = connection.send(&keys.stream, &delete());
-            }
+        let unlocked = confirmations(replies.drain(..lock_count).collect());
+        let mut replies = replies.into_iter();
+        let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
+        let acknowledged = next_reply();
+        let trimmed = trim.is_some().then(&mut next_reply);
+
+        if let (Some(trim), Some(reply)) = (&trim, &trimmed) {
+            self.trimmer.record(trim, reply);
         }
-        let mut replies = confirmations(replies);
-        replies.next().transpose()?;
+        acknowledged?;
+
+        let deleted = if sends_xdel {
+            Some(next_reply())
+        } else if trimmed.as_ref().is_some_and(is_refused) {
+            // XDEL may work where the script does not. The caller's `on_one_server` keeps it from reaching a new primary.
+            Some(connection.send(&keys.stream, &xdel()))
+        } else {
+            trimmed
+        };
+
         if has_cancelled {
-            // An id that stays there does no harm, and expires.
-            connection
-                .send(&cancelled, &with_ids(cmd("ZREM").arg(&cancelled).arg(""), ended.map(Entry::task_id)))
-                .ok();
+            // The empty member keeps the command valid if no task has ended.
+            let zrem = with_ids(cmd("ZREM").arg(&cancelled_key).arg(""), ended.map(Entry::task_id));
+            // If this fails, the ids do no harm, and expire.
+            connection.send(&cancelled_key, &zrem).ok();
         }
-        let deleted = if deletes { replies.next() } else { None };
-        Ok(Acknowledged { deleted, unlocked })
+        Ok(Acknowledged { deleted: deleted.map(|reply| reply.map(drop)), unlocked })
+    }
+
+    /// The command that removes these tasks from the stream's index, if any is in it. Only a task that was delayed or
+    /// retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
+    fn unindex_command<'a>(&self, ended: impl Iterator<Item = &'a Entry>) -> Option<Cmd> {
+        let members = Vec::from_iter(
+            ended.filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id))),
+        );
+        if members.is_empty() {
+            return None;
+        }
+        Some(cmd("ZREM").arg(self.keys.stream_index()).arg(members).take())
     }
 
     /// Checks that this connection can acknowledge, with an id that no entry has.
@@ -96,7 +123,14 @@ impl QueueStore {
     }
 }
 
+/// Takes a command, with these ids as its last arguments.
 fn with_ids<'a>(command: &mut Cmd, ids: impl Iterator<Item = &'a str>) -> Cmd {
-    ids.for_each(|id| _ = command.arg(id));
+    for id in ids {
+        command.arg(id);
+    }
     command.take()
+}
+
+fn is_refused(reply: &Reply) -> bool {
+    reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused)
 }

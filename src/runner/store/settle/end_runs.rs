@@ -1,5 +1,7 @@
-//! Ending tracked tasks: those from whose end something follows. Unlike a plain acknowledgement, it takes effect only
-//! for the delivery that still holds the entry, and so once.
+//! Ending tracked tasks, whose end takes more than an acknowledgement.
+//!
+//! Unlike a plain acknowledgement, the script acts only for the delivery that still holds the entry. So a task that runs
+//! twice has one effect.
 
 use std::slice;
 use std::time::Duration;
@@ -14,14 +16,18 @@ use crate::runner::store::pack::Packer;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const END_RUNS: Script = script!("settle/end_runs");
-/// In plain tasks or follow-ups; a task of another batch or with several limits takes four times as long. Each task can
-/// take three arguments, and some hosted servers refuse commands with a few thousand.
+/// The most work in one call, where a plain task or a follow-up counts as 1. Each task can take three arguments, and some
+/// hosted servers refuse commands with a few thousand.
 const MAX_WORK: usize = 900;
-/// Of follow-ups, results and kept messages in one call. A single task can have more.
+/// The work of a task that has several limits, or is in another batch than the task before it.
+const SLOW_TASK_WORK: usize = 4;
+/// The most bytes of follow-ups, results and kept messages in one call. A single task can have more.
 const MAX_BYTES: usize = 1 << 20;
 
-/// More are packed in parts, which the script unpacks one by one.
+/// A task with more follow-ups than this has them packed in parts, which the script unpacks one by one.
 const FOLLOW_UPS_PER_PART: usize = 250;
+/// How many values [`EndRequest::pack`] writes.
+const VALUES_PER_TASK: usize = 8;
 
 /// A task that has ended on this instance.
 pub(crate) struct EndRequest<'a> {
@@ -38,57 +44,13 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) letter: Option<&'a str>,
 }
 
+/// When and where a task's last run began.
 pub(crate) struct LastRun<'a> {
     pub(crate) began: Instant,
     pub(crate) host: &'a str,
 }
 
-impl EndRequest<'_> {
-    /// Its attempts and its run, as the record of a finished task has them.
-    fn describe_run(&self) -> String {
-        match self.run {
-            Some(LastRun { began, host }) => {
-                format!("{} {} {host}", self.entry.attempt(), millis(began.elapsed()))
-            }
-            None => self.entry.counts().without_attempt().attempts.to_string(),
-        }
-    }
-
-    fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
-        let Self { entry, ending, effects, .. } = *self;
-        let (tag, follow_ups) = (
-            entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms),
-            effects.follow_up_count(),
-        );
-        if ending == Ending::Succeeded && tag.is_empty() && follow_ups == 0 {
-            values.text_or_false(None::<&str>);
-            return;
-        }
-        values.list(3 + usize::from(follow_ups > 0)).text(ending.as_str());
-        values.text(tag.to_string()).text(if tag.result_ms > 0 { &effects.detail } else { "" });
-        if follow_ups > 0 {
-            let parts = follow_ups.div_ceil(FOLLOW_UPS_PER_PART);
-            values.list(1 + parts).number(follow_ups as u32);
-            for from in (0..follow_ups).step_by(FOLLOW_UPS_PER_PART) {
-                let (range, mut part) = (from..follow_ups.min(from + FOLLOW_UPS_PER_PART), Packer::default());
-                let packer = if parts > 1 { &mut part } else { &mut *values };
-                packer.list(range.len());
-                for follow_up in &effects.follow_ups[range] {
-                    match follow_up {
-                        FollowUp::Now(task) => task.pack_follow_up(&store.name, packer),
-                        FollowUp::After(delay, draft) => {
-                            packer.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
-                        }
-                    }
-                }
-                if parts > 1 {
-                    values.text(part.0);
-                }
-            }
-        }
-    }
-}
-
+/// What [`QueueStore::end_runs`] leaves to its caller.
 pub(crate) struct RunsEnded {
     /// The locks that the caller has to release.
     pub(crate) unreleased: Vec<UniqueLock>,
@@ -103,28 +65,34 @@ pub(crate) fn endings_per_call<'a>(
     store: &QueueStore,
     tasks: impl Iterator<Item = (&'a Entry, Ending, &'a Effects)>,
 ) -> usize {
-    let (mut work, mut bytes, mut last_batch) = (0, 0, None);
-    let fits = |(entry, ending, effects): &(&'a Entry, Ending, &'a Effects)| {
+    let mut count = 0;
+    let mut work = 0;
+    let mut bytes = 0;
+    let mut previous_batch = None;
+
+    for (entry, ending, effects) in tasks {
         let batch = entry.tag().batch;
-        let is_slow = std::mem::replace(&mut last_batch, batch) != batch
-            || entry.permit().is_some() && entry.only_lane().is_none();
-        work += if is_slow { 4 } else { 1 } + effects.follow_up_work;
+        let is_slow = batch != previous_batch || (entry.permit().is_some() && entry.only_lane().is_none());
+        previous_batch = batch;
+
+        work += if is_slow { SLOW_TASK_WORK } else { 1 };
+        work += effects.follow_up_work;
         bytes += effects.size();
-        if store.needs_message(*ending) {
-            (work, bytes) = (work + 1, bytes + kept_message(entry).len());
+        if store.needs_message(ending) {
+            work += 1;
+            bytes += kept_message(entry).len();
         }
-        work <= MAX_WORK && bytes <= MAX_BYTES
-    };
-    tasks.take_while(fits).count().max(1)
+
+        if work > MAX_WORK || bytes > MAX_BYTES {
+            break;
+        }
+        count += 1;
+    }
+    count.max(1)
 }
 
 impl QueueStore {
-    /// A replaced task is counted under its name.
-    fn needs_message(&self, ending: Ending) -> bool {
-        self.options.finished.is_some() || ending == Ending::Replaced
-    }
-
-    /// Ends tasks. It is safe to repeat. With `needs_memory`, a full server refuses it.
+    /// Ends tasks with one script. It is safe to repeat. With `needs_memory`, a full server refuses it.
     pub(crate) fn end_runs(
         &self,
         connection: &mut BoundedConnection,
@@ -132,44 +100,152 @@ impl QueueStore {
         needs_memory: bool,
     ) -> Result<RunsEnded, CallError> {
         let keys = &self.keys;
-        let (mut locks, mut unreleased, mut is_failing) = (Vec::new(), Vec::new(), false);
-        for (task, lock) in tasks.iter().filter_map(|task| Some((task, task.lock?))) {
-            if !keys.is_cluster {
-                locks.push(lock);
-                continue;
-            }
-            // Ahead of the script, so that whatever follows from the task finds its lock free.
-            let is_tried = !task.effects.is_empty() && !is_failing;
-            is_failing |= is_tried
-                && self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err());
-            unreleased.extend((is_failing || !is_tried).then(|| lock.clone()));
+
+        // The script releases the locks, except on a cluster, where they are in other slots.
+        let mut script_locks = Vec::new();
+        let mut unreleased = Vec::new();
+        if keys.is_cluster {
+            unreleased = self.release_locks_ahead(connection, &tasks);
+        } else {
+            script_locks.extend(tasks.iter().filter_map(|task| task.lock));
         }
-        // The script reads the pending entries in ranges.
+
+        // The script reads each consumer's pending entries in ranges, so they must be in the stream's order.
         tasks.sort_by_cached_key(|task| {
-            (task.consumer, task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number)))
+            let id = task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number));
+            (task.consumer, id)
         });
-        let (mut values, mut previous) = (Packer::default(), None);
-        values.list(8 * tasks.len());
-        for task in &tasks {
-            let EndRequest { entry, consumer, .. } = *task;
-            let next_consumer = (previous.replace(consumer) != Some(consumer)).then_some(consumer);
-            values.text(&*entry.id).text_or_false(next_consumer).number(entry.deliveries);
-            values.text(entry.task_id()).text_or_false(entry.only_lane()).number(task.is_uncharged.into());
-            task.pack_effects(self, &mut values);
-            match self.needs_message(task.ending) {
-                true => values.list(2).text(kept_message(entry)).text(task.describe_run()),
-                false => values.text_or_false(None::<&str>),
-            };
-        }
-        let lock_keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
+        let values = self.pack_tasks(&tasks);
+        let letter = tasks.first().and_then(|task| task.letter).unwrap_or_default();
+
         let dead_keys = keys.dead_keys();
+        let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let own_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
         let mut eval = self.eval_ending(END_RUNS, &own_keys);
-        eval.arg(values.0)
-            .arg(needs_memory)
-            .arg(tasks.first().and_then(|task| task.letter).unwrap_or_default());
-        locks.iter().for_each(|lock| _ = eval.arg(&lock.name).arg(&lock.value));
+        eval.arg(values.0).arg(needs_memory).arg(letter);
+        for lock in script_locks {
+            eval.arg(&lock.name).arg(&lock.value);
+        }
+
         let (needs_upkeep, timer): (bool, Option<u64>) = connection.query(&keys.stream, &eval)?;
         Ok(RunsEnded { needs_upkeep, unreleased, timer: timer.map(Duration::from_micros) })
+    }
+
+    /// Releases the locks of the tasks that have effects, so that whatever follows from a task finds its lock free. It
+    /// stops trying after the first failure. Returns the locks that it has not released.
+    fn release_locks_ahead(
+        &self,
+        connection: &mut BoundedConnection,
+        tasks: &[EndRequest<'_>],
+    ) -> Vec<UniqueLock> {
+        let mut unreleased = Vec::new();
+        let mut has_failed = false;
+
+        for task in tasks {
+            let Some(lock) = task.lock else { continue };
+            if task.effects.is_empty() || has_failed {
+                unreleased.push(lock.clone());
+                continue;
+            }
+
+            has_failed =
+                self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err());
+            if has_failed {
+                unreleased.push(lock.clone());
+            }
+        }
+        unreleased
+    }
+
+    /// Packs the tasks as one list, which `end_runs.lua` describes.
+    fn pack_tasks(&self, tasks: &[EndRequest<'_>]) -> Packer {
+        let mut values = Packer::default();
+        values.list(VALUES_PER_TASK * tasks.len());
+
+        let mut previous_consumer = None;
+        for task in tasks {
+            task.pack(self, previous_consumer, &mut values);
+            previous_consumer = Some(task.consumer);
+        }
+        values
+    }
+
+    /// Whether the script needs a task's message: to keep the finished task, or to count a replaced one under its name.
+    fn needs_message(&self, ending: Ending) -> bool {
+        self.options.finished.is_some() || ending == Ending::Replaced
+    }
+}
+
+impl EndRequest<'_> {
+    /// Writes this task's values. Its consumer is left out if the task before it has the same.
+    fn pack(&self, store: &QueueStore, previous_consumer: Option<&str>, values: &mut Packer) {
+        let Self { entry, consumer, .. } = *self;
+        let new_consumer = (previous_consumer != Some(consumer)).then_some(consumer);
+
+        values.text(&*entry.id).text_or_false(new_consumer).number(entry.deliveries);
+        values.text(entry.task_id()).text_or_false(entry.only_lane()).number(self.is_uncharged.into());
+        self.pack_effects(store, values);
+
+        if store.needs_message(self.ending) {
+            values.list(2).text(kept_message(entry)).text(self.describe_run());
+        } else {
+            values.text_or_false(None::<&str>);
+        }
+    }
+
+    /// Writes its ending, tag, result and follow-ups as one value, or `false` if it has merely succeeded.
+    fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
+        let Self { entry, ending, effects, .. } = *self;
+        let tag = entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms);
+        let has_follow_ups = effects.follow_up_count() > 0;
+        if ending == Ending::Succeeded && tag.is_empty() && !has_follow_ups {
+            values.text_or_false(None::<&str>);
+            return;
+        }
+
+        let result = if tag.result_ms > 0 { &effects.detail } else { "" };
+        values.list(if has_follow_ups { 4 } else { 3 });
+        values.text(ending.as_str()).text(tag.to_string()).text(result);
+        if has_follow_ups {
+            pack_follow_ups(&effects.follow_ups, &store.name, values);
+        }
+    }
+
+    /// Its attempts and its run, as the record of a finished task has them.
+    fn describe_run(&self) -> String {
+        match self.run {
+            Some(LastRun { began, host }) => {
+                format!("{} {} {host}", self.entry.attempt(), millis(began.elapsed()))
+            }
+            None => self.entry.counts().without_attempt().attempts.to_string(),
+        }
+    }
+}
+
+/// Writes the follow-ups of a task in this queue as a list: their number, and then their parts.
+fn pack_follow_ups(follow_ups: &[FollowUp], queue: &str, values: &mut Packer) {
+    let parts = follow_ups.chunks(FOLLOW_UPS_PER_PART);
+    values.list(1 + parts.len()).number(follow_ups.len() as u32);
+
+    // A single part is written in place. Several are each packed into a string.
+    if parts.len() == 1 {
+        return pack_part(follow_ups, queue, values);
+    }
+    for part in parts {
+        let mut packed = Packer::default();
+        pack_part(part, queue, &mut packed);
+        values.text(packed.0);
+    }
+}
+
+fn pack_part(follow_ups: &[FollowUp], queue: &str, packer: &mut Packer) {
+    packer.list(follow_ups.len());
+    for follow_up in follow_ups {
+        match follow_up {
+            FollowUp::Now(task) => task.pack_follow_up(queue, packer),
+            FollowUp::After(delay, draft) => {
+                packer.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
+            }
+        }
     }
 }

@@ -1,4 +1,7 @@
-//! Ending tasks: after their run, by cancelling them, and by purging them. `end.lua` does it for all of these.
+//! Ending tasks: after their run, by cancelling them, and by purging them.
+//!
+//! A plain task that has succeeded needs only to be [`acknowledge`]d. Every other task ends in a script that includes
+//! `end.lua`, such as that of [`end_runs`].
 
 pub(super) mod acknowledge;
 pub(super) mod cancel;
@@ -33,9 +36,10 @@ impl QueueStore {
 
     /// The same, where `eval` can add a fence.
     pub(crate) fn eval_ending_by(&self, eval: impl FnOnce(&[&str]) -> Cmd, own: &[&str]) -> Cmd {
-        let (keys, results) = (&self.keys, &self.options.results);
+        let keys = &self.keys;
+        let limit_keys = keys.limit_keys();
         let [finished, finished_expiries] = keys.finished();
-        let shared = [
+        let shared_keys = [
             keys.stream_index(),
             keys.cancelled(),
             keys.records(),
@@ -49,16 +53,15 @@ impl QueueStore {
             finished,
             finished_expiries,
         ];
-        let (limits, results) =
-            (keys.limit_keys(), (!results.is_empty()).then(|| json!(results).to_string()));
-        let added = [&keys.stream].into_iter().chain(&limits).chain(&shared).map(String::as_str);
-        let mut eval = eval(&Vec::from_iter(added.chain(own.iter().copied())));
-        eval.arg(id_seed())
-            .arg(&keys.group)
-            .arg(self.options.delete_on_ack)
-            .arg(results.unwrap_or_default())
-            .arg(self.finished_retention())
-            .take()
+        let queue_keys =
+            [&keys.stream].into_iter().chain(&limit_keys).chain(&shared_keys).map(String::as_str);
+        let mut command = eval(&Vec::from_iter(queue_keys.chain(own.iter().copied())));
+
+        let results = &self.options.results;
+        let results = if results.is_empty() { String::new() } else { json!(results).to_string() };
+        command.arg(id_seed()).arg(&keys.group).arg(self.options.delete_on_ack);
+        command.arg(results).arg(self.finished_retention());
+        command
     }
 
     /// Ends delayed tasks that are in `set`, or that were removed from theirs. Returns how many.
@@ -67,7 +70,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         set: Option<&str>,
         members: &[&[u8]],
-        (ending, error): (Ending, &str),
+        ending: Ending,
+        error: &str,
     ) -> Result<u64, CallError> {
         let mut eval = self.eval_ending(END_DELAYED, set.as_slice());
         connection.query(&self.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
@@ -75,11 +79,13 @@ impl QueueStore {
 
     /// Whether anything follows from the end of a delayed task.
     pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
-        let has_result = |task: &str| self.options.results.contains_key(task);
-        self.options.finished.is_some()
-            || DelayedMessage::parse(member).is_ok_and(|it| {
-                it.headers.contains_key(Tag::HEADER) || it.target.is_some() || has_result(&it.task)
-            })
+        if self.options.finished.is_some() {
+            return true;
+        }
+
+        let Ok(message) = DelayedMessage::parse(member) else { return false };
+        let has_result = self.options.results.contains_key(&*message.task);
+        message.headers.contains_key(Tag::HEADER) || message.target.is_some() || has_result
     }
 
     /// Cancels a member of a set of delayed tasks. Returns whether it was there.
@@ -89,15 +95,16 @@ impl QueueStore {
         set: &str,
         member: &[u8],
     ) -> Result<bool, CallError> {
-        let (is_awaited, cancelled) = (self.is_awaited(member), (Ending::Cancelled, ""));
+        let is_awaited = self.is_awaited(member);
         if is_awaited && set != self.keys.delayed {
-            return Ok(self.end_delayed(connection, Some(set), &[member], cancelled)? == 1);
+            return Ok(self.end_delayed(connection, Some(set), &[member], Ending::Cancelled, "")? == 1);
         }
+
         // A producer's ACL allows this much, and the shared set can be in another slot.
         let was_there = connection.query(set, cmd("ZREM").arg(set).arg(member))?;
         if was_there
             && is_awaited
-            && let Err(error) = self.end_delayed(connection, None, &[member], cancelled)
+            && let Err(error) = self.end_delayed(connection, None, &[member], Ending::Cancelled, "")
         {
             log::warn!("a delayed task was cancelled, but its result could not be stored: {error}");
         }
@@ -111,6 +118,7 @@ impl QueueStore {
         while matches!(released, Ok(true)) {
             released = self.release_ended_locks(connection, limit * RELEASE_CALL_LIMITS);
         }
+
         let warn =
             |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
         if self.has_outbox(connection).unwrap_or(false)
@@ -118,6 +126,7 @@ impl QueueStore {
         {
             warn(error);
         }
+
         released.map(drop).map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 }

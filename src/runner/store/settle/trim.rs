@@ -9,7 +9,7 @@ use crate::runner::store::reply::{parse_id, text};
 use crate::runner::store::{QueueKeys, Script, script};
 
 const TRIM: Script = script!("settle/trim");
-/// From how many entries on a trim saves the server more time than its script takes.
+/// With at least this many entries, a trim saves the server more time than its script takes.
 const LEAST_TRIMMED: usize = 200;
 
 /// What the earlier trims of a queue have shown.
@@ -26,6 +26,7 @@ pub(super) struct PlannedTrim {
     /// Whether the script also deletes the entries that it cannot drop. Otherwise an XDEL of all must follow. The script
     /// needs more time for each id, but skips those that it has dropped.
     pub(super) deletes_rest: bool,
+    /// A trim that reaches this id has dropped at least half of the entries.
     middle_id: (u64, u64),
 }
 
@@ -39,17 +40,26 @@ impl Trimmer {
         if self.is_refused.load(Ordering::Relaxed) || ids.clone().count() < LEAST_TRIMMED {
             return None;
         }
+
         let mut ids: Vec<_> = ids.map(|id| Some((parse_id(id)?, id))).collect::<Option<_>>()?;
         ids.sort_by_key(|(parsed, _)| *parsed);
+        let (_, first_id) = *ids.first()?;
+        let (_, last_id) = *ids.last()?;
+        let (middle_id, _) = ids[ids.len() / 2];
+
+        // The script gets the ids only if it is to delete the rest, each between two spaces.
         let deletes_rest = self.was_effective.load(Ordering::Relaxed);
-        let list = match deletes_rest {
-            true => String::from_iter(ids.iter().flat_map(|(_, id)| [" ", id]).chain([" "])),
-            false => String::new(),
+        let id_list = if deletes_rest {
+            String::from_iter(ids.iter().flat_map(|(_, id)| [" ", id]).chain([" "]))
+        } else {
+            String::new()
         };
-        let command = TRIM.eval_with(&[&keys.stream], &[ids.first()?.1, ids.last()?.1, &keys.group, &list]);
-        Some(PlannedTrim { command, deletes_rest, middle_id: ids[ids.len() / 2].0 })
+
+        let command = TRIM.eval_with(&[&keys.stream], &[first_id, last_id, &keys.group, &id_list]);
+        Some(PlannedTrim { command, deletes_rest, middle_id })
     }
 
+    /// Records a trim's reply: the first id that it has kept, or nil if the server refuses XTRIM.
     pub(super) fn record(&self, trim: &PlannedTrim, reply: &Reply) {
         let first_kept = reply.as_ref().ok().and_then(text).and_then(parse_id);
         self.was_effective.store(first_kept.is_some_and(|id| id >= trim.middle_id), Ordering::Relaxed);
