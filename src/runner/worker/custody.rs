@@ -24,8 +24,7 @@ const RECOVER_AGAIN_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Custody {
     /// A lock with a timeout. Without it, a heartbeat or a claim could confirm an entry that a recovery is about to hand back.
     turn: (Sender<()>, Receiver<()>),
-    /// The interruptions up to the last recovery, and when to repeat that.
-    recovered: Mutex<(u64, Instant)>,
+    recovered: Mutex<LastRecovery>,
     /// The entries that stay pending on purpose, each until its reclaim delay has passed.
     left: Mutex<VecDeque<(Instant, Arc<str>)>>,
     /// The entries that are claimed and not read yet.
@@ -34,13 +33,21 @@ pub(crate) struct Custody {
     pub(super) since: Instant,
 }
 
+#[derive(Clone, Copy)]
+struct LastRecovery {
+    /// How many interruptions there had been by then.
+    interruptions: u64,
+    repeat_at: Instant,
+}
+
+/// The right to confirm, claim or recover a queue's entries, until it is dropped.
 pub(super) struct Turn<'a>(&'a Receiver<()>);
 
 impl Default for Custody {
     fn default() -> Self {
         Self {
             turn: bounded(1),
-            recovered: Mutex::new((0, Instant::NEVER)),
+            recovered: Mutex::new(LastRecovery { interruptions: 0, repeat_at: Instant::NEVER }),
             left: Mutex::default(),
             unread: Mutex::default(),
             since: Instant::now(),
@@ -51,47 +58,62 @@ impl Default for Custody {
 impl Custody {
     /// Whether a recovery is due after this many interruptions.
     pub(super) fn needs_recovery(&self, interruptions: u64) -> bool {
-        let (seen, repeat_at) = *locked(&self.recovered);
-        seen != interruptions || repeat_at <= Instant::now()
+        let last = *locked(&self.recovered);
+        last.interruptions != interruptions || last.repeat_at <= Instant::now()
     }
 
+    /// Records a recovery. The first one after an interruption is repeated once.
     pub(super) fn set_recovered(&self, interruptions: u64) {
-        let mut recovered = locked(&self.recovered);
-        let is_repetition = recovered.0 == interruptions;
-        *recovered = (
-            interruptions,
-            if is_repetition { Instant::NEVER } else { Instant::now() + RECOVER_AGAIN_AFTER },
-        );
+        let mut last = locked(&self.recovered);
+        let is_repetition = last.interruptions == interruptions;
+        let repeat_at = if is_repetition { Instant::NEVER } else { Instant::now() + RECOVER_AGAIN_AFTER };
+        *last = LastRecovery { interruptions, repeat_at };
     }
 
     /// Keeps a recovery from handing back an entry that should stay pending for this long.
     pub(super) fn leave_pending(&self, id: &Arc<str>, time: Duration) {
-        let (mut left, now) = (locked(&self.left), Instant::now());
+        let mut left = locked(&self.left);
+        let now = Instant::now();
+
         let expired = left.partition_point(|(until, _)| *until < now);
         left.drain(..expired);
         left.push_back((now + time, Arc::clone(id)));
     }
 
-    pub(super) fn set_unread(&self, ids: &[Arc<str>], is_unread: bool) {
+    /// Keeps a recovery from handing back these claimed entries while they are being read.
+    pub(super) fn add_unread(&self, ids: &[Arc<str>]) {
+        locked(&self.unread).extend(ids.iter().cloned());
+    }
+
+    pub(super) fn remove_unread(&self, ids: &[Arc<str>]) {
         let mut unread = locked(&self.unread);
-        ids.iter()
-            .for_each(|id| _ = if is_unread { unread.insert(Arc::clone(id)) } else { unread.remove(id) });
+        for id in ids {
+            unread.remove(id);
+        }
     }
 
     /// The entries that a recovery leaves alone although they are in no batch.
     pub(super) fn spared(&self) -> HashSet<Arc<str>> {
-        let (mut ids, now) = (locked(&self.unread).clone(), Instant::now());
-        ids.extend(
-            locked(&self.left).iter().filter(|(until, _)| *until >= now).map(|(_, id)| Arc::clone(id)),
-        );
+        let mut ids = locked(&self.unread).clone();
+        let now = Instant::now();
+
+        for (until, id) in locked(&self.left).iter() {
+            if *until >= now {
+                ids.insert(Arc::clone(id));
+            }
+        }
         ids
     }
 
+    /// Waits for the other threads' turns to end, for as long as a call on this connection may take.
     pub(super) fn take_turn(&self, connection: &BoundedConnection) -> Result<Turn<'_>, CallError> {
-        let waited = self.turn.0.send_timeout((), connection.remaining());
-        waited
-            .map(|()| Turn(&self.turn.1))
-            .map_err(|_| CallError::not_sent("an earlier heartbeat or claim is still waiting for the server"))
+        let (sender, receiver) = &self.turn;
+        match sender.send_timeout((), connection.remaining()) {
+            Ok(()) => Ok(Turn(receiver)),
+            Err(_) => {
+                Err(CallError::not_sent("an earlier heartbeat or claim is still waiting for the server"))
+            }
+        }
     }
 }
 

@@ -103,8 +103,10 @@ impl Instance {
     pub(crate) fn stalled_for(&self) -> Duration {
         let ages =
             Vec::from_iter(self.running().filter_map(|(_, fetched)| Some(fetched.run()?.began.elapsed())));
-        let is_full = ages.len() >= self.pool.threads();
-        ages.into_iter().min().filter(|_| is_full).unwrap_or_default()
+        if ages.len() < self.pool.threads() {
+            return Duration::ZERO;
+        }
+        ages.into_iter().min().unwrap_or_default()
     }
 
     /// Whether each queue needs a thread and a connection of its own to wait for entries.
@@ -141,10 +143,13 @@ impl Instance {
     /// Wakes whoever acts on a topic.
     pub(crate) fn wake(&self, topic: Topic) {
         self.wakeups.wake(topic);
-        self.queues.iter().for_each(|queue| queue.wakeups.wake(topic));
+        for queue in &self.queues {
+            queue.wakeups.wake(topic);
+        }
     }
 
-    /// This instance has written a record. The server's notification needs a permission, and takes a moment.
+    /// Starts the upkeep of a queue's records, after this instance has written one. The server's own notification needs a
+    /// permission, and takes a moment.
     pub(crate) fn note_records(&self, queue: &QueueState) {
         if !queue.has_records.swap(true, Ordering::Relaxed) {
             self.wakeups.wake(Topic::UpkeepNeeded);
@@ -180,12 +185,17 @@ impl Instance {
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
     pub(crate) fn close_pool(&self) {
-        self.pool.close().iter().for_each(|shared| self.queues[shared.queue].fetched.withdraw(&shared.batch));
+        for shared in self.pool.close() {
+            self.queues[shared.queue].fetched.withdraw(&shared.batch);
+        }
     }
 
+    /// Asks the running tasks to end.
     pub(crate) fn interrupt_tasks(&self) {
         self.interrupting.set();
-        self.queues.iter().for_each(|queue| queue.fetched.end_waits());
+        for queue in &self.queues {
+            queue.fetched.end_waits();
+        }
     }
 
     /// The limits of a task with this many retries.
@@ -205,7 +215,8 @@ impl Instance {
         queue: &QueueState,
         connection: &mut BoundedConnection,
     ) -> Result<(), Error> {
-        let (stream, group) = (&queue.store.keys.stream, &queue.store.keys.group);
+        let stream = &queue.store.keys.stream;
+        let group = &queue.store.keys.group;
 
         // Read first: another thread can see the new group before this one has the reply.
         let had_group = queue.has_group.load(Ordering::Acquire);

@@ -24,16 +24,22 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// How many starts one script charges. It admits at most as many.
 pub(super) const CHARGES_PER_CALL: usize = 500;
 
-/// Charges those of these tasks to their rates that have started without it.
+/// Charges these tasks' starts to their rates. It skips the tasks that are already charged.
 pub(super) fn charge_starts<'a>(
     queue: &QueueState,
     connection: &mut BoundedConnection,
     tasks: impl Iterator<Item = &'a FetchedEntry>,
 ) -> Result<(), Error> {
-    for part in Vec::from_iter(tasks.filter(|task| task.is_uncharged())).chunks(CHARGES_PER_CALL) {
+    let uncharged = Vec::from_iter(tasks.filter(|task| task.is_uncharged()));
+    for part in uncharged.chunks(CHARGES_PER_CALL) {
         let timer = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()))?;
-        part.iter().for_each(|task| task.set_uncharged(false));
-        timer.into_iter().for_each(|after| set_timer(queue, after));
+
+        for task in part {
+            task.set_uncharged(false);
+        }
+        if let Some(after) = timer {
+            set_timer(queue, after);
+        }
     }
     Ok(())
 }
@@ -41,10 +47,14 @@ pub(super) fn charge_starts<'a>(
 /// Admits the tasks whose time has come. Returns when to call again.
 pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
     let (was_due, next) = queue.store.run_limit_timers(connection, &[])?;
-    Ok(next.filter(|next| was_due || *next <= TIMER_RESOLUTION).map_or(Instant::NEVER, timer_at))
+    match next {
+        Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(timer_at(next)),
+        // There is no timer, or another instance was faster and keeps it.
+        _ => Ok(Instant::NEVER),
+    }
 }
 
-/// Has [`run_timers`] called after this time.
+/// Asks the heartbeat thread to call [`run_timers`] after this time.
 pub(super) fn set_timer(queue: &QueueState, after: Duration) {
     // If the channel is full, the thread is about to set its timer anyway.
     queue.limit_timer.0.try_send(timer_at(after)).ok();
@@ -69,25 +79,31 @@ impl LimitUpkeep {
         queue: &QueueState,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, Error> {
-        let (store, now) = (&queue.store, Instant::now());
+        let store = &queue.store;
+        let now = Instant::now();
         let limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
-        let has_own: bool = limits.clone().any(|(_, limits)| !limits.is_empty());
-        let is_used: bool =
-            if has_own { store.has_limit_records(connection)? } else { store.has_limits(connection)? };
-        if !is_used {
-            return Ok(now + if has_own { DECLARE_EVERY } else { store.unless_polled(LOOK_EVERY) });
+
+        let has_own_limits = limits.clone().any(|(_, limits)| !limits.is_empty());
+        if has_own_limits && !store.has_limit_records(connection)? {
+            return Ok(now + DECLARE_EVERY);
         }
-        let has_more = match self.repair_at.is_none_or(|at| at <= now) {
-            true => Some(store.repair_permits(connection, &mut self.cursor)),
-            false => None,
-        };
-        // Also after a failed repair, or the limits would lapse.
+        if !has_own_limits && !store.has_limits(connection)? {
+            return Ok(now + store.unless_polled(LOOK_EVERY));
+        }
+
+        let is_repair_due = self.repair_at.is_none_or(|at| at <= now);
+        let repaired = is_repair_due.then(|| store.repair_permits(connection, &mut self.cursor));
+
+        // The limits are declared even after a failed repair, or they would lapse.
         let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
         if let (_, Some(next)) = store.run_limit_timers(connection, &declared)? {
             set_timer(queue, next);
         }
-        if let Some(has_more) = has_more.transpose()? {
-            self.repair_at = Some(Instant::now() + if has_more { REPAIR_PAUSE } else { DECLARE_EVERY });
+
+        if let Some(repaired) = repaired {
+            let has_more = repaired?;
+            let pause = if has_more { REPAIR_PAUSE } else { DECLARE_EVERY };
+            self.repair_at = Some(Instant::now() + pause);
         }
         Ok(self.repair_at.unwrap_or(now))
     }

@@ -21,7 +21,7 @@ use crate::runner::store::{BatchSizer, BoundedConnection, Forwarder, QueueStore,
 /// about them was lost.
 const LONGEST_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Otherwise `pause` is a `bool`.
+/// The value of `pause` until the server was asked. After that it is 0 or 1.
 const PAUSE_UNKNOWN: u8 = 2;
 
 /// One queue's store, and the entries that are on their way through this instance.
@@ -33,7 +33,9 @@ pub(crate) struct QueueState {
     pub(crate) fetch_sizes: Mutex<BatchSizer>,
     pub(super) custody: Custody,
     pub(super) cap: Option<Arc<WorkerCap>>,
+    /// The entries that this instance holds.
     pub(crate) fetched: FetchedBatches,
+    /// The channel to the queue's settler.
     pub(crate) settlements: Sender<Settlement>,
     /// How many settlements were taken from the channel and are not done.
     pub(crate) unsettled: AtomicUsize,
@@ -127,7 +129,8 @@ impl QueueState {
     }
 
     pub(crate) fn set_paused(&self, is_paused: bool) {
-        if (self.pause.swap(is_paused.into(), Ordering::Relaxed) == u8::from(true)) != is_paused {
+        let was_paused = self.pause.swap(is_paused.into(), Ordering::Relaxed) == u8::from(true);
+        if was_paused != is_paused {
             self.log_pause();
             self.has_returned.store(true, Ordering::Relaxed);
             self.wakeups.wake(Topic::EntriesReturned);
@@ -135,7 +138,8 @@ impl QueueState {
     }
 
     fn log_pause(&self) {
-        let (store, state) = (&self.store, if self.is_paused() { "paused" } else { "resumed" });
+        let store = &self.store;
+        let state = if self.is_paused() { "paused" } else { "resumed" };
         crate::log::info!("group {:?}: queue {:?} is {state}", store.keys.group, store.name);
     }
 
@@ -146,22 +150,29 @@ impl QueueState {
             self.store.check_acknowledge(shared).map_err(|error| self.fetch_error(error))?;
             self.can_acknowledge.store(true, Ordering::Relaxed);
         }
+
         if self.pause.load(Ordering::Relaxed) == PAUSE_UNKNOWN {
-            let is_paused = match self.store.is_queue_paused(shared) {
-                // The user may not read the key, which the keeper reports.
-                Err(error) if error.kind() == ErrorKind::Permanent => false,
-                result => result?,
-            };
-            // What the keeper has read meanwhile may be newer.
-            let set = self.pause.compare_exchange(
-                PAUSE_UNKNOWN,
-                is_paused.into(),
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            );
-            if set.is_ok() && is_paused {
-                self.log_pause();
-            }
+            self.read_first_pause(shared)?;
+        }
+        Ok(())
+    }
+
+    fn read_first_pause(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let is_paused = match self.store.is_queue_paused(connection) {
+            // The user may not read the key, which the heartbeat thread reports.
+            Err(error) if error.kind() == ErrorKind::Permanent => false,
+            result => result?,
+        };
+
+        // If that thread has read the pause meanwhile, its value may be newer, and stays.
+        let set = self.pause.compare_exchange(
+            PAUSE_UNKNOWN,
+            is_paused.into(),
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
+        if set.is_ok() && is_paused {
+            self.log_pause();
         }
         Ok(())
     }

@@ -32,22 +32,24 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 /// How long a fetched entry may wait for a worker before it is handed back, since another instance may be idle.
 const STALL: Duration = Duration::from_millis(500);
 
-/// Reclaims a queue's entries, and hands back those that cannot start, until the task runner stops.
+/// The thread `tr-reclaim`: reclaims a queue's entries, and hands back those that cannot start, until the task runner stops.
 pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
-    let (mut reclaimer, mut timer) =
-        (Reclaimer::new(instance, queue), ChoreTimer::starting_at(Instant::now()));
+    let mut reclaimer = Reclaimer::new(instance, queue);
+    let mut timer = ChoreTimer::starting_at(Instant::now());
     let mut looked_at = Instant::now();
+
     while !instance.stopping.is_set() {
         let until_excuse = excuse_suspects(instance, queue);
         if reclaimer.has_new_turn() {
             timer.request();
         }
+
         let now = Instant::now();
         let has_returned = queue.has_returned.load(Ordering::Relaxed) && queue.takes_entries();
-        if timer.next() <= now
+        let is_look_due = timer.next() <= now
             || instance.pool.is_stalled_for(queue.index, STALL)
-            || has_returned && reclaimer.idle_workers() > 0
-        {
+            || (has_returned && reclaimer.idle_workers() > 0);
+        if is_look_due {
             timer.begin(now, SHORTEST_PAUSE);
             match reclaimer.look(connection) {
                 Ok(pause) => timer.succeeded(Instant::now() + pause),
@@ -60,16 +62,18 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
             looked_at = Instant::now();
             continue;
         }
+
         // Short tasks free their workers soon after a look, and long ones need few checks.
-        let pause = if has_returned {
+        let until_check = if has_returned {
             looked_at.elapsed().clamp(SHORTEST_PAUSE / 100, SHORTEST_PAUSE)
         } else {
             STALL / 2
         };
-        if queue.wakeups.of(Topic::EntriesReturned).wait(
-            &instance.stopping,
-            pause.min(until_excuse).min(timer.next().saturating_duration_since(now)),
-        ) {
+        let until_look = timer.next().saturating_duration_since(now);
+        let pause = until_check.min(until_excuse).min(until_look);
+
+        let is_woken = queue.wakeups.of(Topic::EntriesReturned).wait(&instance.stopping, pause);
+        if is_woken {
             timer.request();
         }
     }
@@ -80,7 +84,9 @@ pub(super) struct Reclaimer<'a> {
     instance: &'a Instance,
     queue: &'a QueueState,
     consumer: Arc<str>,
+    /// The longest time between two searches for idle entries.
     longest_pause: Duration,
+    /// How many claimed entries to read at once.
     sizes: BatchSizer,
     /// When the last look had room for an entry.
     searched_at: Option<Instant>,
@@ -107,101 +113,180 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
-    /// Claims up to `room` entries, and gives them to the workers. Returns how many, and when to search again.
+    /// Claims up to `room` entries, and gives them to the workers. With `takes_extra`, it claims one more if that is idle.
+    ///
+    /// Returns how many it has claimed, and the time until the next search.
     pub(super) fn claim(
         &mut self,
         connection: &mut BoundedConnection,
         room: u32,
         takes_extra: bool,
     ) -> Result<(usize, Duration), Error> {
-        let (instance, queue, longest) = (self.instance, self.queue, self.longest_pause);
-        let known = instance.handlers.keys().map(|name| &**name);
-        let last = highest_limits(instance, queue).last_attempt();
-        // Only once for each turn, or a suspect that needs a longer gap would keep coming back.
+        let Self { instance, queue, .. } = *self;
+        // It asks only once for each turn, or a suspect that needs a longer gap would keep coming back.
         let takes_suspect =
             room > 0 && (std::mem::take(&mut self.has_unused_turn) || instance.suspects.is_empty());
-        let claim = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
-            let (_turn, confirmation) =
-                (queue.custody.take_turn(connection)?, queue.confirmation(generation));
+
+        let error =
+            match self.claim_and_read(connection, ClaimRoom { entries: room, takes_extra, takes_suspect }) {
+                Ok(claimed) => return Ok(claimed),
+                Err(error) => error,
+            };
+
+        queue.has_returned.store(false, Ordering::Relaxed);
+        if may_lack_group(&error) {
+            instance.create_group(queue, connection)?;
+            return Ok((0, self.longest_pause));
+        }
+        Err(Error::call(format!("reclaim entries of the stream {:?}", queue.store.keys.stream), error))
+    }
+
+    /// Makes the calls for [`claim`](Self::claim).
+    fn claim_and_read(
+        &mut self,
+        connection: &mut BoundedConnection,
+        room: ClaimRoom,
+    ) -> Result<(usize, Duration), CallError> {
+        let Self { instance, queue, longest_pause, .. } = *self;
+        let known = instance.handlers.keys().map(|name| &**name);
+        let last_attempt = highest_limits(instance, queue).last_attempt();
+
+        let stream = &queue.store.keys.stream;
+        let (claim, ids, confirmation) = on_one_server(connection, stream, |connection, generation| {
+            let _turn = queue.custody.take_turn(connection)?;
+            let confirmation = queue.confirmation(generation);
             let claim = queue.store.claim(
                 connection,
                 &self.consumer,
-                ClaimRoom { entries: room, takes_extra, takes_suspect },
-                longest,
-                last,
+                room,
+                longest_pause,
+                last_attempt,
                 known.clone(),
             )?;
-            let ids = Vec::from_iter(claim.claimed.iter().map(|one| Arc::clone(&one.id)));
-            queue.custody.set_unread(&ids, true);
-            Ok((claim, ids, confirmation))
-        });
-        let result = claim.and_then(|(Claim { claimed, deleted, has_more, pause }, ids, confirmation)| {
-            deleted.iter().for_each(|id| instance.report_deleted(queue, id));
-            let count = claimed.len();
-            let accepted = read_claimed(
-                instance,
-                queue,
-                &self.consumer,
-                connection,
-                (claimed, confirmation),
-                &mut self.sizes,
-            );
-            queue.custody.set_unread(&ids, false);
-            if let Some(accepted) = accepted?.filter(|_| takes_extra) {
-                self.extra = Arc::downgrade(&accepted);
+
+            // Until they are read, the entries are in no batch, and a recovery would hand them back.
+            let ids = Vec::from_iter(claim.claimed.iter().map(|entry| Arc::clone(&entry.id)));
+            queue.custody.add_unread(&ids);
+            Ok::<_, CallError>((claim, ids, confirmation))
+        })?;
+
+        let Claim { claimed, deleted, has_more, pause } = claim;
+        for id in &deleted {
+            instance.report_deleted(queue, id);
+        }
+
+        let count = claimed.len();
+        let last_batch = self.read_claimed(connection, claimed, confirmation);
+        queue.custody.remove_unread(&ids);
+        if let Some(batch) = last_batch?
+            && room.takes_extra
+        {
+            self.extra = Arc::downgrade(&batch);
+        }
+        queue.has_returned.store(has_more, Ordering::Relaxed);
+
+        // It searches a little later than the server suggests, so that a late heartbeat comes first.
+        let pause = pause.map_or(longest_pause, |pause| (pause + SHORTEST_PAUSE).min(longest_pause));
+        Ok((count, pause))
+    }
+
+    /// Reads claimed entries, in replies of a bounded size, and gives them to the workers. Returns the last batch.
+    fn read_claimed(
+        &mut self,
+        connection: &mut BoundedConnection,
+        mut claimed: Vec<ClaimedEntry>,
+        confirmation: Confirmation,
+    ) -> Result<Option<Arc<EntryBatch>>, CallError> {
+        let Self { instance, queue, .. } = *self;
+        let mut last_batch = None;
+
+        while !claimed.is_empty() {
+            if instance.stopping.is_set() {
+                let unread =
+                    claimed.iter().map(|entry| (Arc::clone(&entry.id), entry.deliveries.saturating_sub(1)));
+                queue.fetched.return_later(&self.consumer, unread.collect());
+                break;
             }
-            queue.has_returned.store(has_more, Ordering::Relaxed);
-            // A little later, so that a late heartbeat comes first.
-            Ok((count, pause.map_or(longest, |pause| (pause + SHORTEST_PAUSE).min(longest))))
-        });
-        result.or_else(|error| {
-            queue.has_returned.store(false, Ordering::Relaxed);
-            match may_lack_group(&error) {
-                true => instance.create_group(queue, connection).map(|()| (0, longest)),
-                false => Err(Error::call(
-                    format!("reclaim entries of the stream {:?}", queue.store.keys.stream),
-                    error,
-                )),
+
+            let asked = claimed.len().min(self.sizes.next() as usize);
+            let (entries, cancelled) =
+                match queue.store.read_claimed(connection, &self.consumer, &claimed[..asked]) {
+                    Ok(reply) => reply,
+                    // The reply may have been too large to arrive in time. The read is repeated with fewer entries.
+                    Err(error) if error.outcome() == Outcome::Unknown => {
+                        self.sizes.failed(u32::try_from(asked).unwrap_or(u32::MAX));
+                        if asked <= 1 {
+                            self.skip_unread(connection, &claimed.remove(0), error);
+                        }
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
+            claimed.drain(..entries.len());
+            self.sizes.record(entries.len(), entries.iter().flatten().map(Entry::size).sum());
+
+            let (deleted, entries): (Vec<_>, Vec<_>) =
+                entries.into_iter().flatten().partition(|entry| entry.fields.is_empty());
+            for entry in &deleted {
+                instance.report_deleted(queue, &entry.id);
             }
-        })
+            if !entries.is_empty() {
+                uncount_expiring(queue, connection, &self.consumer, &entries);
+                last_batch =
+                    instance.accept(queue, &self.consumer, Delivery { entries, confirmation }, &cancelled);
+            }
+        }
+        Ok(last_batch)
+    }
+
+    /// Leaves an entry pending that did not arrive even by itself, or gives it up at its last delivery.
+    fn skip_unread(&self, connection: &mut BoundedConnection, entry: &ClaimedEntry, error: CallError) {
+        let Self { instance, queue, ref consumer, .. } = *self;
+        let ClaimedEntry { ref id, deliveries, .. } = *entry;
+        queue.leave_pending(id);
+
+        let is_counted =
+            deliveries <= 1 || queue.store.count_delivery(connection, consumer, id, deliveries).is_ok();
+        if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
+            give_up_unread(instance, queue, connection, consumer, id, deliveries);
+        } else {
+            let action = format!("read the entry {id} of the stream {:?}", queue.store.keys.stream);
+            instance.report_unless(&instance.stopping, Error::call(action, error));
+        }
     }
 
     /// Whether the turn of the next suspect has come since the last call.
     fn has_new_turn(&mut self) -> bool {
-        let starts = self.instance.suspects.starts_if_open(first_gap(self.instance.pool.target()));
-        let is_new =
-            starts.is_some_and(|starts| std::mem::replace(&mut self.suspect_starts, starts) != starts);
-        self.has_unused_turn |= is_new;
-        is_new
+        let gap = first_gap(self.instance.pool.target());
+        let Some(starts) = self.instance.suspects.starts_if_open(gap) else { return false };
+        if starts == self.suspect_starts {
+            return false;
+        }
+
+        self.suspect_starts = starts;
+        self.has_unused_turn = true;
+        true
     }
 
-    /// Entries that were handed back wait for their queue's turn, unless a fetcher may be blocked on empty queues.
+    /// How many idle workers this thread may claim entries for.
     fn idle_workers(&self) -> u32 {
         let is_idle = |queue: &QueueState| queue.is_empty.load(Ordering::Relaxed) || queue.is_paused();
         let may_be_blocked = self.instance.settings.fetchers > 1 || self.instance.queues.iter().all(is_idle);
-        match may_be_blocked || !self.queue.has_returned.load(Ordering::Relaxed) {
-            true => self.queue.room_for(u32::try_from(self.instance.pool.idle()).unwrap_or(0)),
-            false => 0,
+        // A fetcher claims handed-back entries in their queue's turn, unless it is blocked on empty queues.
+        if !may_be_blocked && self.queue.has_returned.load(Ordering::Relaxed) {
+            return 0;
         }
+
+        let idle = u32::try_from(self.instance.pool.idle()).unwrap_or(0);
+        self.queue.room_for(idle)
     }
 
-    /// Returns the time until the next look.
+    /// Hands back the entries that cannot start here, and claims others for idle workers. Returns the time until the next
+    /// look.
     fn look(&mut self, connection: &mut BoundedConnection) -> Result<Duration, Error> {
-        let (instance, queue) = (self.instance, self.queue);
-        if queue.is_paused() || instance.pool.is_stalled_for(queue.index, STALL) {
-            queue.is_returning.store(true, Ordering::SeqCst);
-            queue.has_returned.store(true, Ordering::Relaxed);
-            instance
-                .pool
-                .take_waiting(|shared| shared.can_return_to(queue.index))
-                .iter()
-                .for_each(|shared| queue.fetched.withdraw(&shared.batch));
-        }
-        let returned = return_withdrawn(instance, queue, connection);
-        if queue.is_returning.swap(false, Ordering::SeqCst) {
-            instance.wake_fetcher.wake();
-        }
-        returned?;
+        let Self { instance, queue, .. } = *self;
+        return_stalled(instance, queue, connection)?;
+
         queue.prepare(connection)?;
         if queue.is_paused() {
             // This hands back what dead instances have left, so that a purge reaches it.
@@ -210,7 +295,9 @@ impl<'a> Reclaimer<'a> {
         if !queue.takes_entries() {
             return Ok(LONGEST_PAUSE);
         }
-        let (idle, has_returned) = (self.idle_workers(), queue.has_returned.load(Ordering::Relaxed));
+
+        let idle = self.idle_workers();
+        let has_returned = queue.has_returned.load(Ordering::Relaxed);
         // If new entries keep all workers busy, one extra entry at a time is reclaimed, or it would wait for ever.
         let takes_extra = idle == 0
             && self.searched_at.is_none_or(|at| at.elapsed() >= self.longest_pause / 2)
@@ -219,9 +306,32 @@ impl<'a> Reclaimer<'a> {
             self.searched_at = Some(Instant::now());
             move_retries(instance, queue, connection);
         }
+
         let (_, pause) = self.claim(connection, idle, takes_extra)?;
         Ok(if pause < LONGEST_PAUSE { pause } else { queue.store.unless_polled(pause) })
     }
+}
+
+/// Withdraws a queue's waiting entries from the pool if it is paused or they have stalled, and hands back all withdrawn ones.
+fn return_stalled(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<(), Error> {
+    if queue.is_paused() || instance.pool.is_stalled_for(queue.index, STALL) {
+        queue.is_returning.store(true, Ordering::SeqCst);
+        queue.has_returned.store(true, Ordering::Relaxed);
+        for shared in instance.pool.take_waiting(|shared| shared.can_return_to(queue.index)) {
+            queue.fetched.withdraw(&shared.batch);
+        }
+    }
+
+    let returned = return_withdrawn(instance, queue, connection);
+    let was_returning = queue.is_returning.swap(false, Ordering::SeqCst);
+    if was_returning {
+        instance.wake_fetcher.wake();
+    }
+    returned
 }
 
 /// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but one of an earlier version
@@ -239,59 +349,6 @@ fn move_retries(instance: &Instance, queue: &QueueState, connection: &mut Bounde
 /// The limits of the task that has the most retries on this instance.
 fn highest_limits(instance: &Instance, queue: &QueueState) -> RetryLimits {
     instance.retry_limits(queue, instance.handlers.values().map(Handler::retries).max().unwrap_or(0))
-}
-
-/// Reads claimed entries, in replies of a bounded size, and gives them to the workers. Returns the last batch.
-fn read_claimed(
-    instance: &Instance,
-    queue: &QueueState,
-    consumer: &Arc<str>,
-    connection: &mut BoundedConnection,
-    (mut claimed, confirmation): (Vec<ClaimedEntry>, Confirmation),
-    sizes: &mut BatchSizer,
-) -> Result<Option<Arc<EntryBatch>>, CallError> {
-    let mut accepted = None;
-    while !claimed.is_empty() {
-        if instance.stopping.is_set() {
-            let unread = claimed.iter().map(|one| (Arc::clone(&one.id), one.deliveries.saturating_sub(1)));
-            queue.fetched.return_later(consumer, unread.collect());
-            break;
-        }
-        let asked = claimed.len().min(sizes.next() as usize);
-        match queue.store.read_claimed(connection, consumer, &claimed[..asked]) {
-            Ok((entries, cancelled)) => {
-                claimed.drain(..entries.len());
-                sizes.record(entries.len(), entries.iter().flatten().map(Entry::size).sum());
-                let (deleted, entries): (Vec<_>, Vec<_>) =
-                    entries.into_iter().flatten().partition(|entry| entry.fields.is_empty());
-                deleted.iter().for_each(|entry| instance.report_deleted(queue, &entry.id));
-                if !entries.is_empty() {
-                    uncount_expiring(queue, connection, consumer, &entries);
-                    accepted =
-                        instance.accept(queue, consumer, Delivery { entries, confirmation }, &cancelled);
-                }
-            }
-            Err(error) if error.outcome() == Outcome::Unknown => {
-                sizes.failed(u32::try_from(asked).unwrap_or(u32::MAX));
-                // Reading can be repeated.
-                if asked > 1 {
-                    continue;
-                }
-                let ClaimedEntry { id, deliveries, .. } = claimed.remove(0);
-                queue.leave_pending(&id);
-                let is_counted = deliveries <= 1
-                    || queue.store.count_delivery(connection, consumer, &id, deliveries).is_ok();
-                if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
-                    give_up_unread(instance, queue, connection, consumer, &id, deliveries);
-                } else {
-                    let action = format!("read the entry {id} of the stream {:?}", queue.store.keys.stream);
-                    instance.report_unless(&instance.stopping, Error::call(action, error));
-                }
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(accepted)
 }
 
 /// Moves an entry to the dead letters that is too large to arrive here.

@@ -9,6 +9,7 @@ use crate::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
 use crate::runner::text::counted;
 
@@ -21,12 +22,20 @@ pub(super) fn hand_back(
     to: &NextInstance,
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
-    let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
     if *to == NextInstance::AnyAfterDelay {
-        entries.iter().for_each(|(id, _)| queue.leave_pending(id));
+        for (id, _) in entries {
+            queue.leave_pending(id);
+        }
     }
+
+    // The first consumer is the one that reclaims.
+    let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
     match queue.store.return_entries(connection, consumer, to, entries) {
-        Ok(deleted) => deleted.iter().for_each(|id| instance.report_deleted(queue, id)),
+        Ok(deleted) => {
+            for id in &deleted {
+                instance.report_deleted(queue, id);
+            }
+        }
         // If this consumer has claimed them again, repeating the call would give away tasks that run here.
         Err(error) if error.outcome() == Outcome::Unknown && may_claim_again() => {
             let action = "hand tasks back to the group, so they may wait for the reclaim delay";
@@ -44,54 +53,72 @@ pub(super) fn recover(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<(), CallError> {
-    let (custody, store) = (&queue.custody, &queue.store);
-    if !custody.needs_recovery(store.interruptions()) {
+    let custody = &queue.custody;
+    if !custody.needs_recovery(queue.store.interruptions()) {
         return Ok(());
     }
-    let interruptions = on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
-        let (interruptions, all) = (store.interruptions(), queue.fetched.all());
-        let all = Vec::from_iter(all.iter().map(|batch| &**batch));
-        confirm(instance, queue, connection, generation, &all, |batch| {
-            batch.confirmation().generation != generation
-        })?;
-        Ok::<_, CallError>(interruptions)
-    })?;
+
+    let interruptions = confirm_all(instance, queue, connection)?;
     let _turn = custody.take_turn(connection)?;
     // Another thread may have done it meanwhile.
     if !custody.needs_recovery(interruptions) {
         return Ok(());
     }
+
     for consumer in instance.consumers() {
-        match return_unheld(instance, queue, connection, &consumer) {
-            Err(error) if !may_lack_group(&error) => return Err(error),
-            _ => {}
+        if let Err(error) = return_unheld(instance, queue, connection, &consumer)
+            && !may_lack_group(&error)
+        {
+            return Err(error);
         }
     }
     custody.set_recovered(interruptions);
     Ok(())
 }
 
+/// Confirms all batches that are from an earlier generation. Returns how many interruptions there had been before that.
+fn confirm_all(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<u64, CallError> {
+    on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
+        let interruptions = queue.store.interruptions();
+        let all = queue.fetched.all();
+        let batches = Vec::from_iter(all.iter().map(|batch| &**batch));
+
+        confirm(instance, queue, connection, generation, &batches, |batch| {
+            batch.confirmation().generation != generation
+        })?;
+        Ok(interruptions)
+    })
+}
+
+/// Hands back the pending entries of one consumer that this instance knows nothing of.
 fn return_unheld(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
     consumer: &str,
 ) -> Result<(), CallError> {
-    let known = || {
+    let known_ids = || {
         let mut ids = queue.custody.spared();
         ids.extend(queue.fetched.ids_of(consumer));
         ids
     };
-    let (before, mut unheld) =
-        (known(), queue.store.list_pending(connection, consumer, queue.custody.since)?);
-    unheld.retain(|(id, _)| !before.contains(id));
+
+    let known_before = known_ids();
+    let mut unheld = queue.store.list_pending(connection, consumer, queue.custody.since)?;
+    unheld.retain(|(id, _)| !known_before.contains(id));
     if unheld.is_empty() {
         return Ok(());
     }
+
     // A delivery that is still on its way must now be confirmed before it starts, and then turns out to be lost.
     queue.store.changes().begin_generation();
-    let after = known();
-    unheld.retain(|(id, _)| !after.contains(id));
+    let known_after = known_ids();
+    unheld.retain(|(id, _)| !known_after.contains(id));
+
     log::debug!(
         "handing back {} that the consumer {consumer:?} does not hold",
         counted(unheld.len(), "task")
@@ -109,8 +136,10 @@ pub(crate) fn return_withdrawn(
 ) -> Result<(), Error> {
     while let Some((consumer, entries)) = queue.fetched.take_returned() {
         let returned = hand_back(instance, queue, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
-        check(queue, "return entries to", &consumer, returned)
-            .inspect_err(|_| queue.fetched.return_later(&consumer, entries))?;
+        if let Err(error) = with_consumer(queue, "return entries to", &consumer, returned) {
+            queue.fetched.return_later(&consumer, entries);
+            return Err(error);
+        }
     }
     Ok(())
 }
@@ -123,20 +152,29 @@ pub(crate) fn return_running(
     connection: &mut BoundedConnection,
 ) -> Result<(), Error> {
     let mut running = queue.fetched.running();
-    running.retain(|fetched| {
-        !fetched.batch.is_lost(fetched.index)
-            // For e903b6a8, only a counted delivery shows that it has started.
-            && !fetched.run().is_some_and(|run| run.could_expire && fetched.entry().deliveries <= 1)
-            && fetched.run().and_then(|run| run.deadline()).is_none_or(|end| end > Instant::now())
-    });
-    for same in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
-        let (consumer, entries) =
-            (&same[0].batch.consumer, Vec::from_iter(same.iter().map(|fetched| fetched.entry().returned())));
+    running.retain(may_take_back_attempt);
+
+    for tasks in running.chunk_by(|one, other| one.batch.consumer == other.batch.consumer) {
+        let consumer = &tasks[0].batch.consumer;
+        let entries = Vec::from_iter(tasks.iter().map(|fetched| fetched.entry().returned()));
         let returned =
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
-        check(queue, "return entries to", consumer, returned)?;
+        with_consumer(queue, "return entries to", consumer, returned)?;
     }
     Ok(())
+}
+
+fn may_take_back_attempt(fetched: &FetchedEntry) -> bool {
+    if fetched.batch.is_lost(fetched.index) {
+        return false;
+    }
+    let Some(run) = fetched.run() else { return true };
+
+    // Workers of format 4 know only from a counted delivery that a task has started, and would let it expire.
+    if run.could_expire && fetched.entry().deliveries <= 1 {
+        return false;
+    }
+    run.deadline().is_none_or(|deadline| deadline > Instant::now())
 }
 
 /// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,
@@ -149,11 +187,13 @@ pub(crate) fn return_all(
 ) -> Result<(), Error> {
     queue.fetched.withdraw_all();
     let mut outcome = return_withdrawn(instance, queue, connection);
+
     if let Some(consumer) = consumers.first() {
-        outcome =
-            outcome.and(check(queue, "return entries to", consumer, recover(instance, queue, connection)));
+        let recovered = recover(instance, queue, connection);
+        outcome = outcome.and(with_consumer(queue, "return entries to", consumer, recovered));
+
         let ended = queue.store.end_search(connection, consumer);
-        outcome = outcome.and(check(queue, "leave", consumer, ended));
+        outcome = outcome.and(with_consumer(queue, "leave", consumer, ended));
     }
     outcome
 }
@@ -167,13 +207,18 @@ pub(crate) fn delete_consumers(
     let mut outcome = Ok(());
     for consumer in consumers {
         let deleted = queue.store.delete_consumer(connection, consumer);
-        outcome = outcome.and(check(queue, "leave", consumer, deleted));
+        outcome = outcome.and(with_consumer(queue, "leave", consumer, deleted));
     }
     outcome
 }
 
 /// Adds the consumer to an error. If the group does not exist there was nothing to do.
-fn check(queue: &QueueState, action: &str, consumer: &str, done: Result<(), CallError>) -> Result<(), Error> {
+fn with_consumer(
+    queue: &QueueState,
+    action: &str,
+    consumer: &str,
+    done: Result<(), CallError>,
+) -> Result<(), Error> {
     match done {
         Err(error) if !may_lack_group(&error) => {
             let stream = &queue.store.keys.stream;

@@ -99,26 +99,33 @@ impl QueueStore {
         consumer: &str,
         entries: impl Iterator<Item = HeartbeatRequest<'a>>,
     ) -> Result<(Vec<Holding>, HashSet<String>), CallError> {
-        let (keys, mut count, mut bytes) = (&self.keys, 0, 0);
+        let keys = &self.keys;
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
+
+        let mut count = 0;
+        let mut compared_bytes = 0;
         for HeartbeatRequest { entry, is_in_doubt, has_started, could_expire } in entries.take(MAX_IDS) {
             // Reading a large entry blocks the server, and our own ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
-            bytes += if compares { entry.size() } else { 0 };
-            if bytes > MAX_COMPARED && count > 0 {
+            if compares {
+                compared_bytes += entry.size();
+            }
+            if compared_bytes > MAX_COMPARED && count > 0 {
                 break;
             }
-            eval.arg(&*entry.id).arg(if is_in_doubt { entry.deliveries.to_string() } else { String::new() });
-            eval.arg(if compares { digest(entry) } else { String::new() });
-            eval.arg(u8::from(has_started) + u8::from(has_started && could_expire));
+
+            let deliveries = if is_in_doubt { entry.deliveries.to_string() } else { String::new() };
+            let digest = if compares { digest(entry) } else { String::new() };
+            let start = u8::from(has_started) + u8::from(has_started && could_expire);
+            eval.arg(&*entry.id).arg(deliveries).arg(digest).arg(start);
             count += 1;
         }
+
         let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
-        let found = list(reply)
-            .filter(|found| found.len() == count)
-            .and_then(|found| found.iter().map(Holding::parse).collect());
-        Ok((found.ok_or_else(malformed)?, cancelled))
+        let values = list(reply).filter(|values| values.len() == count).ok_or_else(malformed)?;
+        let holdings: Option<_> = values.iter().map(Holding::parse).collect();
+        Ok((holdings.ok_or_else(malformed)?, cancelled))
     }
 
     /// Claims entries that are idle, were handed back, or wait for one of the `known` tasks.
@@ -143,6 +150,7 @@ impl QueueStore {
             .arg(room.takes_extra)
             .arg(keys.returned_channel());
         eval.arg(room.takes_suspect.then(|| keys.suspects()));
+
         let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             connection.query(&keys.stream, &eval)?;
         let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
@@ -160,10 +168,11 @@ impl QueueStore {
         consumer: &str,
         ids: &[&str],
     ) -> Result<(), CallError> {
-        ids.chunks(MAX_IDS).try_for_each(|ids| {
+        for ids in ids.chunks(MAX_IDS) {
             let mut eval = UNCOUNT_DELIVERIES.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer]);
-            connection.send(&self.keys.stream, eval.arg(ids)).map(drop)
-        })
+            connection.send(&self.keys.stream, eval.arg(ids))?;
+        }
+        Ok(())
     }
 
     /// Counts a delivery that was left uncounted or taken back.
@@ -189,16 +198,19 @@ impl QueueStore {
         let keys = &self.keys;
         let mut eval = READ_CLAIMED.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
-        claimed.iter().for_each(|one| _ = eval.arg(&*one.id));
-        let (entries, cancelled) = self.with_cancelled(connection, &eval)?;
-        let entries = list(entries).filter(|entries| !entries.is_empty()).ok_or_else(malformed)?;
-        let entries = entries.into_iter().zip(claimed).map(|(value, one)| {
+        for entry in claimed {
+            eval.arg(&*entry.id);
+        }
+
+        let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
+        let values = list(reply).filter(|values| !values.is_empty()).ok_or_else(malformed)?;
+        let entries = values.into_iter().zip(claimed).map(|(value, claimed)| {
             if value == Value::Nil {
                 return Ok(None);
             }
             let entry =
-                Entry::from_delivery(value).filter(|entry| entry.id == one.id).ok_or_else(malformed)?;
-            Ok(Some(Entry { deliveries: one.deliveries, has_waited: one.has_waited, ..entry }))
+                Entry::from_delivery(value).filter(|entry| entry.id == claimed.id).ok_or_else(malformed)?;
+            Ok(Some(Entry { deliveries: claimed.deliveries, has_waited: claimed.has_waited, ..entry }))
         });
         Ok((entries.collect::<Result<_, CallError>>()?, cancelled))
     }
@@ -222,7 +234,9 @@ impl QueueStore {
             // Go instances claim entries that have been idle for the reclaim delay.
             NextInstance::KnowsTask(task) => (keys.waiting_for(task), self.options.reclaim_delay),
         };
-        let (mut deleted, mut left) = (Vec::new(), entries);
+
+        let mut deleted = Vec::new();
+        let mut left = entries;
         while !left.is_empty() {
             let mut eval = RETURN_ENTRIES.eval(&[&keys.stream]);
             eval.arg(&keys.group).arg(consumer).arg(&next).arg(millis(idle)).arg(keys.returned_channel());
@@ -230,6 +244,8 @@ impl QueueStore {
             for (id, deliveries) in left.iter().take(MAX_IDS) {
                 eval.arg(&**id).arg(*deliveries);
             }
+
+            // The script may handle fewer entries than it was given.
             let (count, gone): (usize, Vec<String>) = connection.query(&keys.stream, &eval)?;
             left = left.get(count.max(1)..).ok_or_else(malformed)?;
             deleted.extend(gone);
@@ -244,15 +260,20 @@ impl QueueStore {
         consumer: &str,
         since: Instant,
     ) -> Result<Vec<ReturnedEntry>, CallError> {
-        let (keys, mut all, mut from) = (&self.keys, Vec::new(), "-".to_owned());
+        let keys = &self.keys;
+        let mut all = Vec::new();
+        let mut from = "-".to_owned();
         loop {
             let mut list = cmd("XPENDING");
             list.arg(&keys.stream).arg(&keys.group).arg(&from).arg("+").arg(MAX_IDS).arg(consumer);
             let rows: Vec<(String, String, u64, u32)> = connection.query(&keys.stream, &list)?;
+
             let recent = rows.iter().filter(|(_, _, idle, _)| *idle <= millis(since.elapsed()) + 1);
             all.extend(
                 recent.map(|(id, _, _, deliveries)| (id.as_str().into(), deliveries.saturating_sub(1))),
             );
+
+            // A page that is not full is the last.
             let Some((last, ..)) = rows.get(MAX_IDS - 1) else { return Ok(all) };
             from = format!("({last}");
         }
