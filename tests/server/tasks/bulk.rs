@@ -169,3 +169,22 @@ fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
         result.as_ref().is_err_and(|error| error.to_string().contains("since others before it failed"))
     }));
 }
+
+#[test]
+fn many_delayed_tasks_keep_their_order_and_a_repeat_adds_only_the_missing_ones() {
+    let bench = Bench::new("bulk-delayed");
+    let client = client(bench.server.url(), &bench);
+    let send = |numbers: Vec<u32>| -> Vec<String> {
+        let sent = client.prepare("note").delay(MINUTE).idempotency_key("import", MINUTE).send_many(numbers);
+        sent.into_iter().map(|sent| sent.expect("it is dispatched").id().to_owned()).collect()
+    };
+
+    // An id begins with the due time.
+    let first = send((0..120).collect());
+    let times = Vec::from_iter(first.iter().map(|id| &id[..18]));
+    assert!(times.is_sorted_by(|one, next| one < next), "{times:?}");
+
+    let again = send(vec![7, 120, 120, 119]);
+    assert_eq!([&again[0], &again[2], &again[3]], [&first[7], &again[1], &first[119]]);
+    assert_eq!(client.stats().expect("an answer").delayed, 121);
+}

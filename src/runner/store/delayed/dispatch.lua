@@ -1,23 +1,33 @@
--- Adds a delayed task whose id begins with its due time, and notifies the leader.
+-- Adds delayed tasks whose ids begin with their due time, and notifies the leader.
 -- KEYS: delayed tasks, and any idempotency keys.
--- ARGV: 'at' or 'after', Unix time or delay in µs, the entry from the rest of its id to its time, the remainder, channel,
--- whether that channel wakes the chores of all queues (1 or 0), the idempotency key's window in ms.
--- Returns its id.
+-- ARGV: 'at' or 'after', Unix time or delay in µs, channel, whether that channel wakes the chores of all queues (1 or 0),
+-- the idempotency keys' window in ms; then for each task, its entry from the rest of its id to its time, and the remainder.
+-- Returns their ids.
 --#include "../../../lua/time.lua"
 --#include "../dispatch/idempotency.lua"
+--#include "../includes/lists.lua"
 --#include "add.lua"
 
-local delayed, sent_keys = KEYS[1], {KEYS[2], KEYS[3]}
-local mode, micros, before_time, after_time, channel, wakes_all, window = unpack(ARGV, 1, 7)
+local delayed, sent_keys = KEYS[1], slice(KEYS, 2)
+local mode, micros, channel, wakes_all, window = unpack(ARGV, 1, 5)
+local parts = slice(ARGV, 6)
 
 local idempotency = open_idempotency(sent_keys, window)
-local first_id = idempotency.first_id(1)
-if first_id then return first_id end
 local now = server_micros()
-local due = micros + (mode == 'after' and now or 0)
-local score, id = add_delayed(delayed, now, due, before_time, after_time)
-idempotency.remember(1, id)
+local function due_time(dispatched_at) return micros + (mode == 'after' and dispatched_at or 0) end
+
+local ids, score = {}, nil
+for i = 1, #parts / 2 do
+  ids[i] = idempotency.first_id(i)
+  if not ids[i] then
+    -- Each task gets a µs of its own, which keeps their order. Adding one takes longer than that.
+    local dispatched_at = now + i - 1
+    score, ids[i] = add_delayed(delayed, dispatched_at, due_time(dispatched_at), parts[2 * i - 1], parts[2 * i])
+    idempotency.remember(i, ids[i])
+  end
+end
 idempotency.commit()
--- Without a notification the leader finds the task at its next poll, which is soon enough for one that is due in 10 s.
-if wakes_all == '0' or due - now < 10000000 then redis.pcall('PUBLISH', channel, score) end
-return id
+
+-- Without a notification the leader finds the tasks at its next poll, which is soon enough for those that are due in 10 s.
+if score and (wakes_all == '0' or due_time(now) - now < 10000000) then redis.pcall('PUBLISH', channel, score) end
+return ids

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::dispatch::dispatching;
 use super::dispatch::parts::{MAX_TASKS_IN_PART, send_in_parts};
+use super::dispatch::{MAX_TASKS_IN_SCRIPT, dispatching};
 use super::registry::Registry;
 use super::reply::decode;
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
@@ -93,10 +93,14 @@ impl QueueStore {
             DueTime::After(delay) => ("after", micros_of(delay)),
         };
         let command = |drafts: &[&DelayedDraft]| {
-            let arguments = [mode, &micros, &drafts[0].before_time, &drafts[0].after_time, &channel];
-            let (sent, window) = self.keys.idempotency_keys([drafts[0].fingerprint]);
+            let (sent, window) = self.keys.idempotency_keys(drafts.iter().map(|draft| draft.fingerprint));
             let keys = Vec::from_iter([&key].into_iter().chain(&sent).map(String::as_str));
-            DISPATCH_DELAYED.eval_with(&keys, &arguments).arg(set != DelayedSet::Shared).arg(window).take()
+            let mut eval = DISPATCH_DELAYED.eval_with(&keys, &[mode, &micros, &channel]);
+            eval.arg(set != DelayedSet::Shared).arg(window);
+            for draft in drafts {
+                eval.arg(&draft.before_time).arg(&draft.after_time);
+            }
+            eval
         };
         let read = |draft: DelayedDraft, reply: Reply| {
             let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;
@@ -107,7 +111,14 @@ impl QueueStore {
             (connection, replicas, &key),
             (task, drafts),
             limits,
-            |sender, drafts| sender.send_repeating(drafts, 1, |draft| draft.fingerprint.is_some(), command),
+            |sender, drafts| {
+                sender.send_repeating(
+                    drafts,
+                    MAX_TASKS_IN_SCRIPT,
+                    |draft| draft.fingerprint.is_some(),
+                    command,
+                )
+            },
             read,
         )
     }

@@ -25,7 +25,7 @@ pub(crate) const ADD_MOVED: Script = script!("dispatch/moved");
 
 /// How many tasks one script adds. Redis 6.2 hashes only a part of each string, so the time that it takes for similar
 /// messages grows with the square of this.
-const MAX_TASKS_IN_SCRIPT: usize = 50;
+pub(super) const MAX_TASKS_IN_SCRIPT: usize = 50;
 /// The same for tasks with limits. Each script is sent after the one before has succeeded, so that a failure leaves no gap
 /// in the order.
 const MAX_LIMITED_TASKS: usize = 100;
