@@ -4,7 +4,8 @@
 //!
 //! `EVALSHA` is optional: the minimal ACL and some proxies refuse it, each in its own way. So the first script that is
 //! repeated goes in full once more, and a harmless probe follows its reply. Digests are used once a probe is answered with
-//! `NOSCRIPT`. If a call with a digest fails for any other reason, scripts go in full until the next probe is answered.
+//! `NOSCRIPT`. If a call with a digest fails for any other reason, scripts go in full until the next probe is answered,
+//! unless the error shows that the server has accepted the call.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -89,7 +90,7 @@ impl SentScripts {
     /// Learns from the results of the call in progress.
     pub(super) fn note_results(&mut self, results: &[Result<Value, CallError>]) {
         let has_digest = mem::take(&mut self.has_digest);
-        for failure in results.iter().filter(|result| matches!(result, Ok(Value::ServerError(_)) | Err(_))) {
+        for failure in results.iter().filter(|result| may_be_about_digests(result)) {
             // A probe would probably fail in the same way.
             self.probe = ProbeState::None;
             if has_digest {
@@ -194,6 +195,19 @@ fn digest_of(text: &[u8]) -> Digest {
 /// then: an error within a script has other forms.
 pub(super) fn refuses_digest(reply: &Value) -> bool {
     lacks_script(reply) || denies_evalsha(reply)
+}
+
+/// Whether this is a failure that a refused digest could cause. A full server, a key of the wrong type and an error within
+/// a script say nothing against digests, and can last for any number of calls.
+fn may_be_about_digests(result: &Result<Value, CallError>) -> bool {
+    match result {
+        Ok(Value::ServerError(error)) => {
+            let is_within_script = error.details().is_some_and(|text| text.contains("@user_script"));
+            !is_within_script && !matches!(error.code(), "OOM" | "WRONGTYPE")
+        }
+        Ok(_) => false,
+        Err(_) => true,
+    }
 }
 
 fn lacks_script(reply: &Value) -> bool {

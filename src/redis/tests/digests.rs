@@ -123,6 +123,17 @@ fn after_any_other_failure_the_call_is_not_repeated_and_the_next_one_has_the_scr
 }
 
 #[test]
+fn an_error_of_the_script_or_a_full_server_keeps_digests_on() {
+    let of_redis_6 = &b"-ERR Error running script (call to f_1): @user_script:1: no access\r\n"[..];
+    for failure in [&b"-OOM command not allowed\r\n"[..], b"-WRONGTYPE not a stream\r\n", of_redis_6] {
+        let mut call = Dialogue::new();
+        call.fails(&[("EVAL", failure), UNKNOWN_DIGEST]);
+        call.fails(&[("EVALSHA", failure)]);
+        call.succeeds(&[DIGEST]);
+    }
+}
+
+#[test]
 fn commands_keep_their_order_when_the_server_loses_its_scripts() {
     let results = Dialogue::with_digests().play(&[TEXT, TEXT, UNKNOWN_DIGEST, TEXT], |it| run(it, 3, LONG));
     assert!(results.iter().all(Result::is_ok));
