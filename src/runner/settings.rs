@@ -289,14 +289,11 @@ impl Settings {
             ("workers", self.workers, MAX_THREADS),
             ("max_workers", max_workers, MAX_THREADS),
             ("fetchers", self.fetchers, MAX_THREADS),
-            ("max_connections", self.max_connections, MAX_THREADS),
             ("batch", self.largest_batch(), MAX_BATCH),
             ("failed_task_tries", self.failed_task_tries, u32::MAX),
         ];
         for (name, number, max) in numbers {
-            if number == 0 || number > max {
-                return Err(Error::options(format!("{name} ({number}) must be from 1 to {max}")));
-            }
+            check_number(name, number, max)?;
         }
         if max_workers < self.workers {
             return Err(Error::options(format!(
@@ -327,6 +324,11 @@ impl Settings {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks `max_connections`, for which each builder has a name of its own.
+    pub(crate) fn check_connections(&self, option: &str) -> Result<(), Error> {
+        check_number(option, self.max_connections, MAX_THREADS)
     }
 
     /// The main queue, and then the added ones.
@@ -374,6 +376,13 @@ impl Settings {
     pub(crate) fn max_workers(&self) -> u32 {
         self.max_workers.unwrap_or(self.workers)
     }
+}
+
+fn check_number(option: &str, number: u32, max: u32) -> Result<(), Error> {
+    if number == 0 || number > max {
+        return Err(Error::options(format!("{option} ({number}) must be from 1 to {max}")));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

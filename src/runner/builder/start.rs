@@ -57,6 +57,7 @@ impl Builder {
 
     fn check(&mut self) -> Result<CheckedOptions, Error> {
         self.settings.check()?;
+        self.settings.check_connections("max_client_connections")?;
         self.settings.check_queues(&self.group)?;
         let known = || self.handlers.iter().map(|handler| &handler.task).chain(&self.declared);
         let kept = known().map(|task| (task.name().to_string(), task.result_ms()));

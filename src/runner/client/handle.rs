@@ -186,6 +186,7 @@ impl ClientBuilder {
     pub fn connect(self) -> Result<Client, Error> {
         self.settings.queue.check(&self.group)?;
         self.settings.check()?;
+        self.settings.check_connections("max_connections")?;
         let store = Arc::new(QueueStore::new(self.store?, &self.group, &self.settings.queue)?);
         let tasks = Arc::new(by_name(self.tasks)?);
         Ok(Client::new(store, &self.settings, tasks, Arc::default()).with_hooks(self.hooks))

@@ -174,3 +174,12 @@ fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_o
     runner.stop(CAP).expect("it stops");
     assert_eq!((bench.left(), bench.server.command(&["EXISTS", &key]).int()), ((0, 0), 0));
 }
+
+#[test]
+fn the_error_for_a_limit_on_connections_names_the_option_that_was_set() {
+    let bench = Bench::new("connections");
+    let of_runner = bench.builder().max_client_connections(0).start().expect_err("none is too few");
+    assert_eq!(of_runner.to_string(), "max_client_connections (0) must be from 1 to 10000");
+    let of_client = bench.client().max_connections(0).connect().expect_err("none is too few");
+    assert_eq!(of_client.to_string(), "max_connections (0) must be from 1 to 10000");
+}
