@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::context::Context;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::FailedTask;
+use crate::runner::model::{FailedTask, FollowUpMark};
 
 /// The result of a task, as [middleware](crate::runner::Builder::middleware) sees it.
 pub type TaskResult = Result<(), Box<dyn StdError + Send + Sync>>;
@@ -72,10 +72,13 @@ impl Hooks {
         let mut task = || {
             let task = task.take().expect("run() consumes the only Next");
             // Middleware may turn a failure into a success, which must not enqueue half of the follow-ups.
-            let kept =
-                if self.middleware.is_empty() { 0 } else { context.workflow().effects.follow_up_count() };
+            let kept = if self.middleware.is_empty() {
+                FollowUpMark::default()
+            } else {
+                context.workflow().effects.mark_follow_ups()
+            };
             let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
-            result.inspect_err(|_| context.workflow().effects.follow_ups.truncate(kept))
+            result.inspect_err(|_| context.workflow().effects.discard_follow_ups(kept))
         };
         Next { context, payload, rest: &self.middleware, task: &mut task }.run()
     }

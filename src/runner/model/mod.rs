@@ -68,4 +68,4 @@ pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{dispatched_at, due_time, from_unix_ms, millis, unix_ms};
 pub(crate) use turns::Turns;
-pub(crate) use workflow::{Effects, FollowUp, SavedRun, Tag, batch_id, queue_of_batch};
+pub(crate) use workflow::{Effects, FollowUp, FollowUpMark, SavedRun, Tag, batch_id, queue_of_batch};

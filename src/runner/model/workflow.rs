@@ -224,6 +224,14 @@ pub(crate) struct Effects {
     pub(crate) has_saved: bool,
 }
 
+/// How many follow-ups a run had at some point, and how much of the limits they used.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct FollowUpMark {
+    count: usize,
+    bytes: usize,
+    work: usize,
+}
+
 impl Effects {
     /// For a task that did not succeed.
     pub(crate) fn of_failure(result_ms: u64, error: String) -> Self {
@@ -236,6 +244,17 @@ impl Effects {
 
     pub(crate) fn follow_up_count(&self) -> usize {
         self.follow_ups.len()
+    }
+
+    pub(crate) fn mark_follow_ups(&self) -> FollowUpMark {
+        FollowUpMark { count: self.follow_ups.len(), bytes: self.follow_up_bytes, work: self.follow_up_work }
+    }
+
+    /// Discards the follow-ups that were added after the mark.
+    pub(crate) fn discard_follow_ups(&mut self, mark: FollowUpMark) {
+        self.follow_ups.truncate(mark.count);
+        self.follow_up_bytes = mark.bytes;
+        self.follow_up_work = mark.work;
     }
 
     pub(crate) fn size(&self) -> usize {

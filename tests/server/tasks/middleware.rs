@@ -166,3 +166,24 @@ fn a_failure_that_middleware_hides_leaves_no_delayed_follow_up() -> TaskResult {
     assert!(client.dispatched::<()>("next").is_empty());
     Ok(())
 }
+
+#[test]
+fn follow_ups_that_a_failure_discards_do_not_count_against_the_limits() -> TaskResult {
+    let next = Task::<String>::new("next");
+    for (count, size) in [(10_000, 0), (1, (16 << 20) - 1000)] {
+        let report = next.clone();
+        let client = taskrunner::runner::TestClient::new().middleware(move |context, rest| {
+            rest.run().expect_err("the task fails");
+            Ok(context.then(&report, &"failed".repeat(200))?)
+        });
+        client.dispatch("first", &())?;
+        client.run("first", |context: &Context, ()| -> TaskResult {
+            for _ in 0..count {
+                context.then(&next, &"x".repeat(size)).expect("there is room");
+            }
+            Err("down".into())
+        })?;
+        assert_eq!(client.dispatched(&next), ["failed".repeat(200)]);
+    }
+    Ok(())
+}
