@@ -9,7 +9,8 @@
 use std::time::Duration;
 
 use super::counts::Counts;
-use super::lifecycle::RetryLimits;
+use super::entry::Entry;
+use super::lifecycle::{MIN_CRASHES, RetryLimits};
 
 /// How many crashes in a row must point to a suspect to single it out.
 const CONCLUSIVE: u32 = 4;
@@ -68,6 +69,13 @@ impl CrashRecord {
     /// How many crashes in a row have pointed to it since it first ran beside another suspect.
     fn streak(self, crashes: u32) -> u32 {
         if self.excused == 0 { 0 } else { crashes.saturating_sub(self.excused) }
+    }
+}
+
+impl Entry {
+    /// Whether its last delivery ended in a crash, although it was a suspect by then.
+    pub(crate) fn keeps_crashing(&self) -> bool {
+        self.deliveries > 1 && self.counts().crashes > MIN_CRASHES
     }
 }
 

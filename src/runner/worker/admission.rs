@@ -58,7 +58,8 @@ pub(super) fn admit(
     handler.check_queue(&store.name);
     // In a stream that keeps its entries, the permit may be another group's.
     let is_admitted = store.options.delete_on_ack && entry.is_admitted(&lanes);
-    if is_admitted && !task.limits().has_rate() {
+    let may_be_replaced = task.limits().coalesces() && entry.keeps_crashing();
+    if is_admitted && !task.limits().has_rate() && !may_be_replaced {
         return Ok(true);
     }
     // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.

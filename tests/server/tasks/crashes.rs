@@ -65,6 +65,59 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
     Ok(())
 }
 
+/// The runs of a coalescing key whose task 1 has crashed this often, after these further dispatches.
+fn runs_after_crashes(crashes: &str, later: &[u32]) -> Result<Vec<u32>, Error> {
+    let bench = Bench::new("crashes");
+    let client = bench.client().connect()?;
+    let task = Task::new("sync").coalesce_by(|_: &u32| "key".to_owned());
+    task.dispatch(&client, &1)?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    for payload in later {
+        task.dispatch(&client, payload)?;
+    }
+    abandon(&bench, crashes);
+
+    let (note, runs) = noting::<u32>();
+    let _runner = bench.builder().task(&task, note).start()?;
+    bench.is_emptied();
+    for pattern in ["*:limit*", "*records*", "*:dead"] {
+        wait_until(|| bench.server.command(&["KEYS", pattern]).list().is_empty());
+    }
+    Ok(runs.try_iter().map(|(payload, _)| payload).collect())
+}
+
+#[test]
+fn a_coalescing_task_that_keeps_crashing_gives_way_to_a_later_task_of_its_key() -> TaskResult {
+    assert_eq!(runs_after_crashes("4", &[2, 3])?, [3]);
+    Ok(())
+}
+
+#[test]
+fn a_coalescing_task_runs_again_if_it_is_the_latest_or_has_had_few_crashes() -> TaskResult {
+    assert_eq!(runs_after_crashes("4", &[])?, [1]);
+    assert_eq!(runs_after_crashes("3", &[2])?, [1, 2]);
+    Ok(())
+}
+
+#[test]
+fn a_crashing_task_does_not_give_way_to_a_member_of_an_open_batch() -> TaskResult {
+    let bench = Bench::new("crashes");
+    let client = bench.client().connect()?;
+    let task = Task::new("sync").coalesce_by(|_: &u32| "key".to_owned());
+    task.dispatch(&client, &1)?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    let mut batch = client.batch(Task::<()>::new("final"), &())?;
+    batch.add(&task, &2)?;
+    abandon(&bench, "4");
+
+    let (note, runs) = noting::<u32>();
+    let _runner = bench.builder().task(&task, note).start()?;
+    assert_eq!(runs.recv_timeout(CAP)?, (1, 5));
+    Ok(())
+}
+
 #[test]
 fn a_reclaimed_task_is_charged_when_it_starts() -> TaskResult {
     let (bench, gate) = (Bench::new("crashes"), Gate::new());

@@ -31,6 +31,7 @@ impl<P> Task<P> {
     ///   if the batch is sealed when it arrives, and has its final task in the same queue.
     /// - Delayed, periodic and requeued tasks, and those from a producer without `coalesce_by`, are coalesced when a
     ///   worker fetches them. The first of several can start before the next is fetched.
+    /// - A task whose process dies runs again before the one that waits, which replaces it only from its fourth crash on.
     /// - Follow-ups that are added together replace at most 4 MiB of tasks. Beyond that, both tasks run.
     ///
     /// # Which task is the latest

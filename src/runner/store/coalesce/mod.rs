@@ -6,7 +6,7 @@
 //! | is in the line of a later limit | takes its permits and its place in that line |
 //! | is in the stream, and no instance has it | takes its permits, and is appended to the stream |
 //! | waits for the time of a retry | ends it, and starts like the key's first task, after any postponement |
-//! | is running | waits in the key's line; if the running one fails, it is not retried |
+//! | is running | waits in the key's line; if the running one fails or keeps crashing, it is not retried |
 //!
 //! An entry cannot be changed, so each replacement in the stream goes to the back, where a busy key would stay for ever.
 //! The lane therefore keeps the `place` of the first entry. Once the group has read past that, the task counts as running.

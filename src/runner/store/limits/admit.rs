@@ -70,6 +70,7 @@ impl QueueStore {
         eval.arg(entry.task_id())
             .arg(entry.has_run())
             .arg(may_be_uncharged)
+            .arg(entry.keeps_crashing())
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());

@@ -1,9 +1,10 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run before
--- (1 or 0), whether it may have started without a charge (1 or 0), its batch (or nothing), its lane list, how many of the
--- entry's values it keeps for life, then the fields and values that follow those.
+-- (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0), its batch (or nothing),
+-- its lane list, how many of the entry's values it keeps for life, then the fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
+--#include "../coalesce/key.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
@@ -14,8 +15,9 @@
 --#include "records.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local entry, consumer, deliveries, id, has_run, may_be_uncharged, batch, lane_list, kept_values = unpack(ARGV, 6, 14)
-local last_fields = slice(ARGV, 15)
+local entry, consumer, deliveries, id, has_run, may_be_uncharged, keeps_crashing = unpack(ARGV, 6, 12)
+local batch, lane_list, kept_values = unpack(ARGV, 13, 15)
+local last_fields = slice(ARGV, 16)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
 check_access(stream, 'XACK')
@@ -31,6 +33,11 @@ local function is_open(other)
     or deletes and redis.call('XRANGE', stream, '(' .. entry, other, 'COUNT', 1)[1] and redis.call('XRANGE', stream, other, other)[1]
 end
 if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
+
+-- Like a task that has failed, it is not tried again while a later one of its key waits.
+local crashing_lane = keeps_crashing == '1' and task.passed > 0 and coalescing_lane(limits, id)
+if crashing_lane and is_superseded(task, line_of_key(limits, crashing_lane)) then return {'replaced', false} end
+
 task.entry = entry
 if may_be_uncharged == '1' then limits.start(task) end
 
