@@ -1,6 +1,6 @@
 //! The queue on hosted and sharded servers.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Barrier;
 use std::thread;
@@ -170,5 +170,64 @@ fn many_threads_share_a_clients_connections_even_if_the_server_allows_fewer() {
             }
         });
         assert!(admin.calls("hello") <= 8, "{} connections", admin.calls("hello"));
+    }
+}
+
+/// A proxy that answers a fetch from a missing group as Kvrocks 2.14 does: with the stream, and no entries. Returns its URL.
+fn proxy_without_nogroup(server: &Server) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("redis://{}", listener.local_addr().expect("an address"));
+    let address = server.address();
+    let serve = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(address)?;
+        let mut from = client.try_clone()?;
+        let mut to = server.try_clone()?;
+        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+
+        let mut replies = BufReader::new(&mut server);
+        let mut line = Vec::new();
+        while replies.read_until(b'\n', &mut line)? > 0 {
+            let text = String::from_utf8_lossy(&line);
+            if !text.starts_with('-') || !text.contains("NOGROUP") {
+                client.write_all(&line)?;
+            } else if text.contains("XREADGROUP") {
+                write!(client, "*1\r\n*2\r\n${}\r\n{STREAM}\r\n*0\r\n", STREAM.len())?;
+            } else {
+                client.write_all(b"-ERR not now\r\n")?;
+            }
+            line.clear();
+        }
+        Ok(())
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || serve(client));
+        }
+    });
+    url
+}
+
+#[test]
+fn a_server_that_fetches_from_a_missing_group_is_reported_until_the_group_exists() {
+    for waiting in [0, 1] {
+        let bench = Bench::new("no-nogroup");
+        bench.pour(waiting);
+        let (note, runs) = noting::<u32>();
+        let (sender, errors) = unbounded();
+        let builder = TaskRunner::builder(proxy_without_nogroup(&bench.server), &*bench.group);
+        let builder = builder.queue(bench.queue()).on_error(move |error| _ = sender.send(error.clone()));
+        let _runner = builder.call_limit(CAP).task("note", note).start().expect("it starts");
+
+        let error = eventually(CAP, || {
+            errors
+                .try_iter()
+                .find(|error| error.to_string().contains("no task can run"))
+                .ok_or("no such error")
+        });
+        assert_eq!(error.kind(), ErrorKind::Permanent);
+
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+        bench.pour(1);
+        assert_eq!(runs.recv_timeout(CAP).expect("it runs"), (1, 1));
     }
 }

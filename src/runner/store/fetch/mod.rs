@@ -1,5 +1,6 @@
 //! The stream's consumer group: creating it, reading new entries, and deleting consumers.
 
+mod missing_group;
 pub(super) mod pause;
 pub(super) mod pending;
 pub(super) mod sizer;
@@ -104,7 +105,11 @@ pub(crate) fn read_new(
         Value::Nil => Some(Vec::new()),
         other => return Err(unexpected(&other)),
     };
-    streams.and_then(|streams| by_queue(queues, streams)).ok_or_else(malformed)
+    let streams = streams.ok_or_else(malformed)?;
+    if count <= MAX_PLAIN_READ {
+        missing_group::check_groups(connection, keys, &streams)?;
+    }
+    by_queue(queues, streams).ok_or_else(malformed)
 }
 
 /// The reply leaves out the streams that have no entries.
