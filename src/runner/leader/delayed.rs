@@ -392,7 +392,7 @@ fn report_moves(term: &LeaderTerm<'_>, moves: &[PlannedMove], results: &[MoveRes
             }
             _ => continue,
         };
-        term.chores.callbacks.report(error);
+        term.chores.callbacks.report_of(Some(&"delayed tasks".into()), error);
     }
 }
 

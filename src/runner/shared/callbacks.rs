@@ -1,5 +1,6 @@
 //! The thread that calls the user's callbacks, so that a slow one never delays the task runner.
 
+use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,6 +37,7 @@ pub(crate) enum CallbackEvent {
 impl EventCallbacks {
     /// Calls the callbacks until the queue is closed and empty.
     pub(crate) fn run(mut self, events: &Receiver<CallbackEvent>) {
+        let mut panics = WarningLimit::new(WARNING_PAUSE);
         for event in events {
             let call = || match &event {
                 CallbackEvent::Error(error) => self.error.iter_mut().for_each(|callback| callback(error)),
@@ -47,7 +49,8 @@ impl EventCallbacks {
                 }
             };
             if let Err(panic) = caught(call) {
-                log::warn!("a callback of the task runner panicked: {panic}");
+                let warning = panics.count(mem::discriminant(&event), Instant::now());
+                log::repeated(warning, &format_args!("a callback of the task runner panicked: {panic}"));
             }
         }
     }
@@ -80,12 +83,13 @@ impl CallbackQueue {
         self.report_of(None, error);
     }
 
-    /// Like [`report`](Self::report), for the error of a task that this instance runs.
+    /// Like [`report`](Self::report), for an error that is counted under a name of its own: that of a task which this
+    /// instance runs, or of a loss that can hit thousands of tasks at once.
     pub(crate) fn report_of(&self, task: Option<&Arc<str>>, error: Error) {
         match error.kind() {
             ErrorKind::System => log::error!("{error}"),
-            // Each is another task.
-            ErrorKind::Lost => log::warn!("{error}"),
+            // These are rare, and each has another cause.
+            ErrorKind::Lost if task.is_none() => log::warn!("{error}"),
             kind => {
                 let warning = locked(&self.warnings).count((kind, task.cloned()), Instant::now());
                 log::repeated(warning, &error);

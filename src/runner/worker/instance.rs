@@ -264,15 +264,16 @@ impl Instance {
              pending entries",
             queue.store.keys.stream,
         );
-        self.callbacks.report(Error::new(ErrorKind::Lost, what));
+        self.callbacks.report_of(Some(&"deleted entries".into()), Error::new(ErrorKind::Lost, what));
     }
 
-    /// Counts and reports a task that became the dead letter with this id.
-    pub(crate) fn report_dead_letter(&self, queue: &QueueState, id: &str, why: &str) {
+    /// Counts and reports a task that became the dead letter with this id. `task` is its name, if it ran here.
+    pub(crate) fn report_dead_letter(&self, queue: &QueueState, task: Option<&str>, id: &str, why: &str) {
         self.counters.queues[queue.index].dead_letters.fetch_add(1, Ordering::Relaxed);
         let requeue = queue.store.keys.dead_letter_command(&format!("requeue {id}"));
         let what = format!("{why}; it is a dead letter now, and `{requeue}` runs it again");
-        self.callbacks.report(Error::new(ErrorKind::Lost, what));
+        let name = task.unwrap_or("dead letters").into();
+        self.callbacks.report_of(Some(&name), Error::new(ErrorKind::Lost, what));
     }
 
     /// Reports a panic of the task runner's own code in a worker, which goes on.

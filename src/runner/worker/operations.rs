@@ -401,7 +401,8 @@ impl Operation for GivenUpTask {
         let (instance, queue, Self { entry, letter }) = (context.instance, context.queue, &mut items[0]);
         match queue.store.move_dead_letter(context.connection, entry.entry(), &entry.batch.consumer, letter) {
             Ok(moved_to) => {
-                moved_to.iter().for_each(|id| instance.report_dead_letter(queue, id, &letter.error));
+                let task = entry.run().map(|run| &*run.task);
+                moved_to.iter().for_each(|id| instance.report_dead_letter(queue, task, id, &letter.error));
             }
             Err(error) => return context.give_up_if_permanent(items, error),
         }

@@ -312,7 +312,7 @@ fn give_up_unread(
     match queue.store.move_unread(connection, id, attempts, consumer, &why) {
         // The entry stays pending.
         Ok(None) => instance.report_unless(&instance.stopping, Error::new(ErrorKind::Transient, why)),
-        Ok(Some(Moved::To(id))) => instance.report_dead_letter(queue, &id, &why),
+        Ok(Some(Moved::To(id))) => instance.report_dead_letter(queue, None, &id, &why),
         // The next instance that reclaims a deleted entry reports it.
         Ok(Some(Moved::NotPending | Moved::Deleted)) => {}
         Err(error) => {

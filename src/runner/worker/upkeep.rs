@@ -55,7 +55,7 @@ fn keep_up_queue(
             "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
              was deleted, waited for 30 days, or ran on a Go or older instance"
         );
-        instance.callbacks.report(Error::new(ErrorKind::Lost, what));
+        instance.callbacks.report_of(Some(&"expired batches".into()), Error::new(ErrorKind::Lost, what));
     }
     // First, so that a unique follow-up finds its lock free.
     let has_locks = queue.store.release_ended_locks(connection, FORWARD_FOR);
