@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::connection::USAGE;
 use super::keys::DelayedSet;
 use super::queue::QueueStore;
+use crate::clock::Instant;
 use crate::log;
 use crate::redis::{CallError, PubSubEvent, Subscription};
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::{Backoff, LONGEST_PAUSE};
 use crate::runner::error::Error;
 use crate::runner::threads::StopSignal;
 
@@ -126,13 +127,12 @@ impl Subscriber {
         mut handle: impl FnMut(Notification) -> bool,
     ) {
         let mut backoff = Backoff::default();
-        let mut is_subscribed = false;
+        let mut subscribed_at = None;
         while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
             let (mut pause, event) = (Duration::ZERO, self.subscription.next(&self.channels, &deadline));
             let notification = match event {
                 Ok(PubSubEvent::Subscribed) => {
-                    backoff.reset();
-                    is_subscribed = true;
+                    subscribed_at = Some(Instant::now());
                     Notification::Subscribed
                 }
                 Ok(PubSubEvent::Message { channel, payload }) => {
@@ -141,8 +141,12 @@ impl Subscriber {
                 }
                 Ok(PubSubEvent::Nothing) => Notification::Nothing,
                 Err(error) => {
+                    // A server that drops each subscription at once has not recovered.
+                    if subscribed_at.is_some_and(|at| at.elapsed() >= LONGEST_PAUSE) {
+                        backoff.reset();
+                    }
                     pause = backoff.next();
-                    if std::mem::take(&mut is_subscribed) {
+                    if subscribed_at.take().is_some() {
                         log::debug!("subscribing again: {error}");
                         Notification::Nothing
                     } else {

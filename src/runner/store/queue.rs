@@ -136,6 +136,11 @@ impl QueueStore {
         self.pool.close_idle(SURPLUS_LASTS, SHARED_CONNECTIONS * if self.keys.is_cluster { 2 } else { 1 });
     }
 
+    /// Lets a stop, whose calls are not repeated, find out for itself whether the server is back.
+    pub(crate) fn forget_outage(&self) {
+        self.pool.forget_outage();
+    }
+
     /// Closes all shared connections that are not in use.
     pub(crate) fn close_connections(&self) {
         self.pool.close_idle(Duration::ZERO, 0);

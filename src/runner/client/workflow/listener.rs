@@ -9,6 +9,7 @@ use crate::clock::Instant;
 use crate::log;
 
 use crate::panics::locked;
+use crate::redis::{CallError, ErrorClass, Outcome};
 use crate::runner::error::Error;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::store::{Notification, QueueStore, RecordName, Subscriber};
@@ -29,6 +30,8 @@ struct Waiters {
     serial: u64,
     left_at: Option<Instant>,
     has_thread: bool,
+    /// The thread's last attempt to subscribe did not reach the server.
+    is_unreachable: bool,
 }
 
 /// One caller's interest in a record, until it is dropped.
@@ -62,19 +65,28 @@ impl EndListener {
         Ok(Waiter { wakeup, listener: self, key })
     }
 
+    /// Whether the thread keeps trying to reach the server. It wakes all waiters once it has.
+    pub(super) fn is_reconnecting(&self) -> bool {
+        let waiters = self.waiters();
+        waiters.has_thread && waiters.is_unreachable
+    }
+
     fn listen(self: Arc<Self>, mut subscriber: Subscriber, stop: &StopSignal) {
         let mut has_warned = false;
         subscriber.listen(stop, CHECK_EVERY, |notification| {
             match notification {
-                Notification::Subscribed => self.waiters().wakeups.values().for_each(Wakeup::wake),
+                Notification::Subscribed => self.waiters().wake_all(),
                 Notification::Message(_, name) => {
                     let keys = (name.clone(), 0)..(name, u64::MAX);
                     self.waiters().wakeups.range(keys).for_each(|(_, wakeup)| wakeup.wake());
                 }
-                Notification::Failed(error) if !std::mem::replace(&mut has_warned, true) => {
-                    log::warn!("could not listen for results, so they may arrive seconds late: {error}");
+                Notification::Failed(error) => {
+                    self.waiters().note_failure(&error);
+                    if !std::mem::replace(&mut has_warned, true) {
+                        log::warn!("could not listen for results, so they may arrive seconds late: {error}");
+                    }
                 }
-                _ => {}
+                Notification::Nothing => {}
             }
             // With no other reference left, the client has been dropped.
             Arc::strong_count(&self) > 1 && self.keeps_thread()
@@ -90,6 +102,22 @@ impl EndListener {
 
     fn waiters(&self) -> MutexGuard<'_, Waiters> {
         locked(&self.0)
+    }
+}
+
+impl Waiters {
+    /// The server has answered, and any record may have become ready meanwhile.
+    fn wake_all(&mut self) {
+        self.is_unreachable = false;
+        self.wakeups.values().for_each(Wakeup::wake);
+    }
+
+    fn note_failure(&mut self, error: &CallError) {
+        if error.outcome() == Outcome::NotSent && error.class() != ErrorClass::Permanent {
+            self.is_unreachable = true;
+        } else if self.is_unreachable {
+            self.wake_all();
+        }
     }
 }
 

@@ -34,7 +34,7 @@ impl Client {
                 _ if left.is_zero() => return result,
                 Ok(None) => RECHECK_EVERY,
                 Err(error) if matches!(error.kind(), ErrorKind::Transient | ErrorKind::Unknown) => {
-                    backoff.next()
+                    if listener.is_reconnecting() { RECHECK_EVERY } else { backoff.next() }
                 }
                 _ => return result,
             };

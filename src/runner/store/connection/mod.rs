@@ -1,5 +1,6 @@
 //! One thread's way to the server. Every call has a timeout, and only the store can send commands.
 
+mod outage;
 pub(super) mod pool;
 
 use std::borrow::Borrow;
@@ -203,13 +204,31 @@ impl BoundedConnection {
         self.call(stop, limit, request).pop().expect("one reply for each command")
     }
 
-    /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each.
+    /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each. To keep
+    /// their order, any script but the last goes in full.
     pub(in crate::runner::store) fn send_all(
         &mut self,
         key: &str,
         commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
     ) -> Vec<Reply> {
-        let mut request = Request::about(key);
+        self.send_with(Request::about(key), commands)
+    }
+
+    /// Like [`send_all`](Self::send_all), but all scripts can go as digests. One that the server has lost then runs after
+    /// the other commands.
+    pub(in crate::runner::store) fn send_in_any_order(
+        &mut self,
+        key: &str,
+        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
+    ) -> Vec<Reply> {
+        self.send_with(Request::about(key).in_any_order(), commands)
+    }
+
+    fn send_with(
+        &mut self,
+        mut request: Request,
+        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
+    ) -> Vec<Reply> {
         commands.into_iter().for_each(|command| request.add(command.borrow()));
         let stop = Arc::clone(&self.stop);
         self.call(&stop, self.call_limit, &request)
@@ -285,6 +304,7 @@ impl BoundedConnection {
                 pinned.as_ref().map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
             let replies = send(&mut loan.connection, &deadline);
             pinned.into_iter().for_each(|pinned| pinned.has_refused |= loan.connection.guard.has_refused);
+            loan.note_replies(&replies);
             loan.keep(&self.stop);
             Ok(replies)
         });

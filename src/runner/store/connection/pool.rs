@@ -6,9 +6,10 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
+use super::outage::Outage;
 use crate::clock::Instant;
 use crate::panics::locked;
-use crate::redis::{CallError, Connection, Endpoint, ServerChanges};
+use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
 use crate::runner::threads::StopSignal;
 
 /// How often a waiting caller checks its stop signal.
@@ -40,6 +41,8 @@ struct Connections {
     /// Each caller, with the limit of its kind.
     waiting: VecDeque<(Thread, Borrower, u32)>,
     refused_at: Option<Instant>,
+    /// Always `None` on a cluster, where other nodes may work.
+    outage: Option<Outage>,
 }
 
 /// A borrowed connection. It is closed unless the borrower calls [`keep`](Self::keep).
@@ -72,6 +75,13 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
+        // A client's caller does not try again by itself, so it always gets an attempt of its own.
+        if matches!(borrower, Borrower::Runner)
+            && let Some(outage) = &mut self.lock().outage
+        {
+            outage.take_turn(Instant::now())?;
+        }
+
         // A command that is sent at the last moment would time out with an unknown outcome.
         let now = Instant::now();
         let (last_start, mut refusal) = (now + end.saturating_duration_since(now) / 4 * 3, None);
@@ -93,6 +103,11 @@ impl ConnectionPool {
         let what =
             "every connection stayed busy for most of the call limit; the server is slow or unreachable";
         Err(refusal.unwrap_or_else(|| CallError::not_sent(what)))
+    }
+
+    /// Lets the calls of the next few seconds make their own attempts to connect.
+    pub(crate) fn forget_outage(&self) {
+        self.lock().outage = None;
     }
 
     /// Closes the connections that have been idle for this long, as long as more than `keep` are open.
@@ -162,6 +177,20 @@ impl Connections {
 }
 
 impl Loan<'_> {
+    /// Notes whether a call has reached the server.
+    pub(crate) fn note_replies(&self, replies: &[Reply]) {
+        let pool = self.permit.0;
+        let mut state = pool.lock();
+        let before = state.outage.take();
+        if let Some(Err(error)) = replies.first()
+            && error.outcome() == Outcome::NotSent
+            && !self.connection.is_open()
+            && !pool.is_cluster()
+        {
+            state.outage = Some(Outage::after_failure(before, error.clone(), Instant::now()));
+        }
+    }
+
     /// Returns the connection to the pool, unless `stop` is set.
     pub(crate) fn keep(self, stop: &StopSignal) {
         let mut state = self.permit.0.lock();

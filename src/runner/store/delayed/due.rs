@@ -135,8 +135,8 @@ impl QueueStore {
         let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
         let eval =
             READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]).arg(micros_of(ahead)).take();
-        let reply =
-            connection.send_all(key, first.iter().chain([&eval])).pop().unwrap_or_else(|| Err(malformed()));
+        let mut replies = connection.send_in_any_order(key, first.iter().chain([&eval]));
+        let reply = replies.pop().unwrap_or_else(|| Err(malformed()));
         let (now_micros, entries, next, upcoming): (_, _, Option<f64>, Vec<Value>) =
             reply.and_then(decode).map_err(failed)?;
         // An infinite score is never due, and a negative one is.
@@ -161,7 +161,8 @@ impl FencedStore<'_> {
     }
 
     /// Tries to move tasks without locks to this queue's stream, and reads what is due or will be within `ahead`, in one round
-    /// trip. A task that was not moved, for whatever reason, is read again.
+    /// trip. A task that was not moved, for whatever reason, is read again. So is one that was moved only after the read,
+    /// because the server had lost the script; the next move finds it gone.
     pub(crate) fn move_and_read(
         &self,
         connection: &mut BoundedConnection,

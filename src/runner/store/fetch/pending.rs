@@ -277,7 +277,7 @@ impl QueueStore {
         eval: &Cmd,
     ) -> Result<(Value, HashSet<String>), CallError> {
         let read = cmd("ZRANGE").arg(self.keys.cancelled()).arg(0).arg(-1).take();
-        let mut replies = connection.send_all(&self.keys.stream, [eval, &read]).into_iter();
+        let mut replies = connection.send_in_any_order(&self.keys.stream, [eval, &read]).into_iter();
         let reply = replies.next().ok_or_else(malformed)??;
         // The next heartbeat reads them again, and `read_cancelled` reports a lasting error.
         Ok((reply, replies.next().and_then(Result::ok).map(texts).unwrap_or_default()))

@@ -4,6 +4,7 @@
 //! another scope holds the key, a task takes it with `@<scope>` appended, and on a cluster a hash tag after `unique:`.
 //! Locks of Go and older releases have no scope, and exclude all scopes.
 
+use std::iter;
 use std::time::Duration;
 
 use redis::{Cmd, cmd};
@@ -18,6 +19,7 @@ use crate::runner::model::{UniqueLock, millis};
 
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");
+const RELEASE_ALL: Script = script!("locks/release_all");
 
 /// How many locks one call releases.
 const MAX_LOCKS: usize = 1000;
@@ -124,7 +126,8 @@ impl QueueStore {
                 .iter()
                 .zip(locks)
                 .map(|([shared, scoped], lock)| UNLOCK.eval_with(&[shared, scoped], &[&lock.value]));
-            let released: Result<(), _> = confirmations(connection.send_all(&keys[0][0], commands)).collect();
+            let released: Result<(), _> =
+                confirmations(connection.send_in_any_order(&keys[0][0], commands)).collect();
             released.map_err(|error| Error::call("release the locks of unique tasks", error))?;
         }
         Ok(())
@@ -136,7 +139,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         locks: &[UniqueLock],
     ) -> Confirmations {
-        confirmations(connection.send_all(&unique_lock(&locks[0].name), locks.iter().map(release_command)))
+        let commands = locks.iter().map(release_command);
+        confirmations(connection.send_in_any_order(&unique_lock(&locks[0].name), commands))
     }
 }
 
@@ -144,8 +148,24 @@ pub(super) fn release_command(lock: &UniqueLock) -> Cmd {
     UNLOCK.eval_with(&[&unique_lock(&lock.name)], &[&lock.value])
 }
 
+/// The commands that release these locks on a single server. They are few, for a pipeline that sends scripts in full.
+pub(super) fn bulk_release_commands(locks: &[&UniqueLock]) -> Vec<Cmd> {
+    let command = |locks: &[&UniqueLock]| {
+        let keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
+        let values = Vec::from_iter(locks.iter().map(|lock| &lock.value));
+        RELEASE_ALL.eval_with(&Vec::from_iter(keys.iter().map(String::as_str)), &values)
+    };
+    locks.chunks(MAX_LOCKS).map(command).collect()
+}
+
+/// The result for each of `count` locks, from the replies to [`bulk_release_commands`]. An error counts for all locks of its
+/// command, and releasing them again one by one shows whose it is.
+pub(super) fn bulk_confirmations(replies: impl Iterator<Item = Reply>, count: usize) -> Confirmations {
+    confirmations(replies.flat_map(|reply| iter::repeat_n(reply, MAX_LOCKS)).take(count).collect())
+}
+
 /// The result of each command of a pipeline, in order.
-pub(crate) type Confirmations = std::iter::Map<std::vec::IntoIter<Reply>, fn(Reply) -> Result<(), CallError>>;
+pub(crate) type Confirmations = iter::Map<std::vec::IntoIter<Reply>, fn(Reply) -> Result<(), CallError>>;
 
 pub(super) fn confirmations(replies: Vec<Reply>) -> Confirmations {
     replies.into_iter().map(|reply| reply.map(drop))

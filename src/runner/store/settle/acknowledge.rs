@@ -7,7 +7,7 @@ use redis::{Cmd, Value, cmd};
 use crate::redis::{CallError, Outcome};
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
-use crate::runner::store::locks::{Confirmations, confirmations, release_command};
+use crate::runner::store::locks::{Confirmations, bulk_confirmations, bulk_release_commands, confirmations};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
@@ -33,7 +33,8 @@ impl QueueStore {
     ) -> Result<Acknowledged, CallError> {
         let (keys, deletes) = (&self.keys, self.options.delete_on_ack);
         // A crash or a failover can cut the pipeline short, and nobody would release the lock of an acknowledged entry.
-        let mut commands = Vec::from_iter(locks.filter(|_| !keys.is_cluster).map(release_command));
+        let locks = Vec::from_iter(locks.filter(|_| !keys.is_cluster));
+        let mut commands = bulk_release_commands(&locks);
         let releases = commands.len();
         commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
         let mut trim = deletes.then(|| self.trimmer.plan(keys, ids.clone())).flatten();
@@ -53,7 +54,7 @@ impl QueueStore {
         commands.push(cmd("EXISTS").arg(&cancelled).take());
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        let unlocked = confirmations(replies.drain(..releases).collect());
+        let unlocked = bulk_confirmations(replies.drain(..releases), locks.len());
         if let Some(trim) = trim {
             self.trimmer.record(&trim, &replies[1]);
             if !trim.deletes_rest {

@@ -91,8 +91,8 @@ impl QueueStore {
         );
         let mut replies = Vec::new();
         for batch in commands.chunks(if keys.is_cluster { 1 } else { commands.len() }) {
-            let mut all =
-                connection.send_all(batch[0].0, batch.iter().flat_map(|(_, commands)| commands)).into_iter();
+            let reads = batch.iter().flat_map(|(_, commands)| commands);
+            let mut all = connection.send_in_any_order(batch[0].0, reads).into_iter();
             for (key, commands) in batch {
                 let reply = all.by_ref().take(commands.len()).collect::<Result<_, _>>();
                 replies.push(match reply.map_err(|error| Error::call(format!("read {key:?}"), error)) {

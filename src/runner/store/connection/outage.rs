@@ -1,0 +1,62 @@
+//! Sharing failed attempts to connect among a runner's threads.
+//!
+//! Each chore of each queue has a backoff of its own, so together they would reconnect dozens of times a second. In a long
+//! outage they therefore take the error of a recent attempt instead of making their own.
+
+use std::time::Duration;
+
+use crate::clock::Instant;
+use crate::redis::CallError;
+
+/// Until then every call makes its own attempt, so that nothing delays the recovery after a restart.
+const SHORT_OUTAGE: Duration = Duration::from_secs(5);
+/// For how long one attempt answers for the others.
+const ATTEMPT_LASTS: Duration = Duration::from_millis(250);
+
+/// Attempts to connect that have all failed.
+#[derive(Debug)]
+pub(super) struct Outage {
+    began: Instant,
+    /// When the last attempt began or failed.
+    tried_at: Instant,
+    error: CallError,
+}
+
+impl Outage {
+    /// The outage after another failed attempt.
+    pub(super) fn after_failure(before: Option<Self>, error: CallError, now: Instant) -> Self {
+        Self { began: before.map_or(now, |outage| outage.began), tried_at: now, error }
+    }
+
+    /// Lets a call make an attempt, or returns the error that it gets instead.
+    pub(super) fn take_turn(&mut self, now: Instant) -> Result<(), CallError> {
+        if self.tried_at < self.began + SHORT_OUTAGE {
+            return Ok(());
+        }
+        if now < self.tried_at + ATTEMPT_LASTS {
+            return Err(self.error.clone());
+        }
+        self.tried_at = now;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_failure_of_a_long_outage_is_shared() {
+        let at = Instant::from_millis;
+        let fail = |before, ms| Outage::after_failure(before, CallError::not_sent("refused"), at(ms));
+
+        let mut short = fail(Some(fail(None, 1000)), 5900);
+        short.take_turn(at(5901)).expect("every call tries");
+        short.take_turn(at(6001)).expect("every call tries");
+
+        let mut long = fail(Some(short), 6002);
+        assert_eq!(long.take_turn(at(6251)).expect_err("it is shared").to_string(), "refused");
+        long.take_turn(at(6252)).expect("one call tries");
+        long.take_turn(at(6253)).expect_err("another one is trying");
+    }
+}
