@@ -56,7 +56,8 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
 
     // In a stream that keeps its entries, the permit may be another group's.
     let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
-    if has_permit && !limits.has_rate() {
+    let may_be_replaced = limits.coalesces() && entry.keeps_crashing();
+    if has_permit && !limits.has_rate() && !may_be_replaced {
         return LimitCheck::Passed;
     }
 

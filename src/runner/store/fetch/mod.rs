@@ -1,5 +1,6 @@
 //! The stream's consumer group: creating it, reading new entries, and deleting consumers.
 
+mod missing_group;
 pub(super) mod pause;
 pub(super) mod pending;
 pub(super) mod sizer;
@@ -84,8 +85,8 @@ pub(crate) fn read_new(
     request: &ReadRequest<'_>,
     stopping: &StopSignal,
 ) -> Result<Vec<Vec<Entry>>, CallError> {
-    let stream = &request.queues[0].keys.stream;
-    let read = Request::one(stream, &read_command(request)).pack_lists_at(ENTRY_DEPTH);
+    let keys = &request.queues[0].keys;
+    let read = Request::one(&keys.stream, &read_command(request)).pack_lists_at(ENTRY_DEPTH);
 
     // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
     // command after later ones from another connection, such as those that return entries.
@@ -101,7 +102,12 @@ pub(crate) fn read_new(
         Value::Nil => Some(Vec::new()),
         other => return Err(unexpected(&other)),
     };
-    streams.and_then(|streams| by_queue(request.queues, streams)).ok_or_else(malformed)
+    let streams = streams.ok_or_else(malformed)?;
+
+    if request.count <= MAX_PLAIN_READ {
+        missing_group::check_groups(connection, keys, &streams)?;
+    }
+    by_queue(request.queues, streams).ok_or_else(malformed)
 }
 
 /// A plain XREADGROUP for a small count. A larger one needs the script, which bounds the bytes of its reply.

@@ -7,7 +7,7 @@ use redis::{Cmd, Value, cmd};
 use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
-use crate::runner::store::locks::{Confirmations, confirmations, release_command};
+use crate::runner::store::locks::{Confirmations, bulk_confirmations, bulk_release_commands};
 use crate::runner::store::reply::malformed;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -41,11 +41,9 @@ impl QueueStore {
 
         // The locks come first. A crash or a failover can cut the pipeline short, and nobody would release the lock of an
         // acknowledged entry.
-        let mut commands = Vec::new();
-        if !keys.is_cluster {
-            commands.extend(locks.map(release_command));
-        }
-        let lock_count = commands.len();
+        let locks = if keys.is_cluster { Vec::new() } else { Vec::from_iter(locks) };
+        let mut commands = bulk_release_commands(&locks);
+        let release_count = commands.len();
         commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
 
         // A trim deletes many entries faster than XDEL does. XDEL still follows, unless the trim deletes the rest itself.
@@ -64,7 +62,7 @@ impl QueueStore {
         // The replies are in the order of the commands.
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        let unlocked = confirmations(replies.drain(..lock_count).collect());
+        let unlocked = bulk_confirmations(replies.drain(..release_count), locks.len());
         let mut replies = replies.into_iter();
         let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
         let acknowledged = next_reply();

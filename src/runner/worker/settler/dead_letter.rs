@@ -22,7 +22,10 @@ impl Operation for GivenUpTask {
         let entry = fetched.entry();
 
         match queue.store.move_dead_letter(context.connection, entry, &fetched.batch.consumer, letter) {
-            Ok(Some(id)) => instance.report_dead_letter(queue, &id, &letter.error),
+            Ok(Some(id)) => {
+                let task = fetched.run().map(|run| &*run.task);
+                instance.report_dead_letter(queue, task, &id, &letter.error);
+            }
             Ok(None) => {}
             Err(error) => return context.give_up_if_permanent(items, error),
         }
