@@ -4,6 +4,7 @@ mod hosted;
 pub(crate) mod logins;
 mod outages;
 mod recovery;
+mod rotation;
 mod scripts;
 mod switchover;
 mod tls;

@@ -18,7 +18,7 @@ use super::{BoundedConnection, QueueStore, Script, script};
 use crate::clock::Instant;
 use crate::log;
 use crate::panics::locked;
-use crate::redis::{Outcome, Reply};
+use crate::redis::{ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
 
@@ -200,13 +200,14 @@ impl QueueStore {
 
 /// Whether the stream has refused an id because it already has a later one.
 fn is_overtaken(reply: &Reply) -> bool {
-    reply.as_ref().is_err_and(|error| error.to_string().contains("equal or smaller"))
+    reply.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::IdTooSmall))
 }
 
 /// Whether the server has refused to run a script at all.
 fn is_script_denied(reply: &Reply) -> bool {
     let Err(error) = reply else { return false };
-    error.outcome() == Outcome::Refused && (is_denied(error) || error.to_string().contains("unknown command"))
+    error.outcome() == Outcome::Refused
+        && (is_denied(error) || error.code() == Some(ErrorCode::UnknownCommand))
 }
 
 /// Reads a task's reply: its id, or nil if another task holds its lock.
