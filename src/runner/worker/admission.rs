@@ -56,6 +56,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
 
     // In a stream that keeps its entries, the permit may be another group's.
     let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
+    // Only the server knows whether a later task waits to replace one that keeps crashing.
     let may_be_replaced = limits.coalesces() && entry.keeps_crashing();
     if has_permit && !limits.has_rate() && !may_be_replaced {
         return LimitCheck::Passed;

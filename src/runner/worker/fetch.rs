@@ -313,7 +313,8 @@ impl<'a> Fetcher<'a> {
         let request = ReadRequest { queues: &stores, consumer, count, block };
         let result: Result<_, CallError> =
             on_one_server(connection, &stores[0].keys.stream, |connection, generation| {
-                // After another interruption the recovery has to run again first, since a new primary may deliver the same ids.
+                // After another interruption the recovery has to run again first, since a new primary may deliver
+                // the same ids.
                 if queues[0].store.interruptions() != interruptions {
                     return Ok(Vec::new());
                 }

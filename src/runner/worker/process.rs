@@ -1,4 +1,5 @@
-//! The worker threads. A worker takes an entry from the pool, [`check`]s it, [`execute`]s its task and [`settle`]s it.
+//! The worker threads. A worker takes an entry from the pool, [`check`]s it, [`execute`](mod@execute)s its task and
+//! [`settle`]s it.
 
 mod check;
 mod execute;

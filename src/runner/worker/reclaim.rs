@@ -312,7 +312,8 @@ impl<'a> Reclaimer<'a> {
     }
 }
 
-/// Withdraws a queue's waiting entries from the pool if it is paused or they have stalled, and hands back all withdrawn ones.
+/// Withdraws a queue's waiting entries from the pool if it is paused or they have stalled, and hands back all
+/// withdrawn ones.
 fn return_stalled(
     instance: &Instance,
     queue: &QueueState,

@@ -142,7 +142,8 @@ impl<'a> PartSender<'a> {
         split_replies(replies)
     }
 
-    /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call limits in all.
+    /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call
+    /// limits in all.
     pub(crate) fn send_repeating<T: Copy>(
         &mut self,
         tasks: &[T],
