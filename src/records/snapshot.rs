@@ -37,6 +37,10 @@ pub struct GroupStatus {
     pub last_failure: Option<TermFailure>,
     pub(crate) failed_terms: Option<FailedTerms>,
     pub(crate) unstable_terms: Option<FailedTerms>,
+    /// How many terms have been recorded, which is the number of the latest.
+    pub(crate) term_count: u64,
+    /// Whether the last leader used strict mode.
+    pub(crate) is_strict: bool,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -71,6 +75,13 @@ impl GroupStatus {
     /// The last success, the next due time and the standbys, in the text format of Prometheus.
     #[must_use]
     pub fn metrics(&self) -> String {
+        self.job_metrics() + &self.standby_metrics()
+    }
+
+    /// For the command line: the same without the standbys, which a job of a crontab does not record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn job_metrics(&self) -> String {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         let mut text = MetricsText::new(self.label());
         let (help, success) =
@@ -83,7 +94,7 @@ impl GroupStatus {
                 seconds(due),
             );
         }
-        text.text + &self.standby_metrics()
+        text.text
     }
 
     /// Empty for a sharded or unreadable group, where a count of zero would be wrong.
@@ -148,6 +159,8 @@ impl RawRecord {
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
             unstable_terms: self.get(fields::UNSTABLE),
+            term_count: self.get(fields::TERMS).unwrap_or(0),
+            is_strict: self.text(fields::REPLICAS).is_some(),
             last_failure: self.get(fields::FAILURE),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.
@@ -170,9 +183,10 @@ impl RawRecord {
         self.fields.extend([fields::NAME.set(name), fields::KIND.set(GroupKind::Shards.to_string())]);
     }
 
-    /// A group that was forgotten has only its token.
+    /// A group that was forgotten has only its token, and strict mode notes its replicas before anybody has led.
     pub(crate) fn exists(&self) -> bool {
-        self.holder.is_some() || self.fields.keys().any(|name| *name != fields::TOKEN.name)
+        let is_record = |name: &String| *name != fields::TOKEN.name && *name != fields::REPLICAS.name;
+        self.holder.is_some() || self.fields.keys().any(is_record)
     }
 
     pub(crate) fn history(&self, key: &str, name: &str) -> History {

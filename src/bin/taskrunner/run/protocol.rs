@@ -1,4 +1,4 @@
-//! What the two processes of `run` tell each other, one message in each line, and the clock that they share.
+//! What the two processes of `run` tell each other, one message in each line.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -6,12 +6,10 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use std::{env, fmt, io};
 
-use rustix::time::{ClockId, clock_gettime};
-
 /// What the supervisor tells the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// The command may run until then, by [`now`].
+    /// The command may run until then, by [`now`](super::clock::now).
     Until(Duration),
     /// Pass this signal on.
     Forward(i32),
@@ -54,6 +52,8 @@ pub(super) enum Message {
     Leftovers(String),
     /// The command before a crontab line's final `&` has failed by itself.
     DetachedFailed(ExitStatus),
+    /// Why the system does not run the command. [`Report::Failed`] follows.
+    Refused(String),
     Report(Report),
 }
 
@@ -63,6 +63,7 @@ impl fmt::Display for Message {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
+            Self::Refused(reason) => write!(f, "refused {reason}"),
             Self::Report(report) => report.fmt(f),
         }
     }
@@ -76,6 +77,7 @@ impl Message {
             Some(("detached-failed", status)) => {
                 Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
             }
+            Some(("refused", reason)) => Some(Self::Refused(reason.to_owned())),
             _ => Report::parse(line).map(Self::Report),
         }
     }
@@ -135,16 +137,6 @@ impl Report {
     }
 }
 
-/// The time since the machine's start, on the clock by which leadership is proved.
-pub(crate) fn now() -> Duration {
-    #[cfg(target_os = "linux")]
-    const CLOCK: ClockId = ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    let now = clock_gettime(CLOCK);
-    Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
-}
-
 /// This program, also if its file was replaced meanwhile.
 pub(super) fn own_program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { env::current_exe() }
@@ -164,8 +156,12 @@ mod tests {
         let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
         let reports = ended.into_iter().chain([Report::TooLate, Report::Failed]).map(Message::Report);
         let status = ExitStatus::from_raw(9);
-        let others =
-            [Message::Exited(status), Message::Leftovers("a, b".to_owned()), Message::DetachedFailed(status)];
+        let others = [
+            Message::Exited(status),
+            Message::Leftovers("a, b".to_owned()),
+            Message::DetachedFailed(status),
+            Message::Refused("no memory".to_owned()),
+        ];
         for message in reports.chain(others) {
             assert_eq!(Message::parse(&message.to_string()), Some(message));
         }

@@ -7,15 +7,15 @@ use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
 use super::syntax::{ends_in_background, split_comment};
 use crate::output::report;
-use crate::run::children::Keepers;
 use crate::run::invocation::is_program;
+use crate::run::reaper::Reaper;
 
 /// Other words are checked only at the start of a line, since its first command may change the `PATH`.
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
 const USE_BASH: &str = "put SHELL=/bin/bash above the job";
 
-pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], keepers: &Keepers) {
-    let checked = ShellProbe::start(keepers).and_then(|mut probe| {
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], reaper: &Reaper) {
+    let checked = ShellProbe::start(reaper).and_then(|mut probe| {
         jobs.iter().try_for_each(|job| {
             let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
             check_text(job, warn);
@@ -77,7 +77,7 @@ fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&st
     }
     if job.not_found.is_none()
         && let Some(word) = program_after_setup(&code)
-        && !is_program(word.as_ref(), job.env.get("PATH").map(AsRef::as_ref))
+        && !is_program(word.as_ref(), job.path().map(AsRef::as_ref))
         && (word.contains('/') || !probe.has_builtin(shell, word)?)
     {
         warn("the command's program is not an executable file on this machine, so its runs will fail");
