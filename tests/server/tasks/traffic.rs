@@ -69,7 +69,7 @@ impl<'a> Meter<'a> {
             *sent.entry((connection.to_owned(), &self.paths[text])).or_default() += 1;
         }
         let in_full: u32 = sent.values().sum();
-        println!(
+        eprintln!(
             "{name:<34}{:>7} bytes each, {in_full:>4} scripts in full for {count}",
             bytes / u64::from(count)
         );
@@ -122,7 +122,7 @@ fn dispatches_do_not_repeat_their_scripts() {
         ("coalescing", coalescing(), |send, _| send),
     ];
     on_server_and_cluster(|server, url| {
-        println!("{url}");
+        eprintln!("{url}");
         let client = client_at(url);
         let mut meter = Meter::new(server);
         for (name, task, options) in &kinds {
@@ -197,7 +197,7 @@ fn start_runner(url: &str) -> Result<(TaskRunner, Receiver<(u32, u32)>), Error> 
 #[test]
 fn runs_and_chores_do_not_repeat_their_scripts() {
     on_server_and_cluster(|server, url| {
-        println!("{url}");
+        eprintln!("{url}");
         let (runner, runs) = start_runner(url)?;
         let client = runner.client();
         let mut meter = Meter::new(server);

@@ -7,8 +7,9 @@
 use std::iter;
 use std::time::Duration;
 
-use redis::{Cmd, cmd};
+use redis::{Cmd, Value, cmd};
 
+use super::connection::USAGE;
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
 use super::{BoundedConnection, QueueStore, Script, script};
@@ -158,10 +159,25 @@ pub(super) fn bulk_release_commands(locks: &[&UniqueLock]) -> Vec<Cmd> {
     locks.chunks(MAX_LOCKS).map(command).collect()
 }
 
-/// The result for each of `count` locks, from the replies to [`bulk_release_commands`]. An error counts for all locks of its
-/// command, and releasing them again one by one shows whose it is.
-pub(super) fn bulk_confirmations(replies: impl Iterator<Item = Reply>, count: usize) -> Confirmations {
-    confirmations(replies.flat_map(|reply| iter::repeat_n(reply, MAX_LOCKS)).take(count).collect())
+/// The result for each lock, from the replies to its [`bulk_release_commands`].
+pub(super) fn bulk_confirmations(
+    replies: impl Iterator<Item = Reply>,
+    locks: &[&UniqueLock],
+) -> Confirmations {
+    let of_lock = |value| match value {
+        Value::ServerError(error) => Err(USAGE.refused(&error)),
+        value => Ok(value),
+    };
+    let mut results = Vec::with_capacity(locks.len());
+    for (reply, locks) in replies.zip(locks.chunks(MAX_LOCKS)) {
+        match reply {
+            Ok(Value::Array(values)) if values.len() == locks.len() => {
+                results.extend(values.into_iter().map(of_lock));
+            }
+            other => results.extend(iter::repeat_n(other.and(Err(malformed())), locks.len())),
+        }
+    }
+    confirmations(results)
 }
 
 /// The result of each command of a pipeline, in order.

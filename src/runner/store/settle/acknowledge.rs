@@ -54,7 +54,7 @@ impl QueueStore {
         commands.push(cmd("EXISTS").arg(&cancelled).take());
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        let unlocked = bulk_confirmations(replies.drain(..releases), locks.len());
+        let unlocked = bulk_confirmations(replies.drain(..releases), &locks);
         if let Some(trim) = trim {
             self.trimmer.record(&trim, &replies[1]);
             if !trim.deletes_rest {
