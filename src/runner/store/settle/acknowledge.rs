@@ -62,7 +62,7 @@ impl QueueStore {
         // The replies are in the order of the commands.
         let mut replies = connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
-        let unlocked = bulk_confirmations(replies.drain(..release_count), locks.len());
+        let unlocked = bulk_confirmations(replies.drain(..release_count), &locks);
         let mut replies = replies.into_iter();
         let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
         let acknowledged = next_reply();
