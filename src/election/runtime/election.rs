@@ -576,7 +576,7 @@ impl Election {
         let message = format_args!("demoted, token {token}: {reason}");
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
-                log::info!("group {group:?}: {message}")
+                log::info!("group {group:?}: {message}");
             }
             _ if reason.is_failure() => self.handle.log_counted(Topic::DemotionByJob, &message),
             // An outage demotes all shards at once.

@@ -45,7 +45,7 @@ impl ReportCallbacks {
                 (Ok(_), _) => {}
                 (Err(panic), Some(election)) => election.callback_panicked(name, &panic),
                 (Err(panic), None) => {
-                    log::warn!("group {:?}: {}", group.name(), Error::panicked(name, &panic))
+                    log::warn!("group {:?}: {}", group.name(), Error::panicked(name, &panic));
                 }
             }
         }
