@@ -70,6 +70,12 @@ pub(crate) struct Instance {
     pub(crate) health: HealthState,
 }
 
+/// Entries that the server has delivered to one of this instance's consumers.
+pub(crate) struct Delivery {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) confirmation: Confirmation,
+}
+
 pub(crate) type QueueSchedules = (Arc<QueueStore>, Vec<DeclaredSchedule>);
 
 /// What has happened since the start. The handlers count their own runs.
@@ -97,8 +103,10 @@ impl Instance {
     pub(crate) fn stalled_for(&self) -> Duration {
         let ages =
             Vec::from_iter(self.running().filter_map(|(_, fetched)| Some(fetched.run()?.began.elapsed())));
-        let is_full = ages.len() >= self.pool.threads();
-        ages.into_iter().min().filter(|_| is_full).unwrap_or_default()
+        if ages.len() < self.pool.threads() {
+            return Duration::ZERO;
+        }
+        ages.into_iter().min().unwrap_or_default()
     }
 
     /// Whether each queue needs a thread and a connection of its own to wait for entries.
@@ -135,32 +143,40 @@ impl Instance {
     /// Wakes whoever acts on a topic.
     pub(crate) fn wake(&self, topic: Topic) {
         self.wakeups.wake(topic);
-        self.queues.iter().for_each(|queue| queue.wakeups.wake(topic));
+        for queue in &self.queues {
+            queue.wakeups.wake(topic);
+        }
     }
 
-    /// This instance has written a record. The server's notification needs a permission, and takes a moment.
+    /// Starts the upkeep of a queue's records, after this instance has written one. The server's own notification needs a
+    /// permission, and takes a moment.
     pub(crate) fn note_records(&self, queue: &QueueState) {
         if !queue.has_records.swap(true, Ordering::Relaxed) {
             self.wakeups.wake(Topic::UpkeepNeeded);
         }
     }
 
-    /// Accepts entries that were delivered to a consumer. They wait for a worker, or for the stop to return them. The tasks
-    /// with the ids in `cancelled` are not run. Returns the last batch.
+    /// Adds a delivery to the pool, and begins its heartbeats. The tasks with the ids in `cancelled` will not run.
+    ///
+    /// Returns the last of the batches that it is split into.
     pub(crate) fn accept(
         &self,
         queue: &QueueState,
         consumer: &Arc<str>,
-        (entries, confirmation): (Vec<Entry>, Confirmation),
+        delivery: Delivery,
         cancelled: &HashSet<String>,
     ) -> Option<Arc<EntryBatch>> {
         let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
-        let mut batches = EntryBatch::split(consumer, entries, queue.heartbeat_interval());
+        let mut batches = EntryBatch::split(consumer, delivery.entries, queue.heartbeat_interval());
+
         for batch in &batches {
-            batch.confirm(confirmation);
+            batch.confirm(delivery.confirmation);
             batch.cancel(cancelled);
             queue.fetched.add(batch);
-            if !self.pool.add(queue.index, priority, queue.cap.as_ref(), batch) {
+
+            // A stop has closed the pool, and hands the withdrawn entries back.
+            let is_added = self.pool.add(queue.index, priority, queue.cap.as_ref(), batch);
+            if !is_added {
                 queue.fetched.withdraw(batch);
             }
         }
@@ -169,12 +185,17 @@ impl Instance {
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
     pub(crate) fn close_pool(&self) {
-        self.pool.close().iter().for_each(|shared| self.queues[shared.queue].fetched.withdraw(&shared.batch));
+        for shared in self.pool.close() {
+            self.queues[shared.queue].fetched.withdraw(&shared.batch);
+        }
     }
 
+    /// Asks the running tasks to end.
     pub(crate) fn interrupt_tasks(&self) {
         self.interrupting.set();
-        self.queues.iter().for_each(|queue| queue.fetched.end_waits());
+        for queue in &self.queues {
+            queue.fetched.end_waits();
+        }
     }
 
     /// The limits of a task with this many retries.
@@ -194,7 +215,8 @@ impl Instance {
         queue: &QueueState,
         connection: &mut BoundedConnection,
     ) -> Result<(), Error> {
-        let (stream, group) = (&queue.store.keys.stream, &queue.store.keys.group);
+        let stream = &queue.store.keys.stream;
+        let group = &queue.store.keys.group;
 
         // Read first: another thread can see the new group before this one has the reply.
         let had_group = queue.has_group.load(Ordering::Acquire);
@@ -217,21 +239,24 @@ impl Instance {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Hands over a settlement, and waits if too many are not done. If the thread that takes them has panicked, the
-    /// entry stays pending, and another instance runs it again.
+    /// Sends a settlement to the queue's settler, and waits while its channel is full.
+    ///
+    /// If the settler has panicked, the entry stays pending, and another instance runs it again.
     pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {
-        // A blocked send would wake a worker for each settlement that is taken, which takes longer than a short task.
+        // Workers poll a full channel. A blocked send would wake a worker for each settlement that is taken, which takes
+        // longer than a short task.
         let mut pause = SHORTEST_SETTLE_PAUSE;
         loop {
             let Err(error) = queue.settlements.try_send(settlement) else { return };
             let is_full = error.is_full();
             settlement = error.into_inner();
-            // A stop must not overtake it.
             if !is_full || self.stopping.wait(pause) {
                 break;
             }
             pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
         }
+
+        // During a stop the send blocks, so that the stop's flush cannot overtake it. It fails if the settler is gone.
         select! {
             send(queue.settlements, settlement) -> sent => if sent.is_err() {
                 queue.unsettled.fetch_add(1, Ordering::Relaxed);
@@ -264,15 +289,16 @@ impl Instance {
              pending entries",
             queue.store.keys.stream,
         );
-        self.callbacks.report(Error::new(ErrorKind::Lost, what));
+        self.callbacks.report_of(Some(&"deleted entries".into()), Error::new(ErrorKind::Lost, what));
     }
 
-    /// Counts and reports a task that became the dead letter with this id.
-    pub(crate) fn report_dead_letter(&self, queue: &QueueState, id: &str, why: &str) {
+    /// Counts and reports a task that became the dead letter with this id. `task` is its name, if it ran here.
+    pub(crate) fn report_dead_letter(&self, queue: &QueueState, task: Option<&str>, id: &str, why: &str) {
         self.counters.queues[queue.index].dead_letters.fetch_add(1, Ordering::Relaxed);
         let requeue = queue.store.keys.dead_letter_command(&format!("requeue {id}"));
         let what = format!("{why}; it is a dead letter now, and `{requeue}` runs it again");
-        self.callbacks.report(Error::new(ErrorKind::Lost, what));
+        let name = task.unwrap_or("dead letters").into();
+        self.callbacks.report_of(Some(&name), Error::new(ErrorKind::Lost, what));
     }
 
     /// Reports a panic of the task runner's own code in a worker, which goes on.
