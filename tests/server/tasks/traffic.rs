@@ -1,5 +1,7 @@
 //! No frequent operation sends the text of its script again and again. `--show-output` prints the bytes of each.
 
+#![allow(clippy::print_stderr, reason = "the tests print their measurements")]
+
 use std::collections::HashMap;
 use std::fs;
 use std::ops::Range;
