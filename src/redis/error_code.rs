@@ -36,6 +36,8 @@ pub(crate) enum ErrorCode {
     DeniedInScript,
     /// `XADD` got an id that is not above the stream's last.
     IdTooSmall,
+    /// A command that needs its key did not find it.
+    NoSuchKey,
     /// The command is beyond the server's size limits.
     TooLarge,
     UnknownCommand,
@@ -50,6 +52,7 @@ const PHRASES: &[(&str, ErrorCode)] = &[
     ("can't run this command", ErrorCode::DeniedInScript),
     ("ACL failure", ErrorCode::DeniedInScript),
     ("equal or smaller", ErrorCode::IdTooSmall),
+    ("no such key", ErrorCode::NoSuchKey),
     ("unknown command", ErrorCode::UnknownCommand),
 ];
 

@@ -93,7 +93,7 @@ fn class_of(code: ErrorCode) -> Option<ErrorClass> {
         NoGroup | BusyGroup | Unblocked | IdTooSmall => Some(ErrorClass::Transient),
         NoAuth | WrongPass | NoPermission | NoKeyPermission | WrongType | CrossSlot | NoProto | Invalid
         | TooLarge => Some(ErrorClass::Permanent),
-        DeniedInScript | UnknownCommand | Generic | Other => None,
+        DeniedInScript | NoSuchKey | UnknownCommand | Generic | Other => None,
     }
 }
 

@@ -85,13 +85,13 @@ impl CallbackQueue {
 
     /// Like [`report`](Self::report), for an error that is counted under a name of its own: that of a task which this
     /// instance runs, or of a loss that can hit thousands of tasks at once.
-    pub(crate) fn report_of(&self, task: Option<&Arc<str>>, error: Error) {
+    pub(crate) fn report_of(&self, subject: Option<&Arc<str>>, error: Error) {
         match error.kind() {
             ErrorKind::System => log::error!("{error}"),
-            // These are rare, and each has another cause.
-            ErrorKind::Lost if task.is_none() => log::warn!("{error}"),
+            // These are rare, and each has a different cause.
+            ErrorKind::Lost if subject.is_none() => log::warn!("{error}"),
             kind => {
-                let warning = locked(&self.warnings).count((kind, task.cloned()), Instant::now());
+                let warning = locked(&self.warnings).count((kind, subject.cloned()), Instant::now());
                 log::repeated(warning, &error);
             }
         }

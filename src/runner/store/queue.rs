@@ -136,9 +136,14 @@ impl QueueStore {
         self.pool.close_idle(SURPLUS_LASTS, SHARED_CONNECTIONS * if self.keys.is_cluster { 2 } else { 1 });
     }
 
-    /// Lets a stop, whose calls are not repeated, find out for itself whether the server is back.
+    /// For when another connection has reached the server.
     pub(crate) fn forget_outage(&self) {
         self.pool.forget_outage();
+    }
+
+    /// Lets a stop, whose calls are not repeated, find out for itself whether the server is back.
+    pub(crate) fn stop_sharing_errors(&self) {
+        self.pool.stop_sharing_errors();
     }
 
     /// Closes all shared connections that are not in use.

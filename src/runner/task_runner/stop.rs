@@ -126,7 +126,7 @@ impl TaskRunner {
         let Instance { stopping, exiting, pool, settings, elector, .. } = &*self.instance;
         let from = Instant::now();
         stopping.set();
-        self.instance.store.forget_outage();
+        self.instance.store.stop_sharing_errors();
         self.instance.queues.iter().for_each(|queue| queue.fetched.withdraw_all());
         self.instance.close_pool();
         if settings.interrupt_after.is_zero() {

@@ -8,6 +8,7 @@ use super::handler::Handler;
 use super::held_task::{HeldTask, TaskFailure};
 use super::limits::set_timer;
 use super::settlement::{EndedTask, Settlement, StartedTask};
+use crate::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
@@ -56,8 +57,8 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
 
     // In a stream that keeps its entries, the permit may be another group's.
     let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
-    // Only the server knows whether a later task waits to replace one that keeps crashing.
-    let may_be_replaced = limits.coalesces() && entry.keeps_crashing();
+    // Only the server knows whether a later task waits to replace one that keeps crashing. One without attempts left fails instead.
+    let may_be_replaced = limits.coalesces() && entry.keeps_crashing() && task.has_attempt_left();
     if has_permit && !limits.has_rate() && !may_be_replaced {
         return LimitCheck::Passed;
     }
@@ -82,6 +83,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
         lanes: &lanes,
         expires: message.expires_at.is_some(),
         may_be_uncharged: may_charge_later && entry.deliveries > 1,
+        may_be_replaced,
     };
     ask_server(task, &request)
 }
@@ -125,6 +127,13 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             LimitCheck::Cancelled
         }
         Admission::Replaced => {
+            if request.may_be_replaced {
+                let attempt = fetched.describe(task.name(), &queue.store.name);
+                log::warn!(
+                    "{attempt} does not start: it keeps crashing, and a later task with its key replaces it"
+                );
+            }
+
             let replaced = EndedTask {
                 entry: fetched.clone(),
                 ending: Ending::Replaced,

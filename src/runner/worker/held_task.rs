@@ -49,6 +49,11 @@ impl HeldTask<'_> {
         self.fetched.cancelled_at().is_some()
     }
 
+    /// False once its crashes have used up its attempts, unless they may have been another task's.
+    pub(super) fn has_attempt_left(&self) -> bool {
+        self.retry_limits.extra_attempts(&self.entry().counts()) == 0 || self.retry_limits.is_spared
+    }
+
     /// When the task must start at the latest, in Unix ms. A task that has run before no longer expires.
     pub(super) fn start_deadline(&self) -> Option<u64> {
         let deadline = self.message.ok()?.expires_at?;

@@ -14,7 +14,10 @@ const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
 pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
     subscriber.listen(&instance.exiting, LISTEN_LIMIT, |notification| {
         match notification {
-            Notification::Subscribed => Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)),
+            Notification::Subscribed => {
+                instance.store.forget_outage();
+                Topic::ALL.into_iter().for_each(|topic| instance.wake(topic));
+            }
             Notification::Message(channel, _) => {
                 Topic::of_channel(channel).into_iter().for_each(|topic| instance.wake(topic));
             }

@@ -101,6 +101,25 @@ fn a_coalescing_task_runs_again_if_it_is_the_latest_or_has_had_few_crashes() -> 
 }
 
 #[test]
+fn a_coalescing_task_that_has_crashed_too_often_becomes_a_dead_letter_although_a_later_one_waits()
+-> TaskResult {
+    let bench = Bench::new("crashes");
+    let client = bench.client().connect()?;
+    let task = Task::new("sync").retries(0).coalesce_by(|_: &u32| "key".to_owned());
+    task.dispatch(&client, &1)?;
+    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    task.dispatch(&client, &2)?;
+    abandon(&bench, "5");
+
+    let (note, runs) = noting::<u32>();
+    let _runner = bench.builder().task(&task, note).start()?;
+    assert_eq!(runs.recv_timeout(CAP)?.0, 2);
+    wait_until(|| client.stats().is_ok_and(|stats| stats.dead_letters == 1));
+    Ok(())
+}
+
+#[test]
 fn a_crashing_task_does_not_give_way_to_a_member_of_an_open_batch() -> TaskResult {
     let bench = Bench::new("crashes");
     let client = bench.client().connect()?;

@@ -137,6 +137,19 @@ fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResu
 const SIZE_LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 
 #[test]
+fn a_task_that_is_too_large_for_the_server_does_not_fail_the_delayed_tasks_before_it() -> TaskResult {
+    let server = Server::start();
+    server.command(&["CONFIG", "SET", SIZE_LIMITS[0], "1mb"]);
+    let client = client_at(&server.url());
+    let payloads = [1, 1, 1_100_000].map(|bytes| "x".repeat(bytes));
+
+    let results = Task::<String>::new("job").prepare(&client).delay(HOUR).send_many(&payloads);
+    assert_eq!(Vec::from_iter(results.iter().map(Result::is_ok)), [true, true, false]);
+    assert_eq!(client.stats()?.delayed, 2);
+    Ok(())
+}
+
+#[test]
 fn a_task_that_is_too_large_for_the_server_is_a_permanent_error() {
     on_server_and_cluster(|server, url| {
         let (client, task) = (client_at(url), Task::<String>::new("job"));

@@ -11,7 +11,7 @@ use crate::redis::CallError;
 /// Until then every call makes its own attempt, so that nothing delays the recovery after a restart.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// For how long one attempt answers for the others.
-const ATTEMPT_LASTS: Duration = Duration::from_millis(250);
+const ERROR_SHARED_FOR: Duration = Duration::from_millis(250);
 
 /// Attempts to connect that have all failed.
 #[derive(Debug)]
@@ -29,11 +29,11 @@ impl Outage {
     }
 
     /// Lets a call make an attempt, or returns the error that it gets instead.
-    pub(super) fn take_turn(&mut self, now: Instant) -> Result<(), CallError> {
+    pub(super) fn permit_attempt(&mut self, now: Instant) -> Result<(), CallError> {
         if self.tried_at < self.began + SHORT_OUTAGE {
             return Ok(());
         }
-        if now < self.tried_at + ATTEMPT_LASTS {
+        if now < self.tried_at + ERROR_SHARED_FOR {
             return Err(self.error.clone());
         }
         self.tried_at = now;
@@ -51,12 +51,12 @@ mod tests {
         let fail = |before, ms| Outage::after_failure(before, CallError::not_sent("refused"), at(ms));
 
         let mut short = fail(Some(fail(None, 1000)), 5900);
-        short.take_turn(at(5901)).expect("every call tries");
-        short.take_turn(at(6001)).expect("every call tries");
+        short.permit_attempt(at(5901)).expect("every call tries");
+        short.permit_attempt(at(6001)).expect("every call tries");
 
         let mut long = fail(Some(short), 6002);
-        assert_eq!(long.take_turn(at(6251)).expect_err("it is shared").to_string(), "refused");
-        long.take_turn(at(6252)).expect("one call tries");
-        long.take_turn(at(6253)).expect_err("another one is trying");
+        assert_eq!(long.permit_attempt(at(6251)).expect_err("it is shared").to_string(), "refused");
+        long.permit_attempt(at(6252)).expect("one call tries");
+        long.permit_attempt(at(6253)).expect_err("another one is trying");
     }
 }

@@ -43,6 +43,7 @@ struct Connections {
     refused_at: Option<Instant>,
     /// Always `None` on a cluster, where other nodes may work.
     outage: Option<Outage>,
+    is_stopping: bool,
 }
 
 /// A borrowed connection. It is closed unless the borrower calls [`keep`](Self::keep).
@@ -76,10 +77,8 @@ impl ConnectionPool {
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
         // A client's caller does not try again by itself, so it always gets an attempt of its own.
-        if matches!(borrower, Borrower::Runner)
-            && let Some(outage) = &mut self.lock().outage
-        {
-            outage.take_turn(Instant::now())?;
+        if matches!(borrower, Borrower::Runner) {
+            self.lock().permit_attempt()?;
         }
 
         // A command that is sent at the last moment would time out with an unknown outcome.
@@ -108,6 +107,11 @@ impl ConnectionPool {
     /// Lets the calls of the next few seconds make their own attempts to connect.
     pub(crate) fn forget_outage(&self) {
         self.lock().outage = None;
+    }
+
+    /// Lets every call from now on make its own attempt to connect.
+    pub(crate) fn stop_sharing_errors(&self) {
+        self.lock().is_stopping = true;
     }
 
     /// Closes the connections that have been idle for this long, as long as more than `keep` are open.
@@ -167,6 +171,14 @@ impl ConnectionPool {
 }
 
 impl Connections {
+    /// Fails with the error of a recent attempt, if a call should not make its own.
+    fn permit_attempt(&mut self) -> Result<(), CallError> {
+        match &mut self.outage {
+            Some(outage) if !self.is_stopping => outage.permit_attempt(Instant::now()),
+            _ => Ok(()),
+        }
+    }
+
     /// The caller that has waited longest among those that can be served now.
     fn next_caller(&self) -> Option<&Thread> {
         let may_open =

@@ -13,6 +13,8 @@ local mode, micros, channel, wakes_all, window = unpack(ARGV, 1, 5)
 local parts = slice(ARGV, 6)
 
 local idempotency = open_idempotency(sent_keys, window)
+-- A key of the wrong type must fail the script before it has added a task.
+for i = 2, #parts / 2 do idempotency.first_id(i) end
 local now = server_micros()
 local function due_time(dispatched_at) return micros + (mode == 'after' and dispatched_at or 0) end
 
@@ -20,7 +22,7 @@ local ids, score = {}, nil
 for i = 1, #parts / 2 do
   ids[i] = idempotency.first_id(i)
   if not ids[i] then
-    -- Each task gets a µs of its own, which keeps their order. Adding one takes longer than that.
+    -- Each task gets a µs of its own, which keeps their order. Adding one takes longer, so none is in the future.
     local dispatched_at = now + i - 1
     score, ids[i] = add_delayed(delayed, dispatched_at, due_time(dispatched_at), parts[2 * i - 1], parts[2 * i])
     idempotency.remember(i, ids[i])

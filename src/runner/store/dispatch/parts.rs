@@ -1,6 +1,6 @@
 //! Sending any number of tasks, in parts of a bounded size.
 
-use std::iter::{self, Fuse};
+use std::iter::{self, Fuse, Peekable};
 use std::time::Duration;
 
 use redis::{Cmd, Value};
@@ -16,12 +16,12 @@ use crate::runner::store::reply::malformed;
 
 /// How many tasks are sent together.
 pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
-/// How many bytes of tasks are sent together. A single task can have more.
+/// How many bytes of tasks are sent together. A larger task is sent alone.
 const MAX_BYTES_IN_PART: usize = 256 << 10;
 
 /// Splits tasks into parts. It takes them from their iterator only as it needs them.
-pub(crate) struct PartSplitter<T, I> {
-    tasks: Fuse<I>,
+pub(crate) struct PartSplitter<T, I: Iterator> {
+    tasks: Peekable<Fuse<I>>,
     max_tasks: usize,
     size_of: fn(&T) -> usize,
 }
@@ -29,16 +29,19 @@ pub(crate) struct PartSplitter<T, I> {
 impl<T, I: Iterator<Item = Result<T, Error>>> PartSplitter<T, I> {
     /// An error in `tasks` stands for a task that could not be prepared. `size_of` returns a task's bytes.
     pub(crate) fn new(tasks: I, max_tasks: usize, size_of: fn(&T) -> usize) -> Self {
-        Self { tasks: tasks.fuse(), max_tasks, size_of }
+        Self { tasks: tasks.fuse().peekable(), max_tasks, size_of }
     }
 
     /// The next part, which is empty at the end.
     fn next_part(&mut self) -> Vec<Result<T, Error>> {
+        let size_of = |task: &Result<T, Error>| task.as_ref().map_or(0, self.size_of);
         let mut part = Vec::new();
         let mut bytes = 0;
         while part.len() < self.max_tasks && bytes < MAX_BYTES_IN_PART {
-            let Some(task) = self.tasks.next() else { break };
-            bytes += task.as_ref().map_or(0, self.size_of);
+            // The server may refuse a large task, which must not fail those before it.
+            let fits = |task: &Result<T, Error>| part.is_empty() || size_of(task) <= MAX_BYTES_IN_PART;
+            let Some(task) = self.tasks.next_if(fits) else { break };
+            bytes += size_of(&task);
             part.push(task);
         }
         part

@@ -4,20 +4,21 @@
 
 use redis::{Value, cmd};
 
-use crate::redis::{CallError, ErrorClass, Outcome};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 use crate::runner::store::reply::{list, pairs, text};
 use crate::runner::store::{BoundedConnection, QueueKeys};
 
-/// Checks the streams in a reply to XREADGROUP. Redis leaves out those without new entries, so it never costs a call there.
+/// Checks the streams in a reply to XREADGROUP. Redis leaves out those without new entries, so it rarely costs a call there.
 pub(super) fn check_groups(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
     streams: &[(Value, Value)],
 ) -> Result<(), CallError> {
     // An error would lose the entries of the other streams.
-    let [(name, Value::Array(entries))] = streams else { return Ok(()) };
-    let Some(stream) = text(name) else { return Ok(()) };
-    if !entries.is_empty() || !lacks_group(connection, stream, &keys.group) {
+    let is_empty =
+        |(_, entries): &(Value, Value)| matches!(entries, Value::Array(entries) if entries.is_empty());
+    let Some(stream) = streams.first().and_then(|(name, _)| text(name)) else { return Ok(()) };
+    if !streams.iter().all(is_empty) || !lacks_group(connection, stream, &keys.group) {
         return Ok(());
     }
 
@@ -34,6 +35,6 @@ fn lacks_group(connection: &mut BoundedConnection, stream: &str, group: &str) ->
     };
     match connection.send(stream, cmd("XINFO").arg("GROUPS").arg(stream)) {
         Ok(groups) => list(groups).is_some_and(|groups| !groups.into_iter().any(is_ours)),
-        Err(error) => error.to_string().contains("no such key"),
+        Err(error) => error.code() == Some(ErrorCode::NoSuchKey),
     }
 }

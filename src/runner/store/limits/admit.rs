@@ -25,6 +25,8 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) expires: bool,
     /// An earlier delivery may have started it, and crashed before that was charged.
     pub(crate) may_be_uncharged: bool,
+    /// A later task with its coalescing key replaces it, although it has run.
+    pub(crate) may_be_replaced: bool,
 }
 
 /// Whether a fetched task may start.
@@ -61,7 +63,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
-        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged } = *request;
+        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced } = *request;
         let is_unstarted = expires && !entry.has_run();
         let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
@@ -70,7 +72,7 @@ impl QueueStore {
         eval.arg(entry.task_id())
             .arg(entry.has_run())
             .arg(may_be_uncharged)
-            .arg(entry.keeps_crashing())
+            .arg(may_be_replaced)
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());

@@ -34,7 +34,7 @@ local function is_open(other)
 end
 if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
 
--- Like a task that has failed, it is not tried again while a later one of its key waits.
+-- A task that keeps crashing gives way to a later one of its key, like a task that has failed.
 local crashing_lane = keeps_crashing == '1' and task.passed > 0 and coalescing_lane(limits, id)
 if crashing_lane and is_superseded(task, line_of_key(limits, crashing_lane)) then return {'replaced', false} end
 

@@ -151,7 +151,7 @@ pub(super) fn release_command(lock: &UniqueLock) -> Cmd {
     UNLOCK.eval_with(&[&unique_lock(&lock.name)], &[&lock.value])
 }
 
-/// The commands that release these locks on a single server. They are few, for a pipeline that sends scripts in full.
+/// The commands that release these locks on a single server. Each releases many, because their pipeline sends scripts in full.
 pub(super) fn bulk_release_commands(locks: &[&UniqueLock]) -> Vec<Cmd> {
     let command = |locks: &[&UniqueLock]| {
         let keys = Vec::from_iter(locks.iter().map(|lock| unique_lock(&lock.name)));
