@@ -204,7 +204,7 @@ impl Builder {
         let keepers = &runner.threads.keepers;
         for (index, received) in settlements_received.into_iter().enumerate() {
             spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
-                settler::settle(instance, &instance.queues[index], &received, connection);
+                settler::run(instance, &instance.queues[index], &received, connection);
             })?;
             spawn_connected(instance, keepers, "tr-heartbeat", true, move |instance, connection| {
                 heartbeat::keep_alive(instance, &instance.queues[index], connection);

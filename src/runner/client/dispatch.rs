@@ -1,4 +1,4 @@
-//! Dispatching tasks: now, later or in bulk. These are the public methods; all of them lead to [`send`].
+//! Dispatching tasks: now, later or in bulk. These are the public methods; all of them lead to the module [`send`].
 
 mod builder;
 mod receipt;

@@ -30,7 +30,7 @@
 //! | held | it succeeds, or [belongs to another group](belongs_to_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
 //! | held | about to start for the first time, but past its deadline | ended, or dead if it may have started |
-//! | held | [`Transition::Acknowledge`] | ended |
+//! | held | [`Transition::Handled`] | ended |
 //! | held | [`Transition::Retry`] | failing, or waiting if it has no delay |
 //! | held | [`Transition::DeadLetter`] | dead |
 //! | held | [`Transition::HandBack`], it has waited too long for a worker, or it is a suspect and must wait | idle |
@@ -87,7 +87,7 @@ pub(crate) enum FailureKind<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Transition {
     /// The callback for failed tasks has taken care of it.
-    Acknowledge,
+    Handled,
     /// The task waits with these counts: for this delay, or else for its backoff.
     Retry(Option<Duration>, Counts),
     DeadLetter,
@@ -193,7 +193,7 @@ impl RetryLimits {
     fn give_up(self, error: &Error, counts: Counts, callback_succeeded: Option<bool>) -> Transition {
         let tries = counts.given_up.as_ref().map_or(1, |given_up| given_up.callback_tries.saturating_add(1));
         match callback_succeeded {
-            Some(true) => Transition::Acknowledge,
+            Some(true) => Transition::Handled,
             Some(false) if tries < self.callback_tries => {
                 let given_up =
                     Some(GivenUp::new(tries, self.last_attempt().saturating_add(tries - 1), error));
@@ -294,7 +294,7 @@ mod tests {
             (counts.attempts, error.kind(), &*error.to_string()),
             (3, ErrorKind::Panicked, "its own error")
         );
-        assert_eq!(next(Permanent, counts.clone(), Some(true)), Transition::Acknowledge);
+        assert_eq!(next(Permanent, counts.clone(), Some(true)), Transition::Handled);
         assert_eq!(next(Permanent, counts, Some(false)), Transition::DeadLetter);
     }
 

@@ -26,7 +26,7 @@ pub(super) enum LimitCheck {
     /// The task's limits cannot be applied to it.
     Failed(TaskFailure<'static>),
     /// The task was held back, replaced, taken over or handed back. The worker has nothing left to settle.
-    Released,
+    Done,
 }
 
 /// Checks a task's limits, and charges its start to them. It asks the server only if the entry's permit is not enough.
@@ -113,7 +113,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
         Ok(reply) => reply,
         Err(error) => {
             hand_back_unchecked(task, error);
-            return LimitCheck::Released;
+            return LimitCheck::Done;
         }
     };
     if let Some(timer) = timer {
@@ -141,15 +141,15 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
                 lock: task.unique_lock(),
             };
             instance.settle(queue, Settlement::End(Box::new(replaced)));
-            LimitCheck::Released
+            LimitCheck::Done
         }
         Admission::Gone => {
             fetched.end_heartbeats();
-            LimitCheck::Released
+            LimitCheck::Done
         }
         Admission::Duplicate => {
             instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
-            LimitCheck::Released
+            LimitCheck::Done
         }
     }
 }

@@ -17,12 +17,22 @@ use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryL
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Holding, Topic};
 
+/// What a check of an entry's earlier deliveries means for its worker.
+#[derive(PartialEq, Eq)]
+pub(super) enum CrashCheck {
+    Passed,
+    /// The entry was handed back, or this instance no longer holds it. The worker has nothing left to settle.
+    Done,
+}
+
 /// The limits of a task with this many retries. Near its last attempt, this asks whether it is spared.
 pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, retries: u32) -> RetryLimits {
-    let (limits, counts) = (instance.retry_limits(queue, retries), entry.counts());
+    let limits = instance.retry_limits(queue, retries);
+    let counts = entry.counts();
     if counts.crashes < MIN_CRASHES || counts.attempts < limits.last_attempt() {
         return limits;
     }
+
     let is_spared = match queue.store.read_crashes(&mut instance.worker_connection(queue), entry.task_id()) {
         Ok(record) => record.spares(&counts, limits),
         Err(error) => {
@@ -34,60 +44,69 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
     RetryLimits { is_spared, ..limits }
 }
 
-/// Counts the delivery of an entry that has come back, or can expire. Returns whether the caller goes on with it.
-pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> bool {
+/// Counts the delivery of an entry that has come back, or can expire.
+pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> CrashCheck {
     let entry = fetched.entry();
     let mut connection = instance.worker_connection(queue);
     match queue.store.count_delivery(&mut connection, &fetched.batch.consumer, &entry.id, entry.deliveries) {
-        Ok(Holding::Held) => return true,
+        Ok(Holding::Held) => CrashCheck::Passed,
         Ok(Holding::Deleted) => {
             if fetched.batch.set_deleted(fetched.index) {
                 instance.report_deleted(queue, &entry.id);
             }
-            return true;
+            CrashCheck::Passed
         }
-        Ok(Holding::Lost | Holding::Foreign) => fetched.end_heartbeats(),
+        Ok(Holding::Lost | Holding::Foreign) => {
+            fetched.end_heartbeats();
+            CrashCheck::Done
+        }
         Err(error) => {
             let action = format!("start the task {} in queue {:?}", entry.task_id(), queue.store.name);
             instance.report_unless(&instance.exiting, Error::call(action, error));
             instance.stopping.wait(FAILURE_PAUSE);
             instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
+            CrashCheck::Done
         }
     }
-    false
 }
 
-/// Hands a suspect back unless it may start now. Returns whether the caller goes on with the entry.
-pub(super) fn take_turn(
+/// Hands a task back if it is a suspect and may not start now.
+pub(super) fn check_suspect(
     instance: &Instance,
     queue: &QueueState,
     fetched: &FetchedEntry,
     limits: RetryLimits,
-) -> bool {
+) -> CrashCheck {
     let counts = fetched.entry().counts();
     let extra_attempts = limits.extra_attempts(&counts);
     let will_run = fetched.cancelled_at().is_none() && (extra_attempts == 0 || limits.is_spared);
     // Under a Go leader, ordinary failures look like crashes.
     if counts.crashes < MIN_CRASHES || instance.go_leader().is_some() {
-        return true;
+        return CrashCheck::Passed;
     }
-    let may_go_on = !will_run || start_suspect(instance, queue, fetched, limits);
+
+    let check = if will_run { start_suspect(instance, queue, fetched, limits) } else { CrashCheck::Passed };
     instance.suspects.note_met();
-    may_go_on
+    check
 }
 
-/// Returns false if it has handed the suspect back, to wait for its turn.
+/// Lets a suspect start and records what its next crash would mean, or hands it back to wait for its turn.
 fn start_suspect(
     instance: &Instance,
     queue: &QueueState,
     fetched: &FetchedEntry,
     limits: RetryLimits,
-) -> bool {
+) -> CrashCheck {
     let counts = fetched.entry().counts();
-    // Without its record it starts as a new suspect, which only delays its end.
-    let record = queue.store.read_crashes(&mut instance.worker_connection(queue), fetched.entry().task_id());
-    let record = record.map_err(|error| instance.report_unless(&instance.exiting, error)).unwrap_or_default();
-    let (gap, record) = (record.gap(instance.pool.target(), &counts, limits), record.with_company(&counts));
+    let stored = queue.store.read_crashes(&mut instance.worker_connection(queue), fetched.entry().task_id());
+    let stored = stored.unwrap_or_else(|error| {
+        instance.report_unless(&instance.exiting, error);
+        // It starts as a new suspect, which only delays its end.
+        CrashRecord::default()
+    });
+    let gap = stored.gap(instance.pool.target(), &counts, limits);
+    let record = stored.with_company(&counts);
+
     match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
         SuspectStart::Alone if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue) => {
             save_crashes(instance, queue, fetched, CrashRecord { shared: counts.crashes, excused: 0 });
@@ -95,7 +114,9 @@ fn start_suspect(
         SuspectStart::Alone => {}
         SuspectStart::InCompany => {
             save_crashes(instance, queue, fetched, record);
-            instance.queues.iter().for_each(|queue| _ = excuse_suspects(instance, queue));
+            for other_queue in &instance.queues {
+                excuse_suspects(instance, other_queue);
+            }
             // The thread that reclaims also excuses this one, after its gap.
             queue.wakeups.wake(Topic::EntriesReturned);
         }
@@ -106,9 +127,10 @@ fn start_suspect(
             }
             save_crashes(instance, queue, fetched, CrashRecord::of_meeting(&counts));
             instance.reassign(queue, fetched.clone(), NextInstance::TakesSuspect(wait));
-            return false;
+            return CrashCheck::Done;
         }
     }
+
     save_host(instance, queue, fetched);
     log::warn!(
         "task {} in queue {:?} starts as a suspect after {} crashes, of which another task may be the cause",
@@ -116,7 +138,7 @@ fn start_suspect(
         queue.store.name,
         counts.crashes,
     );
-    true
+    CrashCheck::Passed
 }
 
 /// Only people read this, so a failure changes nothing for the task.

@@ -350,7 +350,7 @@ impl<'a> Fetcher<'a> {
 
         if count > 0 {
             queue.fetch_sizes().record(count, bytes);
-            let cancelled = read_cancelled_batches(queue, &mut self.connection, &delivery.entries);
+            let cancelled = read_cancelled_ids(queue, &mut self.connection, &delivery.entries);
             uncount_expiring(queue, &mut self.connection, &self.consumer, &delivery.entries);
             self.instance.accept(queue, &self.consumer, delivery, &cancelled);
             self.turns.fetched(index, count);
@@ -400,7 +400,7 @@ impl<'a> Fetcher<'a> {
 
 /// The ids that are cancelled, if any of these entries is a member of a batch. Cancelling a batch leaves its members in
 /// the stream.
-fn read_cancelled_batches(
+fn read_cancelled_ids(
     queue: &QueueState,
     connection: &mut BoundedConnection,
     entries: &[Entry],

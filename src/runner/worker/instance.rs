@@ -239,7 +239,7 @@ impl Instance {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Sends a settlement to the queue's settler, and waits while its channel is full.
+    /// Sends a settlement to the queue's [settler](super::settler::run), and waits while its channel is full.
     ///
     /// If the settler has panicked, the entry stays pending, and another instance runs it again.
     pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {

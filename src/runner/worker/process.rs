@@ -80,7 +80,7 @@ fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, ind
         Verdict::Cancelled => return settle_cancelled(task),
         Verdict::Expired => return settle_expired(task),
         Verdict::Fail(failure) => return settle_failure(task, failure),
-        Verdict::Released => return,
+        Verdict::Done => return,
     };
 
     match execute(&task, &runnable) {

@@ -136,7 +136,7 @@ pub(crate) fn return_withdrawn(
 ) -> Result<(), Error> {
     while let Some((consumer, entries)) = queue.fetched.take_returned() {
         let returned = hand_back(instance, queue, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
-        if let Err(error) = with_consumer(queue, "return entries to", &consumer, returned) {
+        if let Err(error) = consumer_error(queue, "return entries to", &consumer, returned) {
             queue.fetched.return_later(&consumer, entries);
             return Err(error);
         }
@@ -159,7 +159,7 @@ pub(crate) fn return_running(
         let entries = Vec::from_iter(tasks.iter().map(|fetched| fetched.entry().returned()));
         let returned =
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
-        with_consumer(queue, "return entries to", consumer, returned)?;
+        consumer_error(queue, "return entries to", consumer, returned)?;
     }
     Ok(())
 }
@@ -190,10 +190,10 @@ pub(crate) fn return_all(
 
     if let Some(consumer) = consumers.first() {
         let recovered = recover(instance, queue, connection);
-        outcome = outcome.and(with_consumer(queue, "return entries to", consumer, recovered));
+        outcome = outcome.and(consumer_error(queue, "return entries to", consumer, recovered));
 
         let ended = queue.store.end_search(connection, consumer);
-        outcome = outcome.and(with_consumer(queue, "leave", consumer, ended));
+        outcome = outcome.and(consumer_error(queue, "leave", consumer, ended));
     }
     outcome
 }
@@ -207,13 +207,13 @@ pub(crate) fn delete_consumers(
     let mut outcome = Ok(());
     for consumer in consumers {
         let deleted = queue.store.delete_consumer(connection, consumer);
-        outcome = outcome.and(with_consumer(queue, "leave", consumer, deleted));
+        outcome = outcome.and(consumer_error(queue, "leave", consumer, deleted));
     }
     outcome
 }
 
 /// Adds the consumer to an error. If the group does not exist there was nothing to do.
-fn with_consumer(
+fn consumer_error(
     queue: &QueueState,
     action: &str,
     consumer: &str,

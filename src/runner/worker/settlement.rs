@@ -12,7 +12,7 @@ use crate::runner::store::PendingDeadLetter;
 pub(crate) enum Settlement {
     /// The task has started, which counts against its rate.
     Charge(StartedTask),
-    /// A plain task has succeeded: acknowledges the entry and releases the lock.
+    /// A plain task has succeeded, or is another group's: acknowledges the entry and releases the lock.
     Acknowledge(Acknowledgement),
     /// A tracked task has ended: does the same in a script, which also writes what follows from it.
     End(Box<EndedTask>),

@@ -48,7 +48,7 @@ const MAX_GROWING: usize = BATCH;
 const MAX_GROWING_BYTES: usize = 16 << 20;
 
 /// Receives a queue's settlements and writes them to the server, until `exiting` is set.
-pub(crate) fn settle(
+pub(crate) fn run(
     instance: &Instance,
     queue: &QueueState,
     settlements: &Receiver<Settlement>,

@@ -1,5 +1,5 @@
 //! The path that every dispatch takes. A [`Dispatcher`] checks the options and picks the queue, its [`Preparer`] turns each
-//! payload into a message, and the store sends the messages.
+//! payload into a message, and `QueueStore::dispatch` or `dispatch_delayed` sends the messages.
 
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
@@ -205,8 +205,9 @@ impl<'a> Dispatcher<'a> {
     /// The sorted set in which these tasks wait.
     fn delayed_set(&self, store: &QueueStore, registry: &Registry) -> DelayedSet {
         // A coalescing task needs its id, which a Go leader drops, and the clock of its queue's server.
-        let is_plain = self.headers.is_none() && self.message.is_empty() && !self.task.limits().coalesces();
-        if is_plain {
+        let suits_any_leader =
+            self.headers.is_none() && self.message.is_empty() && !self.task.limits().coalesces();
+        if suits_any_leader {
             store.set_for_plain_tasks(registry, self.client.is_main_queue())
         } else if self.is_member && self.headers.is_some() {
             DelayedSet::Workflow

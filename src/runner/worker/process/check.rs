@@ -1,4 +1,4 @@
-//! A worker's first step: deciding whether an entry's task runs. For a plain task, none of the checks calls the server.
+//! A worker's first step: deciding whether an entry's task runs. A plain task's first delivery usually needs no call to the server.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::text::counted;
 use crate::runner::worker::admission::{FAILURE_PAUSE, LimitCheck, check_limits, hand_back_unchecked};
 use crate::runner::worker::confirm::confirm_for_start;
-use crate::runner::worker::crashes::{count_start, limits_of, take_turn};
+use crate::runner::worker::crashes::{CrashCheck, check_suspect, count_start, limits_of};
 use crate::runner::worker::expiry::{Expiry, check_expiry};
 use crate::runner::worker::handler::Handler;
 use crate::runner::worker::held_task::{HeldTask, TaskFailure};
@@ -36,7 +36,7 @@ pub(super) enum Verdict<'a> {
     /// It fails without running.
     Fail(TaskFailure<'a>),
     /// A check has already settled the entry, or found that this instance no longer holds it.
-    Released,
+    Done,
 }
 
 /// The parts of a task that has passed every check.
@@ -93,7 +93,7 @@ pub(super) fn parse_message(entry: &Entry) -> Result<TaskMessage<'_>, String> {
     }
 }
 
-/// Finds the handler and the retry limits for an entry's message.
+/// Finds the handler and the retry limits for an entry's message. Near a crashing task's last attempt, this asks the server.
 pub(super) fn look_up_task<'a>(
     instance: &'a Instance,
     queue: &'a QueueState,
@@ -115,14 +115,17 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     let is_redelivered = task.entry().deliveries > 1;
 
     // A task that may have crashed its earlier instances waits for its turn, so that the next crash has one suspect.
-    if is_redelivered && task.handler.is_some() && !take_turn(instance, queue, fetched, task.retry_limits) {
-        return Verdict::Released;
+    if is_redelivered
+        && task.handler.is_some()
+        && check_suspect(instance, queue, fetched, task.retry_limits) == CrashCheck::Done
+    {
+        return Verdict::Done;
     }
 
     // The fetch has counted every other delivery. These count only now that a worker has taken them.
     let deadline = task.start_deadline();
-    if (is_redelivered || deadline.is_some()) && !count_start(instance, queue, fetched) {
-        return Verdict::Released;
+    if (is_redelivered || deadline.is_some()) && count_start(instance, queue, fetched) == CrashCheck::Done {
+        return Verdict::Done;
     }
 
     if let Some(deadline) = deadline {
@@ -133,13 +136,13 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
             Ok(Expiry::InDoubt) => return Verdict::Fail(expiry_in_doubt(task)),
             Err(error) => {
                 hand_back_unchecked(task, error);
-                return Verdict::Released;
+                return Verdict::Done;
             }
         }
     }
 
     match check_limits(task) {
-        LimitCheck::Released => Verdict::Released,
+        LimitCheck::Done => Verdict::Done,
         LimitCheck::Cancelled => Verdict::Cancelled,
         LimitCheck::Passed | LimitCheck::Failed(_) if task.is_cancelled() => Verdict::Cancelled,
         LimitCheck::Failed(failure) => Verdict::Fail(failure),

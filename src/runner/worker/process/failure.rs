@@ -43,7 +43,7 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
             retry(task, error, NextTry { delay, counts, uses_attempt, was_unreadable });
         }
         Transition::Retry(..) | Transition::DeadLetter => move_to_dead_letters(task, &error),
-        Transition::Acknowledge => end_handled(task, error),
+        Transition::Handled => end_handled(task, error),
         Transition::HandBack(to) => hand_back(task, error, to),
         Transition::Abandon => abandon(&task, error),
     }
