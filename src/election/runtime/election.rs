@@ -578,12 +578,14 @@ impl Election {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
                 log::info!("group {group:?}: {message}");
             }
-            _ if reason.is_failure() => self.handle.log_counted(Topic::DemotionByJob, &message),
             // An outage demotes all shards at once.
-            _ if self.handle.group.is_shard() => self.handle.log_counted(Topic::DemotionOfShard, &message),
+            _ if self.handle.group.is_shard() => {
+                let by_job = reason.is_failure();
+                self.handle.log_counted(Topic::DemotionOfShard { by_job }, &message);
+            }
             _ => {
                 log::warn!("group {group:?}: {message}");
-                // The error that caused it comes next.
+                // An elector logs the cause of each such demotion.
                 self.handle.warnings.reset();
             }
         }

@@ -16,10 +16,11 @@ const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Topic {
     Store(Option<Operation>, ErrorKind),
-    DemotionOfShard,
+    DemotionOfShard {
+        by_job: bool,
+    },
     TokenFarAhead,
     FailedJob(ErrorKind),
-    DemotionByJob,
     /// Leader work waits for `on_promote`.
     WorkHeldUp,
     /// The clean-up of leader work or a guard has outlasted its lease.

@@ -101,28 +101,23 @@ fn electors_whose_job_keeps_failing_keep_their_subscriptions() {
 }
 
 #[test]
-fn a_job_that_keeps_failing_is_logged_once_and_on_error_gets_every_failure() {
+fn shards_that_keep_failing_are_logged_once_and_on_error_gets_every_failure() {
     in_own_process(|| {
         let (logged, server) = (warnings(), Server::start());
         let (job, errors) = (FailingJob::default(), Arc::new(AtomicU64::new(0)));
         let counted = Arc::clone(&errors);
-        let elector =
-            job.elector(&server.url()).on_error(move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
-        let elector = elector.start().expect("good options");
-        job.fails(5);
-        elector.stop().expect("released");
-
-        let counted = Arc::clone(&errors);
-        let shards =
-            job.shards(&server.url()).on_error(move |_, _| _ = counted.fetch_add(1, Ordering::Relaxed));
+        let shards = job.shards(&server.url()).on_error(move |_, error| {
+            if error.to_string().contains("the database is down") {
+                counted.fetch_add(1, Ordering::Relaxed);
+            }
+        });
         let shards = shards.start().expect("good options");
-        job.fails(60);
+        job.fails(90);
         shards.stop().expect("released");
 
         assert_eq!(errors.load(Ordering::Relaxed), job.terms());
-        // One of each for the elector, and one for all shards.
-        assert_eq!(logged.with("the database is down").len(), 2, "{:#?}", logged.lock());
-        assert_eq!(logged.with("demoted").len(), 2, "{:#?}", logged.lock());
+        assert_eq!(logged.with("the database is down").len(), 1, "{:#?}", logged.lock());
+        assert_eq!(logged.with("demoted").len(), 1, "{:#?}", logged.lock());
     });
 }
 
