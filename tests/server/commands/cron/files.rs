@@ -224,3 +224,14 @@ fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
     let [few, many] = [200, 2000].map(memory_kb);
     assert!(many <= 10 * few, "{few} kB, and {many} kB for ten times the jobs");
 }
+
+#[test]
+fn checking_the_commands_leaves_no_process_behind() {
+    let fleet = Fleet::new();
+    fleet.write("crontab", "0 3 29 2 * echo leap day\n");
+    let machine = fleet.cron("first", &[]);
+    machine.prints("scheduling");
+
+    let children = format!("/proc/{0}/task/{0}/children", machine.pid());
+    wait_until(|| fs::read_to_string(&children).expect("the process runs").is_empty());
+}

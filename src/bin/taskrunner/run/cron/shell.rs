@@ -6,15 +6,19 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
-use rustix::process::Pid;
+use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::run::reaper::Reaper;
 
 /// Any other `SHELL` may be a wrapper that ignores `-n`, and runs the line.
 const KNOWN_SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// Together, how long a killed shell may take to end.
+const EXIT_CHECKS: u32 = 1000;
+const EXIT_CHECK_PAUSE: Duration = Duration::from_millis(2);
 
 /// One `/bin/sh` that starts the shells and reports their exit statuses, since any run's end may reap our own children.
 pub(super) struct ShellProbe<'a> {
@@ -74,6 +78,14 @@ impl Drop for ShellProbe<'_> {
     fn drop(&mut self) {
         // It also ends when its socket closes.
         self.reaper.kill_leftovers(self.pid).ok();
+
+        // Otherwise it would stay a zombie until the next run ends. An error means that it has been reaped already.
+        for _ in 0..EXIT_CHECKS {
+            if !matches!(waitpid(Some(self.pid), WaitOptions::NOHANG), Ok(None)) {
+                break;
+            }
+            thread::sleep(EXIT_CHECK_PAUSE);
+        }
     }
 }
 
