@@ -286,7 +286,7 @@ impl<'a> Fetcher<'a> {
         let mut total = 0;
         for (index, delivery) in deliveries {
             total += delivery.entries.len();
-            self.accept(index, count, delivery);
+            self.record_read(index, count, delivery);
         }
         total
     }
@@ -336,7 +336,7 @@ impl<'a> Fetcher<'a> {
     }
 
     /// Records a successful read of up to `asked` entries, and adds them to the pool.
-    fn accept(&mut self, index: usize, asked: u32, delivery: Delivery) {
+    fn record_read(&mut self, index: usize, asked: u32, delivery: Delivery) {
         let FetchSource { queue, retry, read_at, .. } = &mut self.sources[index];
         *read_at = Instant::now();
         retry.succeeded(*read_at);

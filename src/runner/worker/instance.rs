@@ -270,7 +270,8 @@ impl Instance {
         self.settle(queue, Settlement::Reassign(Reassignment { entry, to }));
     }
 
-    /// One of the client's connections, so that many workers delay no heartbeat.
+    /// A connection for a worker's own calls. It counts against the limit for dispatches, so that many workers cannot take the
+    /// connections that heartbeats need.
     pub(super) fn worker_connection(&self, queue: &QueueState) -> BoundedConnection {
         queue.store.client_connection(&self.exiting, self.settings.call_limit, self.settings.max_connections)
     }

@@ -316,6 +316,7 @@ impl Pool {
             cap.add_entries(batch.len());
         }
 
+        // The workers of batches with a lower priority come back for this one.
         let position = state.batches.partition_point(|other| other.priority >= priority);
         for later in state.batches.range(position..) {
             later.is_overtaken.store(true, Ordering::Relaxed);

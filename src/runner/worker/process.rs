@@ -39,6 +39,7 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 /// Processes entries until the pool shrinks or closes.
 fn work(instance: &Instance) {
     let pool = &instance.pool;
+    // `capped` counts this worker against the queue's cap, and `busy` counts it as busy, each until it is dropped.
     while let Some((shared, capped)) = pool.next_batch() {
         let queue = &instance.queues[shared.queue];
         let batch = &shared.batch;
