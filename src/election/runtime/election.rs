@@ -573,7 +573,7 @@ impl Election {
 
     fn log_demotion(&self, token: u64, reason: Reason) {
         let group = self.handle.group.name();
-        let message = format_args!("demoted, token {token}: {reason}");
+        let message = format!("demoted, token {token}: {reason}");
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
                 log::info!("group {group:?}: {message}");
