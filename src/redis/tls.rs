@@ -151,7 +151,8 @@ impl TlsSettings {
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.client {
             Some(client) => {
-                config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(client.certified())))
+                let certified = Arc::unwrap_or_clone(client.certified());
+                config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
             None => config.with_no_client_auth(),
         };
