@@ -30,6 +30,18 @@ impl Fields {
         Some((id, Self { bytes, len }))
     }
 
+    /// Takes one entry off the front of strings in the same layout: its id, and then `len` fields.
+    pub(crate) fn unpack_next<'a>(strings: &mut &'a [u8], len: usize) -> Option<(&'a [u8], Self)> {
+        let id = take_string(strings)?;
+
+        let from_fields = *strings;
+        for _ in 0..len {
+            take_field(strings)?;
+        }
+        let bytes = from_fields[..from_fields.len() - strings.len()].to_vec();
+        Some((id, Self { bytes, len }))
+    }
+
     pub(crate) fn push(&mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         for string in [name.as_ref(), value.as_ref()] {
             self.bytes.extend_from_slice(&string.len().to_ne_bytes());

@@ -66,7 +66,7 @@ pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};
 pub(crate) use fetch::pending::{Claim, ClaimRoom, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS};
 pub(crate) use fetch::sizer::BatchSizer;
-pub(crate) use fetch::{READ_BYTES, ReadRequest, read_new};
+pub(crate) use fetch::read_new::{READ_BYTES, ReadRequest, read_new};
 pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use inspect::snapshot::note_if_idle;

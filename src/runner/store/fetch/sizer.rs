@@ -7,7 +7,7 @@ const REPLY_BYTES: usize = 8 << 20;
 /// server busy.
 ///
 /// It begins with one entry, and never asks for more than twice as many as came last: a few small entries don't show
-/// how large the next ones are. This is only an estimate; [`read_new`](super::read_new) enforces the bound.
+/// how large the next ones are. This is only an estimate; [`read_new`](super::read_new::read_new) enforces the bound.
 #[derive(Clone, Debug)]
 pub(crate) struct BatchSizer {
     next: u32,

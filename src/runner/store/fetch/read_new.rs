@@ -1,0 +1,198 @@
+//! Reading the entries that the group has not yet delivered to anybody.
+//!
+//! A small read is a plain XREADGROUP. A larger one goes through `read_new.lua`, which bounds the bytes of its reply.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value, cmd};
+
+use super::missing_group::check_groups;
+use crate::redis::{CallError, Request};
+use crate::runner::model::{Entry, Fields, millis};
+use crate::runner::settings::MAX_PLAIN_READ;
+use crate::runner::store::reply::{bytes, list, malformed, pairs, text, unexpected, unsigned};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::threads::StopSignal;
+
+const READ_NEW: Script = script!("fetch/read_new");
+/// The script stops after this many bytes.
+pub(crate) const READ_BYTES: usize = 1 << 20;
+
+/// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
+const PLAIN_ENTRY_DEPTH: usize = 3;
+/// The script's reply has the list of all strings as its first element.
+const SCRIPT_STRINGS_DEPTH: usize = 1;
+
+/// Which undelivered entries to read.
+pub(crate) struct ReadRequest<'a> {
+    /// At least one queue. There [may be several](QueueStore::reads_queues_together).
+    pub(crate) queues: &'a [&'a QueueStore],
+    pub(crate) consumer: &'a str,
+    /// The most entries from each queue. A count above [`MAX_PLAIN_READ`] reads only the first queue, and does not wait.
+    pub(crate) count: u32,
+    /// How long to wait for the first entry.
+    pub(crate) block: Option<Duration>,
+}
+
+/// Reads undelivered entries, and returns a list for each queue that it has read, in the order of the request.
+pub(crate) fn read_new(
+    connection: &mut BoundedConnection,
+    request: &ReadRequest<'_>,
+    stopping: &StopSignal,
+) -> Result<Vec<Vec<Entry>>, CallError> {
+    if request.count <= MAX_PLAIN_READ {
+        read_plainly(connection, request, stopping)
+    } else {
+        Ok(vec![read_by_script(connection, request)?])
+    }
+}
+
+/// Reads all queues of the request with one XREADGROUP.
+fn read_plainly(
+    connection: &mut BoundedConnection,
+    request: &ReadRequest<'_>,
+    stopping: &StopSignal,
+) -> Result<Vec<Vec<Entry>>, CallError> {
+    let keys = &request.queues[0].keys;
+    let read = Request::one(&keys.stream, &xreadgroup(request)).pack_lists_at(PLAIN_ENTRY_DEPTH);
+
+    // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
+    // command after later ones from another connection, such as those that return entries.
+    let reply = match request.block {
+        Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read)?,
+        None => connection.request(&read)?,
+    };
+
+    let streams = match reply {
+        // RESP3 has a map of streams, and RESP2 a list of pairs.
+        Value::Map(streams) => Some(streams),
+        Value::Array(streams) => streams.into_iter().map(|stream| pairs(stream)?.pop()).collect(),
+        Value::Nil => Some(Vec::new()),
+        other => return Err(unexpected(&other)),
+    };
+    let streams = streams.ok_or_else(malformed)?;
+
+    check_groups(connection, keys, &streams)?;
+    by_queue(request.queues, streams).ok_or_else(malformed)
+}
+
+fn xreadgroup(request: &ReadRequest<'_>) -> Cmd {
+    let ReadRequest { queues, consumer, count, block } = *request;
+
+    let mut read = cmd("XREADGROUP");
+    read.arg("GROUP").arg(&queues[0].keys.group).arg(consumer).arg("COUNT").arg(count);
+    if let Some(block) = block {
+        read.arg("BLOCK").arg(millis(block));
+    }
+
+    read.arg("STREAMS");
+    for queue in queues {
+        read.arg(&queue.keys.stream);
+    }
+    for _ in queues {
+        read.arg(">");
+    }
+    read
+}
+
+/// Parses each stream's entries, and puts them in the order of `queues`. The reply leaves out the streams that have none.
+fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
+    let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
+    for (stream, entries) in streams {
+        let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
+        all[index] = list(entries)?.into_iter().map(Entry::from_packed_delivery).collect::<Option<_>>()?;
+    }
+    Some(all)
+}
+
+/// Reads the first queue of the request, until it has enough entries or [`READ_BYTES`].
+fn read_by_script(
+    connection: &mut BoundedConnection,
+    request: &ReadRequest<'_>,
+) -> Result<Vec<Entry>, CallError> {
+    let keys = &request.queues[0].keys;
+    let mut eval = READ_NEW.eval(&[&keys.stream]);
+    eval.arg(&keys.group).arg(request.consumer).arg(request.count).arg(READ_BYTES);
+
+    let read = Request::one(&keys.stream, &eval).pack_lists_at(SCRIPT_STRINGS_DEPTH);
+    let reply = connection.request(&read)?;
+    split_into_entries(reply).ok_or_else(malformed)
+}
+
+/// Parses the script's reply: the strings of all entries, and then each entry's number of fields.
+fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
+    let mut values = list(reply)?.into_iter();
+    let strings = bytes(values.next()?)?;
+
+    let mut rest = strings.as_slice();
+    let mut entries = Vec::with_capacity(values.len());
+    for field_count in values {
+        let field_count = usize::try_from(unsigned(&field_count)?).ok()?;
+        let (id, fields) = Fields::unpack_next(&mut rest, field_count)?;
+        entries.push(Entry::first_delivery(id, fields)?);
+    }
+    rest.is_empty().then_some(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::election::RedisStore;
+    use crate::runner::settings::Queue;
+    use crate::server::Server;
+    use crate::server::wait::CAP;
+
+    /// Reads up to `count` entries as a new group. Returns the id and the fields of each.
+    fn read_as(group: &str, url: &str, count: u32) -> Vec<(Arc<str>, Vec<Vec<u8>>)> {
+        let redis = RedisStore::open(url).expect("a good URL");
+        let store = QueueStore::new(redis, group, &Queue::new("tests", "queue")).expect("good names");
+        let mut connection = store.connection(&Arc::default(), CAP);
+        store.create_group(&mut connection).expect("a new group");
+
+        let request = ReadRequest { queues: &[&store], consumer: "worker", count, block: None };
+        let mut found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
+        let strings = |entry: &Entry| {
+            entry.fields.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
+        };
+        found.remove(0).iter().map(|entry| (Arc::clone(&entry.id), strings(entry))).collect()
+    }
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn the_script_reads_the_same_entries_as_a_plain_read() {
+        let server = Server::start();
+        assert_eq!(read_as("early", &server.url(), MAX_PLAIN_READ + 1), []);
+
+        // Entries have one to four fields, whose names and values are empty, repeated or not UTF-8.
+        let fill = "for i = 1, 45 do
+            local fields = {}
+            for j = 1, 2 * (i % 4 + 1) do fields[j] = string.rep('\\255' .. i, (i + j) % 3) end
+            redis.call('XADD', KEYS[1], '0-' .. i, unpack(fields))
+        end";
+        server.command(&["EVAL", fill, "1", "tests:queue"]);
+
+        let plain = read_as("plain", &server.url(), MAX_PLAIN_READ);
+        assert_eq!(plain.len(), 45);
+        for protocol in ["resp2", "resp3"] {
+            let url = format!("{}?protocol={protocol}", server.url());
+            assert_eq!(read_as(protocol, &url, MAX_PLAIN_READ + 1), plain, "{protocol}");
+        }
+    }
+
+    #[test]
+    fn a_reply_whose_counts_do_not_fit_its_strings_is_refused() {
+        let split = |strings: &[&str], field_counts: &[i64]| {
+            let packed = strings.iter().flat_map(|it| [&it.len().to_ne_bytes(), it.as_bytes()].concat());
+            let mut reply = vec![Value::BulkString(packed.collect())];
+            reply.extend(field_counts.iter().copied().map(Value::Int));
+            split_into_entries(Value::Array(reply)).map(|entries| entries.len())
+        };
+        let strings = ["1-0", "payload", "a", "2-0", "payload", "b"];
+        assert_eq!(split(&strings, &[1, 1]), Some(2));
+        for field_counts in [&[1][..], &[1, 2], &[1, 1, 0], &[2, 0], &[1, -1], &[1, i64::MAX]] {
+            assert_eq!(split(&strings, field_counts), None, "{field_counts:?}");
+        }
+    }
+}
