@@ -1,4 +1,6 @@
 //! Dispatching tasks: now, later or in bulk. These are the public methods; all of them lead to the module [`send`].
+//!
+//! Once a task is in its stream, the folder `worker` takes over.
 
 mod builder;
 mod receipt;

@@ -192,7 +192,8 @@ impl<'a> Fetcher<'a> {
         queue.takes_entries()
     }
 
-    /// Blocks on these empty queues until one has an entry, for a limited time.
+    /// Blocks on these empty queues for a limited time, and gives what arrives to the workers. Without any queues, it
+    /// sleeps briefly.
     fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
         let Instance { settings, wake_fetcher, stopping, .. } = self.instance;
         if empty.is_empty() {
@@ -203,7 +204,8 @@ impl<'a> Fetcher<'a> {
         // A queue that is left out may become usable meanwhile.
         let leaves_some_out = empty.len() < self.sources.len();
         let block = if leaves_some_out { settings.block.min(SHORT_BLOCK) } else { settings.block };
-        // The count applies to each queue, so several of them together could exceed the room.
+        // A larger read needs a script, which cannot block. The count applies to each queue, so several of them together
+        // could exceed the room.
         let count = if empty.len() == 1 { count.min(MAX_PLAIN_READ) } else { 1 };
         self.read(empty, count, Some(block));
     }

@@ -345,11 +345,11 @@ impl Pool {
         self.take_waiting(|_| true)
     }
 
-    /// Removes the batches for which `is_taken` is true, so that no worker takes their remaining entries. Returns them.
-    pub(crate) fn take_waiting(&self, is_taken: impl Fn(&SharedBatch) -> bool) -> Vec<Arc<SharedBatch>> {
+    /// Removes the batches for which `should_remove` is true, so that no worker takes their remaining entries. Returns them.
+    pub(crate) fn take_waiting(&self, should_remove: impl Fn(&SharedBatch) -> bool) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
-        let batches = Vec::from_iter(state.batches.iter().filter(|shared| is_taken(shared)).cloned());
-        state.batches.retain(|shared| !is_taken(shared));
+        let batches = Vec::from_iter(state.batches.iter().filter(|shared| should_remove(shared)).cloned());
+        state.batches.retain(|shared| !should_remove(shared));
 
         let mut count = 0;
         for shared in &batches {

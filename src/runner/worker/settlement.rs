@@ -12,7 +12,7 @@ use crate::runner::store::PendingDeadLetter;
 pub(crate) enum Settlement {
     /// The task has started, which counts against its rate.
     Charge(StartedTask),
-    /// A plain task has succeeded, or is another group's: acknowledges the entry and releases the lock.
+    /// An untracked task has succeeded, or is another group's: acknowledges the entry and releases the lock.
     Acknowledge(Acknowledgement),
     /// A tracked task has ended: does the same in a script, which also writes what follows from it.
     End(Box<EndedTask>),
@@ -29,7 +29,7 @@ pub(crate) enum Settlement {
 /// A task with a fast rate limit, which has started without asking the server.
 pub(crate) struct StartedTask(pub(crate) FetchedEntry);
 
-/// A plain task that has succeeded.
+/// An entry that needs only an acknowledgement: its task is not [tracked](EndedTask), or it is meant for another group.
 pub(crate) struct Acknowledgement {
     pub(crate) entry: FetchedEntry,
     pub(crate) lock: Option<UniqueLock>,

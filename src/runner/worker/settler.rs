@@ -5,7 +5,7 @@
 //!
 //! | file | what it sends |
 //! |---|---|
-//! | [`acknowledge`] | the acknowledgement of a plain task, and the deletions and lock releases that are left over |
+//! | [`acknowledge`] | the acknowledgement of an untracked task, and the deletions and lock releases that are left over |
 //! | [`end`] | the end of a tracked task, with all that follows from it |
 //! | [`charge`] | the start of a task with a fast rate limit |
 //! | [`retry`] | the retry of a failed task |

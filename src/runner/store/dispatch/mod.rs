@@ -166,7 +166,7 @@ impl QueueStore {
         }
     }
 
-    /// The call of `plain.lua`.
+    /// The call of `plain.lua`, which chooses ids for plain tasks and adds them. They all have the same headers.
     fn plain_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
         let headers = tasks[0].headers.as_deref().unwrap_or_default();
         let mut eval = DISPATCH_PLAIN.eval(&[&self.keys.stream]);

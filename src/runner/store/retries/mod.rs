@@ -76,8 +76,8 @@ impl QueueStore {
         key_exists(connection, &self.keys.retries())
     }
 
-    /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that had been
-    /// deleted. A lock that cannot be extended is passed to `report`, and fails nothing.
+    /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that somebody had
+    /// deleted from the stream. A lock that cannot be extended is passed to `report`, and fails nothing.
     pub(crate) fn schedule_retries<'a>(
         &self,
         connection: &mut BoundedConnection,

@@ -1,11 +1,11 @@
-//! Acknowledging plain tasks, which is the fast path.
+//! Acknowledging untracked tasks, which is the fast path.
 //!
 //! The same round trip deletes their entries and releases their locks. A deletion or a release that it does not achieve
 //! becomes an operation of its own.
 
 use std::sync::Arc;
 
-use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, finish};
+use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
@@ -33,13 +33,15 @@ impl Operation for Acknowledgement {
         let store = &context.queue.store;
         let ids = items.iter().map(|item| &**item.entry.id());
         let locks = items.iter().filter_map(|item| item.lock.as_ref());
-        let ended = items
+
+        // Another group's task has not ended, so it must stay in the index and in the set of cancelled tasks.
+        let own_entries = items
             .iter()
             .map(|item| item.entry.entry())
             .filter(|entry| !belongs_to_other_group(entry, &store.keys.group, store.options.delete_on_ack));
 
         let Acknowledged { deleted, mut unlocked } = store
-            .acknowledge(context.connection, ids, locks, ended)
+            .acknowledge(context.connection, ids, locks, own_entries)
             .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
 
         match deleted {
@@ -54,7 +56,7 @@ impl Operation for Acknowledgement {
             }
         }
 
-        finish(items);
+        clear_and_end_heartbeats(items);
         Ok(())
     }
 }

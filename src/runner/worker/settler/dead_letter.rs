@@ -1,6 +1,6 @@
 //! Moving tasks that were given up to the dead letters, one in each call.
 
-use super::operation::{CAPACITY, Operation, OperationContext, finish};
+use super::operation::{CAPACITY, Operation, OperationContext, clear_and_end_heartbeats};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::worker::settlement::GivenUpTask;
@@ -27,7 +27,7 @@ impl Operation for GivenUpTask {
                 instance.report_dead_letter(queue, task, &id, &letter.error);
             }
             Ok(None) => {}
-            Err(error) => return context.give_up_if_permanent(items, error),
+            Err(error) => return context.leave_pending_if_permanent(items, error),
         }
 
         // The script has counted the task in its batch's record.
@@ -35,7 +35,7 @@ impl Operation for GivenUpTask {
             instance.note_records(queue);
         }
         context.unreleased.extend(letter.lock.take());
-        finish(items);
+        clear_and_end_heartbeats(items);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Ending tracked tasks. One script acknowledges them and writes what follows, such as results and follow-ups.
 
-use super::operation::{Operation, OperationContext, finish};
+use super::operation::{Operation, OperationContext, clear_and_end_heartbeats};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, UniqueLock};
@@ -39,7 +39,7 @@ impl Operation for EndedTask {
         let needs_memory = false;
         end_runs(context, items.iter(), needs_memory)
             .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
-        finish(items);
+        clear_and_end_heartbeats(items);
         Ok(())
     }
 }
@@ -81,7 +81,7 @@ impl Operation for GrowingTask {
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let needs_memory = true;
         match end_runs(context, items.iter().map(|Self(task)| task), needs_memory) {
-            Ok(()) => finish(items),
+            Ok(()) => clear_and_end_heartbeats(items),
             // A stop cannot wait for memory, and must not cost the tasks an attempt.
             Err(error) if error.is_out_of_memory() && context.instance.stopping.is_set() => {
                 hand_back_all(items, context)?;

@@ -143,7 +143,7 @@ impl<'a> OperationContext<'a> {
             "the server has lost the delivery of {tasks} that ran in queue {name:?}, as in a failover; any that it still has run again"
         );
         self.unreleased.extend(foreign.iter_mut().filter_map(T::take_lock));
-        finish(&mut foreign);
+        clear_and_end_heartbeats(&mut foreign);
     }
 
     /// Charges any uncharged starts, and then sends the items. An item whose charge fails is kept for the next call, or
@@ -180,7 +180,7 @@ impl<'a> OperationContext<'a> {
 
     /// After a permanent error, drops the items and leaves their entries to be reclaimed. Any other error is returned, so
     /// that they are sent again.
-    pub(super) fn give_up_if_permanent<T: Operation>(
+    pub(super) fn leave_pending_if_permanent<T: Operation>(
         &mut self,
         items: &mut Vec<T>,
         error: Error,
@@ -196,14 +196,14 @@ impl<'a> OperationContext<'a> {
         for fetched in items.iter().filter_map(T::entry) {
             self.queue.leave_pending(fetched.id());
         }
-        finish(items);
+        clear_and_end_heartbeats(items);
         self.report(error);
         Ok(())
     }
 }
 
-/// Removes all items, and ends the heartbeats of their entries.
-pub(super) fn finish<T: Operation>(items: &mut Vec<T>) {
+/// Removes all items. Their entries get no more heartbeats, since this instance is done with them.
+pub(super) fn clear_and_end_heartbeats<T: Operation>(items: &mut Vec<T>) {
     for item in items.drain(..) {
         if let Some(fetched) = item.entry() {
             fetched.end_heartbeats();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::operation::{Operation, OperationContext, TURN, finish};
+use super::operation::{Operation, OperationContext, TURN, clear_and_end_heartbeats};
 use crate::clock::Instant;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
@@ -40,6 +40,6 @@ fn send_next_call(items: &mut Vec<Reassignment>, context: &mut OperationContext<
     }
 
     let mut handed_back = Vec::from_iter(items.extract_if(.., |item| shares_call(item)));
-    finish(&mut handed_back);
+    clear_and_end_heartbeats(&mut handed_back);
     Ok(())
 }

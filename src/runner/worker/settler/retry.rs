@@ -1,6 +1,6 @@
 //! Scheduling retries: the entry of a failed task is acknowledged, and the task waits on the server until it is due.
 
-use super::operation::{Operation, OperationContext, finish};
+use super::operation::{Operation, OperationContext, clear_and_end_heartbeats};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{RetryRequest, retries_per_call};
@@ -26,16 +26,17 @@ impl Operation for ScheduledRetry {
             error: &retry.error,
         });
 
-        let report = |error| instance.report_unless(&instance.exiting, error);
-        let deleted = match queue.store.schedule_retries(context.connection, requests, report) {
-            Ok(deleted) => deleted,
-            Err(error) => return context.give_up_if_permanent(items, error),
+        let report_lock_error = |error| instance.report_unless(&instance.exiting, error);
+        let scheduled = queue.store.schedule_retries(context.connection, requests, report_lock_error);
+        let missing_from_stream = match scheduled {
+            Ok(ids) => ids,
+            Err(error) => return context.leave_pending_if_permanent(items, error),
         };
 
-        for id in &deleted {
+        for id in &missing_from_stream {
             instance.report_deleted(queue, id);
         }
-        finish(items);
+        clear_and_end_heartbeats(items);
         Ok(())
     }
 }
