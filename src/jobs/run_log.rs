@@ -75,11 +75,11 @@ pub struct EndedRun<'a> {
 pub(super) struct SharedSession {
     session: Box<dyn RecordSession>,
     timed_out_at: Option<Instant>,
-    outage: Option<Outage>,
+    outage: Option<UnansweredCalls>,
 }
 
 /// The calls in a row that the server has not answered.
-struct Outage {
+struct UnansweredCalls {
     began_at: Instant,
     failures: u32,
     last_error: CallError,
@@ -102,7 +102,7 @@ impl SharedSession {
         let now = Instant::now();
         let (began_at, failures) = before.map_or((now, 0), |outage| (outage.began_at, outage.failures));
         let pause = if now < began_at + SHORT_OUTAGE { SHORT_OUTAGE_PAUSE } else { LONG_OUTAGE_PAUSE };
-        self.outage = Some(Outage {
+        self.outage = Some(UnansweredCalls {
             began_at,
             failures: failures.saturating_add(1),
             last_error: error.clone(),

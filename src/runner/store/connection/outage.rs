@@ -15,14 +15,14 @@ const ERROR_SHARED_FOR: Duration = Duration::from_millis(250);
 
 /// Attempts to connect that have all failed.
 #[derive(Debug)]
-pub(super) struct Outage {
+pub(super) struct FailedConnects {
     began: Instant,
     /// When the last attempt began or failed.
     tried_at: Instant,
     error: CallError,
 }
 
-impl Outage {
+impl FailedConnects {
     /// The outage after another failed attempt.
     pub(super) fn after_failure(before: Option<Self>, error: CallError, now: Instant) -> Self {
         Self { began: before.map_or(now, |outage| outage.began), tried_at: now, error }
@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn only_a_recent_failure_of_a_long_outage_is_shared() {
         let at = Instant::from_millis;
-        let fail = |before, ms| Outage::after_failure(before, CallError::not_sent("refused"), at(ms));
+        let fail = |before, ms| FailedConnects::after_failure(before, CallError::not_sent("refused"), at(ms));
 
         let mut short = fail(Some(fail(None, 1000)), 5900);
         short.permit_attempt(at(5901)).expect("every call tries");

@@ -6,7 +6,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
-use super::outage::Outage;
+use super::outage::FailedConnects;
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
@@ -42,7 +42,7 @@ struct Connections {
     waiting: VecDeque<(Thread, Borrower, u32)>,
     refused_at: Option<Instant>,
     /// Always `None` on a cluster, where other nodes may work.
-    outage: Option<Outage>,
+    outage: Option<FailedConnects>,
     is_stopping: bool,
 }
 
@@ -199,7 +199,7 @@ impl Loan<'_> {
             && !self.connection.is_open()
             && !pool.is_cluster()
         {
-            state.outage = Some(Outage::after_failure(before, error.clone(), Instant::now()));
+            state.outage = Some(FailedConnects::after_failure(before, error.clone(), Instant::now()));
         }
     }
 
