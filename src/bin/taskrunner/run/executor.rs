@@ -82,7 +82,7 @@ impl<'a> Executor<'a> {
         on_end(ending);
 
         if let Ok(record) = record {
-            self.record_end(term, &record, &result);
+            self.try_record_end(term, &record, &result);
         }
         if ending.is_failure() {
             self.notifier.notify(term, &result);
@@ -91,7 +91,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Makes one attempt to record the result of a run that completes no due time.
-    pub(super) fn record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
+    pub(super) fn try_record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
         if term.lease_remaining().is_zero() {
             return;

@@ -208,12 +208,16 @@ impl Keeper<'_> {
         Next::SleepUntil(kill_at)
     }
 
-    /// Notes which processes have ended. Returns whether any are left.
+    /// Notes which processes have ended or were suspended. Returns whether any are left.
+    ///
+    /// It stops the run if a process was suspended for using the terminal.
     fn reap(&mut self) -> io::Result<bool> {
         let was_running = matches!(self.stage, Stage::Running);
         loop {
             let children = processes::reap()?;
-            // After the reap: a shell that has exited has sent its signal before.
+
+            // For a line that ends in `&`, the shell signals us and then waits for that background command. The signal
+            // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
             if self.status.is_none() && self.detach_signal.as_ref().is_some_and(DetachSignal::has_arrived) {
                 self.waiting_shell = Some(self.command);
                 self.command_ended(ExitStatus::default());

@@ -62,12 +62,16 @@ impl ScheduledJob {
             self.planner.promoted();
         }
 
-        let planned = self.read_and_lead();
+        let planned = self.read_and_decide();
         self.check_call(leadership, planned).unwrap_or_else(|| NextStep::Sleep(self.retry_pause()))
     }
 
     /// Like [`plan`](Self::plan), but starts no run that may last beyond the deadline of a stop.
-    pub(super) fn plan_until(&mut self, leadership: &Leadership, deadline: Option<Duration>) -> NextStep {
+    pub(super) fn plan_within_deadline(
+        &mut self,
+        leadership: &Leadership,
+        deadline: Option<Duration>,
+    ) -> NextStep {
         let step = self.plan(leadership);
         let Some(deadline) = deadline else { return step };
         let NextStep::Work(Work::Run(planned)) = step else { return step };
@@ -89,8 +93,11 @@ impl ScheduledJob {
         self.decide(|planner| planner.observe(&Record::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
     }
 
-    fn read_and_lead(&mut self) -> Result<NextStep, Error> {
+    /// Reads the records of the job and of its other names, and lets the planner decide the leader's next step.
+    fn read_and_decide(&mut self) -> Result<NextStep, Error> {
         let status = self.log.status()?;
+
+        // The report about a failing machine quotes the last error of its own runs.
         if let Some(run) = &status.last_run
             && run.token == self.token
             && run.outcome != RunOutcome::Succeeded

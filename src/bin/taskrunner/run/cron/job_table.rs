@@ -66,6 +66,7 @@ struct PollResult {
 }
 
 impl<'a> JobTable<'a> {
+    /// An empty table. It starts no job until a crontab is loaded.
     pub(super) fn new(
         options: &'a CronOptions,
         shards: &'a Shards,
@@ -190,7 +191,7 @@ impl<'a> JobTable<'a> {
 
         let pause = match slot.leadership.clone().filter(Leadership::is_valid) {
             None => job.observe(self.shards.id()),
-            Some(leadership) => match job.plan_until(&leadership, self.finish_by) {
+            Some(leadership) => match job.plan_within_deadline(&leadership, self.finish_by) {
                 NextStep::Work(work) => return self.start_thread(name, slot, leadership, work),
                 NextStep::Sleep(pause) => pause,
                 NextStep::HandOver(hand_over) => {

@@ -173,7 +173,7 @@ mod tests {
         Timetable { schedule, missed, max_late: None, retries: 0, retry_delay: Duration::ZERO }
     }
 
-    /// What a leader that is promoted at 135 s finds.
+    /// What a leader that is promoted at 135 s finds. `stored` has `done_until`, `announced` and `unfinished`, in seconds.
     fn progress(stored: [Option<u64>; 3]) -> Progress {
         let [done_until, announced, unfinished] = stored.map(|it| it.map(time));
         Progress {
@@ -187,6 +187,7 @@ mod tests {
         }
     }
 
+    /// The step at 135 s of a job that is due every ten seconds.
     fn step(missed: Missed, stored: [Option<u64>; 3]) -> DueStep {
         progress(stored).step(&every(10, missed), time(135))
     }

@@ -114,7 +114,7 @@ impl ScheduledJob {
                 Ok(self.planner.ended(ending, result))
             }
             Err(error) => {
-                executor.record_end(term, active.record, &self.planner.refused());
+                executor.try_record_end(term, active.record, &self.planner.refused());
                 Err(error)
             }
         }
@@ -214,14 +214,15 @@ impl ScheduledJob {
     }
 }
 
-/// Records an interrupted run, whose due time stays open. Unless this process is stopping, it then pauses before the repeat.
+/// Tries once to record an interrupted run, whose due time stays open. Unless this process is stopping, it then pauses
+/// before the repeat.
 fn record_interruption(
     active: &ActiveRun<'_>,
     finished: &FinishedRun,
     term: &Term<'_>,
     executor: &Executor<'_>,
 ) -> Result<(), EarlyExit> {
-    executor.record_end(term, active.record, &finished.result);
+    executor.try_record_end(term, active.record, &finished.result);
     if !matches!(finished.ending, Some(Ending::Stopped(_))) {
         executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
     }

@@ -196,7 +196,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Stops the processes that a crontab's shell has left, once the job is needed again.
+    /// Stops the processes that a crontab's shell has left: for the next run, for a handover, or soon after the shell has
+    /// failed. Unlike [`stop`](Self::stop), it may shorten the grace period, so that the next run is not held up.
     fn enforce_background_limit(&mut self) {
         if self.kill_at.is_none()
             && let Some(limit) = self.background_limit()
