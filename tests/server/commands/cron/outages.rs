@@ -123,11 +123,11 @@ fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
 }
 
 #[test]
-fn jobs_that_the_system_refuses_to_start_share_one_warning() {
+fn jobs_that_the_system_refuses_to_start_share_one_warning_and_record_the_reason() {
     let fleet = Fleet::new();
     // With a stack of 8 MiB, a program's environment can have 2 MiB.
     let variables = (0..40).map(|number| format!("VARIABLE_{number}={}\n", "x".repeat(60_000)));
-    let jobs = (0..8).map(|job| format!("@every 1s echo {job}\n"));
+    let jobs = (0..8).map(|job| format!("# taskrunner: name=job-{job}\n@every 1s echo {job}\n"));
     fleet.write("crontab", &String::from_iter(variables.chain(jobs)));
     let script = "ulimit -S -s 8192; exec \"$0\" cron --group shop --commands-differ crontab";
     let mut command = Command::new("sh");
@@ -137,6 +137,11 @@ fn jobs_that_the_system_refuses_to_start_share_one_warning() {
 
     let warnings = wait_for_errors(&machine, "running the command failed", 8);
     assert!(warnings < 4, "{}", machine.printed());
+
+    let interrupted =
+        || fleet.runs("shop/job-0").into_iter().find(|run| run.outcome == RunOutcome::Interrupted);
+    let run = eventually(CAP, || interrupted().ok_or("no interrupted run"));
+    assert_has(&run.detail, &["running the command failed", "Argument list too long"]);
 }
 
 /// Waits until the debug log has an error this often. Returns how many of them are printed at the default level, which on

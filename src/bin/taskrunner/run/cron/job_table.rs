@@ -124,11 +124,11 @@ impl<'a> JobTable<'a> {
                     slot.visit_at = now();
                 }
             }
-            JobEvent::WorkEnded { name, job, start_error } => {
+            JobEvent::WorkEnded { name, job, supervision_error } => {
                 let Some(slot) = self.slots.get_mut(&name) else { return };
                 slot.state = SlotState::Idle(job);
                 slot.visit_at = now();
-                if let Some(error) = start_error {
+                if let Some(error) = supervision_error {
                     slot.back_off(&name, &error);
                 }
 

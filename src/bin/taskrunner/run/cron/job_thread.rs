@@ -24,8 +24,8 @@ pub(super) enum JobEvent {
     WorkEnded {
         name: String,
         job: Box<ScheduledJob>,
-        /// Why the command could not be started, if it was not.
-        start_error: Option<String>,
+        /// Why the command could not be started or cleaned up, if that has failed.
+        supervision_error: Option<String>,
     },
 }
 
@@ -67,11 +67,11 @@ impl JobThread {
         // From here on, the lease can be released.
         drop(self.term);
 
-        let start_error = match performed {
+        let supervision_error = match performed {
             Err(EarlyExit::Error(CliError::Runtime(error))) => Some(error),
             _ => None,
         };
         // The main thread may have stopped listening.
-        self.events.send(JobEvent::WorkEnded { name: self.name, job, start_error }).ok();
+        self.events.send(JobEvent::WorkEnded { name: self.name, job, supervision_error }).ok();
     }
 }

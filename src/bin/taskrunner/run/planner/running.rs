@@ -111,13 +111,16 @@ impl Planner {
         self.term.run.succeeded_at = at;
     }
 
-    /// The system did not let the command run.
-    pub(crate) fn refused(&mut self) -> RunResult {
+    /// Starting or cleaning up the command's processes has failed, as `error` says. The due time stays open, and the
+    /// failure counts against this machine.
+    ///
+    /// A missing or forbidden program does not lead here: it ends the run with 127 or 126.
+    pub(crate) fn supervision_failed(&mut self, error: &str) -> RunResult {
         self.memory.failed_at = self.term.run.started_at.take();
         RunResult {
             due: self.term.run.planned.map(|run| run.due),
             outcome: RunOutcome::Interrupted,
-            detail: "the system refused to run it".to_owned(),
+            detail: error.to_owned(),
             output: String::new(),
         }
     }

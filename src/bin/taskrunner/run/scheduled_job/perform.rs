@@ -95,7 +95,7 @@ impl ScheduledJob {
         }
     }
 
-    /// Runs the command, and lets the planner judge its ending. Fails if the system refuses to run it.
+    /// Runs the command, and lets the planner judge its ending. Fails if its processes cannot be started or cleaned up.
     fn run_command(
         &mut self,
         active: &ActiveRun<'_>,
@@ -114,7 +114,9 @@ impl ScheduledJob {
                 Ok(self.planner.ended(ending, result))
             }
             Err(error) => {
-                executor.try_record_end(term, active.record, &self.planner.refused());
+                if let CliError::Runtime(why) = &error {
+                    executor.try_record_end(term, active.record, &self.planner.supervision_failed(why));
+                }
                 Err(error)
             }
         }
