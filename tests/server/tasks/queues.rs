@@ -47,7 +47,8 @@ fn shares(queues: &Receiver<String>, count: usize) -> [usize; 3] {
 fn full_queues_share_the_workers_by_weight() {
     on_a_server_and_a_cluster(|url| {
         NAMES.iter().for_each(|queue| fill(url, queue, 7000));
-        // The shares are exact only to within a fetch, and a few more on a busy machine.
+        // The shares are exact only to within a fetch. Whenever a busy machine stalls the workers, `Turns::limit_debts`
+        // may forgive a queue one more.
         let (_runner, queues) = start(three_queues(url).batch(100));
         let shares = shares(&queues, 10_000);
         assert!(matches!(shares, [5600..=6400, 2600..=3400, 600..=1400]), "{shares:?}");
