@@ -1,20 +1,32 @@
-//! What taskrunner, the first contender, should reach. Each goal has a function that returns the mark for a row.
+//! What taskrunner, the first contender, should reach. Each goal has a function that returns the mark or the cell for a row.
 
-use crate::report::{mark, median, percentile};
+use crate::report::{Goal, mark, median, percentile, ratio_cell};
 use crate::tables::Results;
 use crate::trial::Figures;
 
 /// Of the best peer's drain rate.
-const LEAST_DRAIN_RATIO: f64 = 0.95;
+const EMPTY_TASKS: Goal = Goal::AtLeast(1.0);
+/// Tasks that wait have an ideal rate, which a peer may reach.
+const WAITING_TASKS: Goal = Goal::AtLeast(0.95);
 /// As a share of the round trip that a row names.
 const MOST_ROUND_TRIP_ERROR: f64 = 0.2;
 
-/// Marks a drain rate that is too far below the best peer's. Slightly longer tasks do not count against a queue.
-pub fn drain(result: &Results) -> String {
-    let [ours, peers @ ..] =
-        medians(result, |it| it.drain_rate * result.scenario.work.map_or(1.0, |_| it.task_ms));
-    let ratio = ours / peers.into_iter().fold(0.0, f64::max);
-    mark(ratio >= LEAST_DRAIN_RATIO, format!("{LEAST_DRAIN_RATIO} of the best peer's rate, not {ratio:.2}"))
+/// The heading of the column with [`drain_ratio`].
+pub const DRAIN_RATIO: &str = "ratio to the best peer";
+
+/// Our drain rate over the best peer's, as the median and the range of the rounds. The trials of one round are seconds
+/// apart, so a drift in the machine's speed affects both. Slightly longer tasks do not count against a queue.
+pub fn drain_ratio(result: &Results) -> String {
+    let are_empty = result.scenario.work.is_none();
+    let speed = |trial: &Figures| if are_empty { trial.drain_rate } else { trial.drain_rate * trial.task_ms };
+
+    let speeds = medians(result, speed);
+    let best_peer =
+        (1..speeds.len()).max_by(|&a, &b| speeds[a].total_cmp(&speeds[b])).expect("there are peers");
+
+    let rounds = result.trials[0].iter().zip(&result.trials[best_peer]);
+    let ratios = Vec::from_iter(rounds.map(|(ours, theirs)| speed(ours) / speed(theirs)));
+    ratio_cell(&ratios, Some(if are_empty { EMPTY_TASKS } else { WAITING_TASKS }))
 }
 
 /// Marks a row in which a peer starts delayed tasks sooner.

@@ -28,6 +28,10 @@ use queues::CONTENDERS;
 use server::Server;
 use trial::{Scenario, Sizes};
 
+/// The machine's speed varies more than the queues differ on empty tasks, so those need more rounds than the other tables.
+const EMPTY_TASK_ROUNDS: usize = 9;
+const OTHER_ROUNDS: usize = 5;
+
 fn main() -> Result<ExitCode> {
     report::refuse_own_arguments();
     let quick = report::is_quick();
@@ -47,7 +51,8 @@ fn main() -> Result<ExitCode> {
     let scenarios = variants.into_iter().flat_map(|(name, padding, link_delay)| {
         [10, 100].map(|workers| Scenario { name, padding, link_delay, workers, work: None })
     });
-    let (rounds, scale) = if quick { (1, 0.1) } else { (5, 1.0) };
+    let rounds = if quick { 1 } else { EMPTY_TASK_ROUNDS };
+    let scale = if quick { 0.1 } else { 1.0 };
     let (mut results, mut sizes) = (Vec::new(), Vec::new());
     for scenario in scenarios {
         eprintln!("sizing: {scenario}");
@@ -69,6 +74,8 @@ fn main() -> Result<ExitCode> {
         order.rotate_left(1);
     }
     tables::print(&results);
+
+    let rounds = rounds.min(OTHER_ROUNDS);
     work::measure(rounds, scale, near)?;
     short::measure(rounds, scale, near)?;
     rate_limit::measure(rounds, near)?;

@@ -1,5 +1,5 @@
 //! The results as Markdown. Every cell is a median over trials, and the best of each row is bold. A missed
-//! goal is marked in the row's label.
+//! goal is marked in its row.
 
 use std::slice;
 
@@ -27,26 +27,34 @@ pub fn print(results: &[Results]) {
     // No worker runs during dispatch, so scenarios that differ only in workers share a row.
     for alike in results.chunk_by(|a, b| a.scenario.name == b.scenario.name) {
         let name = alike[0].scenario.name;
-        rate_row(&format!("{name}, one by one"), &samples(alike, |it| it.single_rate));
-        rate_row(&format!("{name}, in bulk"), &samples(alike, |it| it.bulk_rate));
+        report::row(&format!("{name}, one by one"), rate_cells(&samples(alike, |it| it.single_rate)));
+        report::row(&format!("{name}, in bulk"), rate_cells(&samples(alike, |it| it.bulk_rate)));
     }
     latency_table("pickup, p50 / p99, ms", results, |it| &it.pickup_ms, |_| String::new());
     latency_table("lateness, p50 / p99, ms", results, |it| &it.lateness_ms, goals::lateness);
 }
 
 fn drain_table(results: &[Results]) {
-    header("drain, tasks/s");
+    header_with_ratio("drain, tasks/s");
     for result in results {
-        let mut label = format!("{}{}", result.scenario, goals::drain(result));
+        let mut label = result.scenario.to_string();
         if let Some(named_ms) = result.scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse().ok()) {
             label += &goals::round_trip(result, named_ms);
         }
-        rate_row(&label, &samples(slice::from_ref(result), |it| it.drain_rate));
+
+        let mut cells = rate_cells(&samples(slice::from_ref(result), |it| it.drain_rate));
+        cells.push(goals::drain_ratio(result));
+        report::row(&label, cells);
     }
 }
 
-pub fn header(title: &str) {
+fn header(title: &str) {
     report::header(&[&[title][..], &CONTENDERS.map(|(name, _)| name)].concat());
+}
+
+/// Starts a table whose rows end with [`goals::drain_ratio`].
+pub fn header_with_ratio(title: &str) {
+    report::header(&[&[title][..], &CONTENDERS.map(|(name, _)| name), &[goals::DRAIN_RATIO]].concat());
 }
 
 /// For each contender, one figure of each of its trials.
@@ -55,12 +63,12 @@ fn samples(results: &[Results], figure: impl Fn(&Figures) -> f64) -> Vec<Vec<f64
     (0..CONTENDERS.len()).map(of).collect()
 }
 
-fn rate_row(label: &str, samples: &[Vec<f64>]) {
+fn rate_cells(samples: &[Vec<f64>]) -> Vec<String> {
     let cells = medians(samples, f64::max).into_iter().zip(samples).map(|(cell, rates)| {
         let half_range = (percentile(rates, 100) - percentile(rates, 0)) / 2.0;
         format!("{cell} ±{:.0}%", 100.0 * half_range / median(rates))
     });
-    report::row(label, cells);
+    cells.collect()
 }
 
 fn latency_table(

@@ -45,7 +45,7 @@ pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<()> {
             results.push(result);
         }
     }
-    tables::header("tasks/s (share of the ideal, measured length)");
+    tables::header_with_ratio("tasks/s (share of the ideal, measured length)");
     results.iter().for_each(print_row);
     Ok(())
 }
@@ -61,7 +61,7 @@ fn print_row(result: &Results) {
     let lengths = medians(result, |it| it.task_ms).map(number);
     let cells =
         (0..CONTENDERS.len()).map(|at| format!("{} ({}%, {} ms)", rates[at], shares[at], lengths[at]));
-    report::row(&format!("{}{}", result.scenario, marks(result)), cells);
+    report::row(&format!("{}{}", result.scenario, marks(result)), cells.chain([goals::drain_ratio(result)]));
 }
 
 fn marks(result: &Results) -> String {
@@ -72,7 +72,6 @@ fn marks(result: &Results) -> String {
         goals::round_trip(result, 1.0),
         report::mark(is_comparable, "tasks of the same length in all queues"),
         report::mark(share >= LEAST_SHARE, format!("{LEAST_SHARE} of the ideal rate")),
-        goals::drain(result),
     ]
     .concat()
 }
