@@ -30,16 +30,14 @@ impl Fields {
         Some((id, Self { bytes, len }))
     }
 
-    /// Takes one entry off the front of strings in the same layout: its id, and then `len` fields.
-    pub(crate) fn unpack_next<'a>(strings: &mut &'a [u8], len: usize) -> Option<(&'a [u8], Self)> {
-        let id = take_string(strings)?;
-
-        let from_fields = *strings;
-        for _ in 0..len {
-            take_field(strings)?;
+    /// How many bytes the first entry takes among strings in the same layout, if it has an id and this many fields.
+    pub(crate) fn packed_len(strings: &[u8], field_count: u64) -> Option<usize> {
+        let mut rest = strings;
+        let _id = take_string(&mut rest)?;
+        for _ in 0..field_count {
+            take_field(&mut rest)?;
         }
-        let bytes = from_fields[..from_fields.len() - strings.len()].to_vec();
-        Some((id, Self { bytes, len }))
+        Some(strings.len() - rest.len())
     }
 
     pub(crate) fn push(&mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {

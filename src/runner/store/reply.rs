@@ -145,18 +145,10 @@ impl Entry {
 
     /// The same for an entry that arrives [packed](crate::redis::Request::pack_lists_at).
     pub(super) fn from_packed_delivery(value: Value) -> Option<Self> {
-        let (id, fields) = Fields::unpack(bytes(value)?, valid_id)?;
+        let read_id = |id: &[u8]| str::from_utf8(id).ok().filter(|id| parse_id(id).is_some()).map(Arc::from);
+        let (id, fields) = Fields::unpack(bytes(value)?, read_id)?;
         Some(Self { id, fields, deliveries: 1, has_waited: false })
     }
-
-    /// The same for an entry whose fields are already read.
-    pub(super) fn first_delivery(id: &[u8], fields: Fields) -> Option<Self> {
-        Some(Self { id: valid_id(id)?, fields, deliveries: 1, has_waited: false })
-    }
-}
-
-fn valid_id(id: &[u8]) -> Option<Arc<str>> {
-    str::from_utf8(id).ok().filter(|id| parse_id(id).is_some()).map(Arc::from)
 }
 
 #[cfg(test)]

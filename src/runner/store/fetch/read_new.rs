@@ -122,16 +122,32 @@ fn read_by_script(
 /// Parses the script's reply: the strings of all entries, and then each entry's number of fields.
 fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
     let mut values = list(reply)?.into_iter();
-    let strings = bytes(values.next()?)?;
+    let mut strings = bytes(values.next()?)?;
+    let starts = entry_starts(&strings, values.as_slice())?;
 
-    let mut rest = strings.as_slice();
-    let mut entries = Vec::with_capacity(values.len());
-    for field_count in values {
-        let field_count = usize::try_from(unsigned(&field_count)?).ok()?;
-        let (id, fields) = Fields::unpack_next(&mut rest, field_count)?;
-        entries.push(Entry::first_delivery(id, fields)?);
+    // Cutting from the end frees memory as the entries are copied, so that a reply of large tasks is not held twice.
+    let mut entries = Vec::with_capacity(starts.len());
+    for start in starts.into_iter().rev() {
+        let packed = Value::BulkString(strings.split_off(start));
+        entries.push(Entry::from_packed_delivery(packed)?);
+
+        if strings.capacity() - strings.len() > READ_BYTES {
+            strings.shrink_to_fit();
+        }
     }
-    rest.is_empty().then_some(entries)
+    entries.reverse();
+    Some(entries)
+}
+
+/// Where each entry begins in `strings`. `None` if the entries do not add up to exactly these strings.
+fn entry_starts(strings: &[u8], field_counts: &[Value]) -> Option<Vec<usize>> {
+    let mut starts = Vec::with_capacity(field_counts.len());
+    let mut position = 0;
+    for field_count in field_counts {
+        starts.push(position);
+        position += Fields::packed_len(&strings[position..], unsigned(field_count)?)?;
+    }
+    (position == strings.len()).then_some(starts)
 }
 
 #[cfg(test)]
