@@ -120,6 +120,7 @@ impl Client {
     }
 
     fn dispatch_one<B: Serialize + ?Sized>(&self, task: &AnyTask, payload: &B) -> Result<String, Error> {
+        // There is exactly one result for each payload.
         self.dispatch_all::<B, _>(task, [payload]).swap_remove(0)
     }
 

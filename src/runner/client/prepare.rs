@@ -85,6 +85,7 @@ impl<'a> Preparer<'a> {
             }
         };
 
+        // A lane is one key under one limit.
         let lanes = task.limits().lanes(name, &payload)?;
         let fingerprint = self.fingerprint(&payload);
         Ok(PreparedTask { lanes, fingerprint, ..prepared })
@@ -138,32 +139,36 @@ impl<'a> Preparer<'a> {
         Some(key.fingerprint(self.task.name(), payload))
     }
 
-    /// Prepares a [delayed task](crate::runner::model::DelayedMessage). With `with_lock`, a unique one names its lock. A
-    /// follow-up or a member says which queue it `waits_in`, and always names its lock.
+    /// Prepares a [delayed task](crate::runner::model::DelayedMessage). With `stores_lock`, a unique task's draft includes
+    /// the name and the duration of its lock.
+    ///
+    /// Only a follow-up or a member of a batch has a `holding_queue`, in whose workflow set it waits until it is due. Such
+    /// a task always stores its lock.
     pub(super) fn draft(
         &self,
         payload: &(impl Serialize + ?Sized),
-        with_lock: bool,
-        waits_in: Option<&str>,
+        stores_lock: bool,
+        holding_queue: Option<&str>,
     ) -> Result<DelayedDraft, Error> {
         let name = &**self.task.name();
         let payload = to_json(name, payload)?;
 
-        // A worker would refuse a bad key only once the task is due.
+        // This only checks the task's keys. A worker would refuse a bad one only once the task is due.
         if self.task.limits().coalesces() {
             self.task.limits().lanes(name, &payload)?;
         }
 
-        let lock = if with_lock { self.task.lock(&payload) } else { Ok(None) };
+        let lock = if stores_lock { self.task.lock(&payload) } else { Ok(None) };
         let lock = match lock {
             Ok(lock) => lock,
-            Err(error) if waits_in.is_some() => return Err(error),
+            // The leader relies on the stored lock of a follow-up or a member.
+            Err(error) if holding_queue.is_some() => return Err(error),
             // The leader calls the key's closure again, and reports its failure.
             Err(_) => None,
         };
 
         let optional = self.optional_fields(lock);
-        let queue = self.queue_fields(waits_in);
+        let queue = self.queue_fields(holding_queue);
         let id_suffix = self.random_id_suffix()?;
         Ok(DelayedDraft {
             before_time: format!(r#"{id_suffix}","task":{},"time":"#, json!(name)),
@@ -184,9 +189,9 @@ impl<'a> Preparer<'a> {
     }
 
     /// The value of a delayed task's field `queue`. If it waits in another queue than its own, `target` follows.
-    fn queue_fields(&self, waits_in: Option<&str>) -> String {
+    fn queue_fields(&self, holding_queue: Option<&str>) -> String {
         let own = self.client.queue_name();
-        match waits_in {
+        match holding_queue {
             Some(other) if other != own => format!(r#"{},"target":{}"#, json!(other), json!(own)),
             _ => json!(own).to_string(),
         }

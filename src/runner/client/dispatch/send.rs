@@ -39,7 +39,7 @@ pub(in crate::runner::client) struct Dispatcher<'a> {
     task: &'a AnyTask,
     /// As a JSON object.
     headers: Option<Arc<str>>,
-    /// The tasks join a batch.
+    /// The tasks join a batch, as its *members*.
     is_member: bool,
     message: MessageOptions,
 }
@@ -141,7 +141,7 @@ impl<'a> Dispatcher<'a> {
         if let Backend::Test(queue) = self.client.backend() {
             let preparer = self.preparer();
             let add = |payload: &B| {
-                let draft = preparer.draft(payload, self.is_member, self.waits_in())?;
+                let draft = preparer.draft(payload, self.is_member, self.holding_queue())?;
                 let id = queue.add_delayed(due, &draft);
                 Ok(Dispatched::later(self.queue(), id, &draft))
             };
@@ -171,14 +171,14 @@ impl<'a> Dispatcher<'a> {
         let began = Instant::now();
         let registry = self.client.registry(store, connection, call_limit);
         // A dispatch with an idempotency key may repeat its call, and gets more time for that.
-        let call_limits = if self.message.key.is_some() { 2 } else { 1 };
-        let time_left = (call_limit * call_limits).saturating_sub(began.elapsed());
+        let time_allowed = if self.message.key.is_some() { 2 * call_limit } else { call_limit };
+        let time_left = time_allowed.saturating_sub(began.elapsed());
 
         let is_only_queue = registry.as_ref().is_ok_and(|registry| registry.names().eq([&*store.name]));
-        let with_lock = self.delayed_names_lock(is_only_queue);
-        let waits_in = self.waits_in();
+        let stores_lock = self.should_store_lock(is_only_queue);
+        let holding_queue = self.holding_queue();
         let mut drafts =
-            payloads.map(|payload| preparer.draft(payload.borrow(), with_lock, waits_in)).peekable();
+            payloads.map(|payload| preparer.draft(payload.borrow(), stores_lock, holding_queue)).peekable();
 
         let set = match registry {
             Ok(registry) => self.delayed_set(store, &registry),
@@ -188,16 +188,19 @@ impl<'a> Dispatcher<'a> {
             }
         };
 
-        // A single dispatch shares its call limit with the registration. The time to prepare its payload does not count.
+        // A single dispatch shares its call limit with the registration. The time to prepare its payload does not count:
+        // `drafts` is lazy, and `peek` prepares the draft before the deadline is set.
         if is_single && drafts.peek().is_some() {
             connection.set_deadline(Instant::now() + time_left);
         }
         store.dispatch_delayed(connection, self.client.replicas(), self.task, set, due, drafts)
     }
 
-    /// Whether a delayed unique task names its lock, for a leader that does not know the task. Only in a group with a
-    /// single queue is a key's closure left for the leader to call.
-    fn delayed_names_lock(&self, is_only_queue: bool) -> bool {
+    /// Whether a delayed unique task is stored with the name of its lock, for a leader that does not know the task.
+    ///
+    /// The name is left out only if a closure makes the key, the task is in no batch, and it goes to the client's main
+    /// queue, which is the only one in the group. Then the leader calls the closure.
+    fn should_store_lock(&self, is_only_queue: bool) -> bool {
         let is_left_to_leader = is_only_queue && self.client.is_main_queue() && self.task.has_key_closure();
         self.is_member || !is_left_to_leader
     }
@@ -216,8 +219,8 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// The queue in whose workflow set a delayed member of a batch waits. `None` for other tasks.
-    fn waits_in(&self) -> Option<&str> {
+    /// The queue in whose workflow set a delayed member of a batch waits until it is due. `None` for other tasks.
+    fn holding_queue(&self) -> Option<&str> {
         self.is_member.then(|| self.client.queue_name())
     }
 
@@ -229,7 +232,8 @@ impl<'a> Dispatcher<'a> {
         from: &str,
     ) -> Result<DelayedDraft, Error> {
         self.check_due(DueTime::After(delay))?;
-        self.preparer().draft(payload, true, Some(from))
+        let stores_lock = true;
+        self.preparer().draft(payload, stores_lock, Some(from))
     }
 
     /// Refuses a due time that is too far away.

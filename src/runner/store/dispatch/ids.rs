@@ -27,7 +27,8 @@ pub(crate) struct IdSource {
 }
 
 impl IdSource {
-    /// The first id for a call, if the producer can choose it. It is never ahead of the server's clock.
+    /// The first id for a call, as its ms and its number, if the producer can choose it. It is never ahead of the server's
+    /// clock.
     pub(super) fn choose(&self, seed: u32, now: Instant) -> Option<(u64, u64)> {
         let (micros, read_at) = self.reading?;
         let elapsed = now.saturating_duration_since(read_at);
@@ -35,7 +36,7 @@ impl IdSource {
             return None;
         }
 
-        // The clocks may differ by 1 % in speed.
+        // The clocks may differ by 1 % in speed. The extra µs puts the id after those of the script that gave the reading.
         let elapsed_on_server = elapsed.as_micros() as u64 * 99 / 100;
         Some(id_at(micros + 1 + elapsed_on_server, seed))
     }
@@ -44,8 +45,8 @@ impl IdSource {
         !is_recent(self.scripts_denied_at, now)
     }
 
-    /// Reads the server's time from the first id of a script with this seed. An id from a stream that is ahead of the
-    /// clock does not have it.
+    /// Reads the server's time from the first id of a script with this seed. If the stream is ahead of the clock, it has
+    /// chosen the id itself. Then [`id_at`] does not reproduce the id, and the time is unknown.
     pub(super) fn note(&mut self, id: (u64, u64), seed: u32, now: Instant) {
         let micros = time_of(id).filter(|micros| id_at(*micros, seed) == id);
         self.reading = micros.map(|micros| (micros, now));
@@ -57,6 +58,9 @@ fn is_recent(refused_at: Option<Instant>, now: Instant) -> bool {
 }
 
 /// The first id that `append.lua` gives at this time in Unix µs, as its ms and its number.
+///
+/// The number always has ten digits. The first four grow with the µs, in steps of 9 to fill the range 1000 to 9999. The
+/// seed picks a value within that step, and the last six digits, which leave room for further ids to count on.
 fn id_at(micros: u64, seed: u32) -> (u64, u64) {
     let seed = u64::from(seed);
     (micros / 1000, (1000 + micros % 1000 * 9 + seed % 9) * 1_000_000 + 100_001 + seed % 700_001)

@@ -70,6 +70,7 @@ impl QueueStore {
         let first_id = locked(&self.ids).choose(id_seed(), Instant::now());
         let Some((ms, first_number)) = first_id else { return self.send_plain_by_script(sender, tasks) };
 
+        // This range is endless, so `next` always returns a number.
         let mut numbers = (first_number..).step_by(ID_STEP as usize);
         let mut replies = sender.send(tasks, 1, |tasks| {
             let number = numbers.next().unwrap_or(first_number);
@@ -137,7 +138,8 @@ impl QueueStore {
             let remaining = &tasks[replies.len()..];
             replies.extend(sender.send_repeating(remaining, per_script, has_idempotency_key, script));
 
-            // A script that has used up its budget replies 0 for its last tasks, but never for the first.
+            // `coalesce/dispatch.lua` limits its work per call, and replies 0 for the last tasks if it has skipped them.
+            // Those are sent again. It never skips the first, so the loop ends.
             match replies.iter().position(|reply| matches!(reply, Ok(Value::Int(0)))) {
                 Some(first_skipped) => replies.truncate(first_skipped),
                 None => return replies,
@@ -146,6 +148,7 @@ impl QueueStore {
     }
 
     fn xadd(&self, id: &str, task: &PreparedTask) -> Cmd {
+        // The capacities are estimates: the number of arguments, and their bytes.
         let mut command = Cmd::with_capacity(5, self.keys.stream.len() + task.message.len() + 40);
         command.arg("XADD").arg(&self.keys.stream).arg(id).arg(FIELD).arg(&task.message);
         if let Some(headers) = task.headers.as_deref() {
@@ -157,7 +160,8 @@ impl QueueStore {
     /// The script that adds these tasks. The first task decides which script that is.
     fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
         let first = tasks[0];
-        if !first.lanes.is_empty() {
+        let has_limits = !first.lanes.is_empty();
+        if has_limits {
             self.add_limited(tasks)
         } else if first.is_plain() {
             self.plain_script(tasks, seed)
@@ -183,12 +187,12 @@ impl QueueStore {
         let keys = &self.keys;
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
-        let (idempotency_keys, window) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
+        let (idempotency_keys, window_ms) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
         let all_keys = [&keys.stream].into_iter().chain(&idempotency_keys).chain(&lock_keys);
 
         let headers = tasks[0].headers.as_deref().unwrap_or_default();
         let mut eval = DISPATCH_ONCE.eval(&Vec::from_iter(all_keys.map(String::as_str)));
-        eval.arg(seed).arg(idempotency_keys.len()).arg(window).arg(headers);
+        eval.arg(seed).arg(idempotency_keys.len()).arg(window_ms).arg(headers);
 
         for task in tasks {
             let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));

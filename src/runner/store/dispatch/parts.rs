@@ -154,7 +154,7 @@ impl<'a> PartSender<'a> {
         is_repeatable: impl Fn(T) -> bool,
         mut command: impl FnMut(&[T]) -> Cmd,
     ) -> Vec<Reply> {
-        let end = Instant::now() + 2 * self.connection.call_limit();
+        let deadline = Instant::now() + 2 * self.connection.call_limit();
         let mut replies = self.send(tasks, per_command, &mut command);
 
         let mut backoff = Backoff::default();
@@ -165,11 +165,11 @@ impl<'a> PartSender<'a> {
                 .zip(tasks)
                 .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
                 .unzip();
-            if unknown_tasks.is_empty() || !self.connection.pause_before(pause, end) {
+            if unknown_tasks.is_empty() || !self.connection.pause_before(pause, deadline) {
                 return replies;
             }
 
-            let new_replies = self.connection.until(end, |connection| {
+            let new_replies = self.connection.until(deadline, |connection| {
                 PartSender::new(connection, self.replicas, self.key).send(
                     &unknown_tasks,
                     per_command,
@@ -199,6 +199,7 @@ pub(super) fn error_for_remaining(task: &AnyTask, error: &Error) -> Option<Error
     Some(Error::with(kind, what, error.clone()))
 }
 
+/// Whether the call has failed in such a way that the server may still have executed it.
 pub(super) fn is_unknown(reply: &Reply) -> bool {
     reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown)
 }

@@ -73,6 +73,7 @@ impl QueueStore {
         }
         acknowledged?;
 
+        // Without an XDEL in the pipeline, either the trim was to delete all entries or the queue keeps them.
         let deleted = if sends_xdel {
             Some(next_reply())
         } else if trimmed.as_ref().is_some_and(is_refused) {

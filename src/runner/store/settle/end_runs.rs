@@ -40,7 +40,7 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) is_uncharged: bool,
     /// `None` if this delivery has not started it.
     pub(crate) run: Option<LastRun<'a>>,
-    /// The id of its dead letter. Such a task needs a call of its own.
+    /// The id of its dead letter. The script takes only one such id, so this task must be alone in its call.
     pub(crate) letter: Option<&'a str>,
 }
 
@@ -72,7 +72,8 @@ pub(crate) fn endings_per_call<'a>(
 
     for (entry, ending, effects) in tasks {
         let batch = entry.tag().batch;
-        let is_slow = batch != previous_batch || (entry.permit().is_some() && entry.only_lane().is_none());
+        let has_several_limits = entry.permit().is_some() && entry.only_lane().is_none();
+        let is_slow = batch != previous_batch || has_several_limits;
         previous_batch = batch;
 
         work += if is_slow { SLOW_TASK_WORK } else { 1 };
@@ -111,18 +112,20 @@ impl QueueStore {
         }
 
         // The script reads each consumer's pending entries in ranges, so they must be in the stream's order.
+        // An id is `<ms>-<number>`. Comparing the number's length first sorts it numerically: 9 before 10.
         tasks.sort_by_cached_key(|task| {
             let id = task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number));
             (task.consumer, id)
         });
         let values = self.pack_tasks(&tasks);
-        let letter = tasks.first().and_then(|task| task.letter).unwrap_or_default();
+        // A task with a dead letter is the only task of its call.
+        let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
 
         let dead_keys = keys.dead_keys();
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
-        let own_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
-        let mut eval = self.eval_ending(END_RUNS, &own_keys);
-        eval.arg(values.0).arg(needs_memory).arg(letter);
+        let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
+        let mut eval = self.eval_ending(END_RUNS, &extra_keys);
+        eval.arg(values.0).arg(needs_memory).arg(dead_letter_id);
         for lock in script_locks {
             eval.arg(&lock.name).arg(&lock.value);
         }
@@ -177,13 +180,17 @@ impl QueueStore {
 }
 
 impl EndRequest<'_> {
-    /// Writes this task's values. Its consumer is left out if the task before it has the same.
+    /// Writes this task's values, which the first comment of `end_runs.lua` lists in order. Its consumer is `false` if
+    /// the task before it has the same.
     fn pack(&self, store: &QueueStore, previous_consumer: Option<&str>, values: &mut Packer) {
         let Self { entry, consumer, .. } = *self;
         let new_consumer = (previous_consumer != Some(consumer)).then_some(consumer);
+        // A lane is one key under one limit. If just one has admitted the task, the script may be able to pass the task's
+        // place in it straight to the next in line (`hand_over.lua`).
+        let only_lane = entry.only_lane();
 
         values.text(&*entry.id).text_or_false(new_consumer).number(entry.deliveries);
-        values.text(entry.task_id()).text_or_false(entry.only_lane()).number(self.is_uncharged.into());
+        values.text(entry.task_id()).text_or_false(only_lane).number(self.is_uncharged.into());
         self.pack_effects(store, values);
 
         if store.needs_message(self.ending) {
@@ -211,7 +218,8 @@ impl EndRequest<'_> {
         }
     }
 
-    /// Its attempts and its run, as the record of a finished task has them.
+    /// For the record of a finished task: `<attempts> <ms of its last run> <host>`, or only the earlier attempts if this
+    /// delivery has not started it.
     fn describe_run(&self) -> String {
         match self.run {
             Some(LastRun { began, host }) => {

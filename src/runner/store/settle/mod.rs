@@ -26,16 +26,17 @@ const END_DELAYED: Script = script!("settle/end_delayed");
 const RELEASE_CALL_LIMITS: u32 = 10;
 
 impl QueueStore {
-    /// The command that runs a script which includes `end.lua`. The script's table `queue` comes before its own keys and
-    /// arguments: the keys in the stream's slot, a seed for ids, the group, whether acknowledged entries are deleted, a
-    /// JSON object with the ms for which each task's result is kept (empty if none is), and the
-    /// [retention of finished tasks](Self::finished_retention).
-    pub(crate) fn eval_ending(&self, script: Script, own: &[&str]) -> Cmd {
-        self.eval_ending_by(|keys| script.eval(keys), own)
+    /// The command that runs a script which includes `end.lua`. The caller appends the script's own arguments.
+    ///
+    /// Those and the `extra_keys` come after what makes up the script's table `queue`: the keys in the stream's slot, a
+    /// seed for ids, the group, whether acknowledged entries are deleted, a JSON object with the ms for which each task's
+    /// result is kept (empty if none is), and the [retention of finished tasks](Self::finished_retention).
+    pub(crate) fn eval_ending(&self, script: Script, extra_keys: &[&str]) -> Cmd {
+        self.eval_ending_by(|keys| script.eval(keys), extra_keys)
     }
 
-    /// The same, where `eval` can add a fence.
-    pub(crate) fn eval_ending_by(&self, eval: impl FnOnce(&[&str]) -> Cmd, own: &[&str]) -> Cmd {
+    /// Like [`eval_ending`](Self::eval_ending), but `eval` starts the command from its keys, so it can add a fence.
+    pub(crate) fn eval_ending_by(&self, eval: impl FnOnce(&[&str]) -> Cmd, extra_keys: &[&str]) -> Cmd {
         let keys = &self.keys;
         let limit_keys = keys.limit_keys();
         let [finished, finished_expiries] = keys.finished();
@@ -55,7 +56,7 @@ impl QueueStore {
         ];
         let queue_keys =
             [&keys.stream].into_iter().chain(&limit_keys).chain(&shared_keys).map(String::as_str);
-        let mut command = eval(&Vec::from_iter(queue_keys.chain(own.iter().copied())));
+        let mut command = eval(&Vec::from_iter(queue_keys.chain(extra_keys.iter().copied())));
 
         let results = &self.options.results;
         let results = if results.is_empty() { String::new() } else { json!(results).to_string() };
@@ -77,7 +78,7 @@ impl QueueStore {
         connection.query(&self.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
     }
 
-    /// Whether anything follows from the end of a delayed task.
+    /// Whether the end of this delayed task has to be recorded, for example as a result, in its batch or as a finished task.
     pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
         if self.options.finished.is_some() {
             return true;
@@ -114,9 +115,9 @@ impl QueueStore {
     /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
     pub(crate) fn clean_up_for_client(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         let limit = connection.call_limit();
-        let mut released = Ok(true);
-        while matches!(released, Ok(true)) {
-            released = self.release_ended_locks(connection, limit * RELEASE_CALL_LIMITS);
+        let mut has_more_locks = Ok(true);
+        while matches!(has_more_locks, Ok(true)) {
+            has_more_locks = self.release_ended_locks(connection, limit * RELEASE_CALL_LIMITS);
         }
 
         let warn =
@@ -127,6 +128,8 @@ impl QueueStore {
             warn(error);
         }
 
-        released.map(drop).map_err(|error| error.and("; an instance that serves the queue will try again"))
+        has_more_locks
+            .map(drop)
+            .map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 }

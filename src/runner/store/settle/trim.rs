@@ -47,8 +47,9 @@ impl Trimmer {
         let (_, last_id) = *ids.last()?;
         let (middle_id, _) = ids[ids.len() / 2];
 
-        // The script gets the ids only if it is to delete the rest, each between two spaces.
+        // Deleting the rest in the script pays only if the trim drops most entries, and the last trim predicts that.
         let deletes_rest = self.was_effective.load(Ordering::Relaxed);
+        // The script needs the ids only for that, each between two spaces.
         let id_list = if deletes_rest {
             String::from_iter(ids.iter().flat_map(|(_, id)| [" ", id]).chain([" "]))
         } else {
