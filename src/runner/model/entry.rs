@@ -1,4 +1,7 @@
 //! An entry of a stream, and what its fields say about its task.
+//!
+//! A *lane* is one key under one rate or concurrency limit, see [`LaneList`]. A limited task needs a *permit* from each
+//! of its lanes. With all of them it is *admitted*: it enters the stream, and its field `permit` lists those lanes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +32,7 @@ impl Entry {
         let found = self.fields.get(Self::HEADERS_FIELD);
         let mut headers: BTreeMap<_, _> =
             found.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default();
+        // The tag is our own header, not the user's.
         headers.remove(Tag::HEADER);
         headers
     }
@@ -44,7 +48,7 @@ impl Entry {
         Retried::parse(self.fields.values_from(1, RETRY_FIELD).last()?)
     }
 
-    /// Whether its id has the form of ours, and not that of `XADD *`.
+    /// Whether its id has the form of ours, with a random ten-digit number after the dash. `XADD *` counts from 0.
     pub(crate) fn has_random_id(&self) -> bool {
         self.id.split_once('-').is_some_and(|(_, number)| number.len() >= 10)
     }
@@ -66,6 +70,7 @@ impl Entry {
 
     /// Whether the task ran as an earlier entry. It may have failed, postponed itself, or been requeued.
     pub(crate) fn has_run(&self) -> bool {
+        // A task that was only delayed has a `retry` field too, but without a group.
         self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().is_unstarted
     }
 
@@ -79,6 +84,7 @@ impl Entry {
         self.stored_counts().delivered(self.deliveries)
     }
 
+    /// What had happened to the task before this entry. `counts` is only read directly before a final `retry`.
     fn stored_counts(&self) -> Counts {
         let index = self.fields.len_before(&[COUNTS_FIELD, RETRY_FIELD]);
         Counts::parse(
@@ -95,8 +101,8 @@ impl Entry {
         fields.iter().take(len.unwrap_or(fields.len())).collect()
     }
 
-    /// The field of an admitted task: a line with its entry's id, and its [`LaneList`]. The id makes the field worthless in
-    /// a copy, such as a retry or a requeued dead letter, whichever version has made it.
+    /// The record of an admitted task's permits: a line with its entry's id, and its [`LaneList`]. The id makes the field
+    /// worthless in a copy, such as a retry or a requeued dead letter, whichever version has made it.
     pub(crate) fn permit(&self) -> Option<&[u8]> {
         self.fields.values_from(1, "permit").next()
     }
@@ -109,9 +115,11 @@ impl Entry {
     /// The name of the lane that has admitted this very entry, if there is just one.
     pub(crate) fn only_lane(&self) -> Option<&[u8]> {
         let line = self.admitted_lanes()?.strip_suffix(b"\n").filter(|line| !line.contains(&b'\n'))?;
+        // The line is `<count> <period> <burst> <name>`, and the name may contain spaces.
         line.splitn(4, |byte| *byte == b' ').nth(3)
     }
 
+    /// The lanes in the [`permit`](Self::permit) field, one on each line. `None` if it is missing or names another entry.
     fn admitted_lanes(&self) -> Option<&[u8]> {
         self.permit()?.strip_prefix(self.id.as_bytes())?.strip_prefix(b"\n")
     }

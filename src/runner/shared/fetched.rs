@@ -104,7 +104,7 @@ impl TaskRun {
             || self.timeout.is_none() && self.began.elapsed() > hung_after
     }
 
-    /// Returns whether this is the first call.
+    /// Records the report that the task runs on although it should end. Returns whether this is the first call.
     pub(crate) fn set_reported(&self) -> bool {
         !self.is_reported.swap(true, Ordering::Relaxed)
     }
@@ -139,6 +139,7 @@ impl EntryBatch {
             consumer: Arc::clone(consumer),
             entries: entries.collect(),
             heartbeat_interval: AtomicU64::new(millis(heartbeat_interval).max(1)),
+            // Unconfirmed: this deadline has passed.
             confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
         })
     }
@@ -149,13 +150,15 @@ impl EntryBatch {
         entries: Vec<Entry>,
         heartbeat_interval: Duration,
     ) -> Vec<Arc<Self>> {
-        let (mut rest, mut batches) = (entries.into_iter(), Vec::new());
+        let mut rest = entries.into_iter();
+        let mut batches = Vec::new();
         while rest.len() > 0 {
             let mut bytes = 0;
             let fitting = rest.as_slice().iter().take_while(|entry| {
                 bytes += entry.size();
                 bytes <= BATCH_BYTES
             });
+            // An entry above the limit gets a batch of its own.
             let count = fitting.count().max(1);
             batches.push(Self::new(consumer, rest.by_ref().take(count).collect(), heartbeat_interval));
         }
@@ -210,6 +213,7 @@ impl EntryBatch {
         }
     }
 
+    /// An entry came from another server, and its id means nothing to the present one. It also counts as lost.
     pub(crate) fn set_foreign(&self, index: usize) {
         self.entries[index].is_foreign.store(true, Ordering::Release);
         self.set_lost(index);
@@ -224,6 +228,7 @@ impl EntryBatch {
         self.entries[index].run.get().is_some()
     }
 
+    /// Whether the entry runs here although this instance no longer holds it. One that was lost earlier is just released.
     pub(crate) fn is_lost(&self, index: usize) -> bool {
         self.entries[index].state.load(Ordering::Acquire) == RUNNING_LOST
     }
@@ -253,6 +258,7 @@ impl EntryBatch {
         self.heartbeat_interval.fetch_min(millis(time.max(SHORTEST_HEARTBEAT)), Ordering::AcqRel);
     }
 
+    /// Changes an entry's state if it is `from`. Returns whether it was.
     fn change(&self, index: usize, from: u8, to: u8) -> bool {
         self.entries[index].state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
@@ -312,6 +318,7 @@ impl FetchedEntry {
         self.batch.entries[self.index].state.load(Ordering::Acquire) == RELEASED
     }
 
+    /// Whether its task has started, and the server has not yet charged that start to its rate limit.
     pub(crate) fn is_uncharged(&self) -> bool {
         self.batch.entries[self.index].is_uncharged.load(Ordering::Acquire)
     }
@@ -381,7 +388,8 @@ impl FetchedBatches {
 
     /// Returns the batches that need a heartbeat at `now`, and when the next one is due. The heartbeats count as sent.
     pub(crate) fn due(&self, now: Instant) -> (Vec<DueHeartbeat>, Instant) {
-        let (mut due, mut next) = (Vec::new(), Instant::NEVER);
+        let mut due = Vec::new();
+        let mut next = Instant::NEVER;
         locked(&self.batches).retain_mut(|fetched| {
             let Some(batch) = fetched.batch.upgrade() else { return false };
             let every = Duration::from_millis(batch.heartbeat_interval.load(Ordering::Acquire));

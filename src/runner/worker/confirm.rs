@@ -22,11 +22,13 @@ pub(super) fn confirm(
     let _turn = queue.custody.take_turn(connection)?;
 
     let mut batches = Vec::from_iter(batches.iter().copied().filter(|batch| is_needed(batch)));
+    // A batch may be listed several times. Sorting by address within each consumer makes the duplicates adjacent.
     batches.sort_by_key(|batch| (&batch.consumer, std::ptr::from_ref(*batch)));
     batches.dedup_by_key(|batch| std::ptr::from_ref(*batch));
 
     // The batches of one consumer share their calls.
     for batches in batches.chunk_by(|one, other| one.consumer == other.consumer) {
+        // Its deadline must count from before the heartbeats are sent.
         let confirmation = queue.confirmation(generation);
         let entries = entries_to_confirm(batches, generation);
         send_heartbeats(instance, queue, connection, &batches[0].consumer, &entries)?;
@@ -46,6 +48,8 @@ struct UnconfirmedEntry<'a> {
     is_in_doubt: bool,
 }
 
+/// The entries that need heartbeats. For a batch from another generation also the lost and deleted ones, since they may
+/// still be settled, and their ids may now belong to other tasks.
 fn entries_to_confirm<'a>(batches: &[&'a EntryBatch], generation: Generation) -> Vec<UnconfirmedEntry<'a>> {
     let mut entries = Vec::new();
     for &batch in batches {

@@ -219,7 +219,8 @@ impl<'a> Fetcher<'a> {
         }
 
         queue.is_empty.store(false, Ordering::Relaxed);
-        match reclaimer.claim(&mut self.connection, queue.room_for(count).max(1), false) {
+        let takes_extra = false;
+        match reclaimer.claim(&mut self.connection, queue.room_for(count).max(1), takes_extra) {
             Ok((claimed, _)) => self.turns.fetched(index, claimed),
             Err(error) => self.back_off(index, error),
         }
@@ -251,6 +252,7 @@ impl<'a> Fetcher<'a> {
             if read_at.elapsed() < OVERTAKE_EVERY || queue.has_returned.load(Ordering::Relaxed) {
                 break;
             }
+            // Together, the fetchers ask for one entry for each worker.
             let count = pool.target().div_ceil(settings.fetchers);
             if self.read(&[index], count, None) > 0 {
                 break;
@@ -266,7 +268,8 @@ impl<'a> Fetcher<'a> {
     /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.
     fn read(&mut self, indices: &[usize], count: u32, block: Option<Duration>) -> usize {
         let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
-        // A count of 0 would read all entries.
+        // Several queues are only read with a count of 1, so only a single queue's limits matter. A count of 0 would read
+        // all entries.
         let count = queues[0].room_for(count).min(queues[0].fetch_sizes().next()).max(1);
 
         let deliveries = match self.request_entries(&queues, count, block) {
@@ -344,7 +347,8 @@ impl<'a> Fetcher<'a> {
         retry.succeeded(*read_at);
         queue.has_group.store(true, Ordering::Release);
 
-        // A short read has emptied the queue, and reading again to confirm that would delay the next task.
+        // A short read has emptied the queue, unless the byte limit has ended it. Reading again to confirm that would delay
+        // the next task.
         let count = delivery.entries.len();
         let bytes: usize = delivery.entries.iter().map(Entry::size).sum();
         let is_empty = count < asked as usize && bytes < READ_BYTES;

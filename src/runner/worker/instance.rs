@@ -103,6 +103,7 @@ impl Instance {
     pub(crate) fn stalled_for(&self) -> Duration {
         let ages =
             Vec::from_iter(self.running().filter_map(|(_, fetched)| Some(fetched.run()?.began.elapsed())));
+        // Some worker runs no task.
         if ages.len() < self.pool.threads() {
             return Duration::ZERO;
         }

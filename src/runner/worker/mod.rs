@@ -10,6 +10,9 @@
 //!
 //! Until it is settled, each entry gets a [`heartbeat`]. The instance [`returns`] the entries
 //! that it cannot start soon, and those that a stop interrupts.
+//!
+//! A *lane* is one key under one rate or concurrency limit. A limited task needs a *permit* from each of its lanes to start,
+//! and a lane that has none left holds the task back, outside the stream. `store/limits/mod.rs` has the rules.
 
 mod admission;
 mod cap;

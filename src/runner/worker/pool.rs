@@ -46,7 +46,7 @@ struct PoolState {
     batches: VecDeque<Arc<SharedBatch>>,
     /// How many workers there should be.
     target: u32,
-    /// How many more there should be, to replace workers whose tasks are overdue.
+    /// How many more there should be, to replace workers whose tasks are [overdue](Pool::substitute).
     substitutes: u32,
     /// How many worker threads exist.
     workers: u32,
@@ -119,8 +119,9 @@ impl PoolState {
         self.target.saturating_add(self.substitutes)
     }
 
-    /// Removes the leading batches whose entries are all taken.
-    fn drop_leading_taken(&mut self) {
+    /// Removes batches from the front until one has an entry left. Workers take entries without the lock, so a batch stays
+    /// listed after its last entry is taken.
+    fn pop_exhausted_batches(&mut self) {
         while self.batches.front().is_some_and(|shared| shared.left() == 0) {
             self.batches.pop_front();
         }
@@ -144,7 +145,10 @@ impl Pool {
         self.spawn_missing(state, body)
     }
 
-    /// Adds a substitute for each of the `overdue` workers, but at most doubles the pool.
+    /// Sets the number of extra workers to `overdue`, but at most doubles the pool. If there were more, the surplus ends as
+    /// in [`resize`](Self::resize).
+    ///
+    /// A task is *overdue* if it still runs a while after its timeout or its cancellation, and so blocks its worker.
     pub(crate) fn substitute<B: FnOnce() + Send + 'static>(
         &self,
         overdue: usize,
@@ -207,6 +211,7 @@ impl Pool {
     /// Idle workers minus waiting entries.
     pub(crate) fn idle(&self) -> i64 {
         let state = self.lock();
+        // Surplus workers take no more entries.
         let workers = state.workers.min(state.most_workers());
         let waiting = self.waiting.load(Ordering::SeqCst);
         let busy = self.busy.load(Ordering::SeqCst);
@@ -243,7 +248,7 @@ impl Pool {
         }
     }
 
-    /// Waits until the workers have [finished](Self::finished) this many entries, something else may have made room,
+    /// Waits until the total of [finished](Self::finished) entries reaches `finished`, something else may have made room,
     /// `timeout` passes or `stop` is set.
     pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &StopSignal) {
         self.room_at.store(finished, Ordering::SeqCst);
@@ -415,14 +420,14 @@ impl Pool {
     pub(crate) fn next_batch(&self) -> Option<(Arc<SharedBatch>, Option<CappedWorker>)> {
         let mut state = self.lock();
         loop {
-            state.drop_leading_taken();
+            state.pop_exhausted_batches();
             if state.is_closed || state.workers > state.most_workers() {
                 self.retire_worker(state);
                 return None;
             }
 
             let has_more = state.has_several_entries();
-            // Finished batches would otherwise pile up behind one that has reached its cap.
+            // Exhausted batches would otherwise pile up behind one that has reached its cap.
             if state.batches.front().is_some_and(|shared| shared.cap.is_some()) {
                 state.batches.retain(|shared| shared.left() > 0);
             }
@@ -431,6 +436,7 @@ impl Pool {
                 state = self.sleep(state);
                 continue;
             };
+            // No batch ahead of this one can start now. With the flag still set, `take` would refuse its entries.
             shared.is_overtaken.store(false, Ordering::Relaxed);
             let capped = shared.cap.as_ref().map(WorkerCap::enter);
             if has_more {

@@ -98,7 +98,8 @@ impl QueueState {
         }
     }
 
-    /// What a fetch or heartbeat confirms if it is sent now. Clocks may differ by a few percent.
+    /// What a fetch or heartbeat confirms if it is sent now. It lasts for 90% of the reclaim delay, since clocks may
+    /// differ by a few percent.
     pub(super) fn confirmation(&self, generation: Generation) -> Confirmation {
         Confirmation { generation, deadline: Instant::now() + self.store.options.reclaim_delay / 10 * 9 }
     }
@@ -132,6 +133,7 @@ impl QueueState {
         let was_paused = self.pause.swap(is_paused.into(), Ordering::Relaxed) == u8::from(true);
         if was_paused != is_paused {
             self.log_pause();
+            // A pause makes the reclaimer hand back the waiting entries. After a resume they are claimed first.
             self.has_returned.store(true, Ordering::Relaxed);
             self.wakeups.wake(Topic::EntriesReturned);
         }

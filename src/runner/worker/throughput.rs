@@ -34,7 +34,8 @@ impl Throughput {
         let elapsed = now.saturating_duration_since(self.measured_at);
         let count = finished.saturating_sub(self.finished);
 
-        // A shorter measurement would be a matter of chance. But each worker can have begun only one entry before it.
+        // A shorter measurement would be a matter of chance. But each worker was running at most one entry at the last
+        // measurement, so all the others have both begun and ended since.
         if elapsed < window {
             self.short = self.short.max(count.saturating_sub(workers));
             return;
