@@ -45,6 +45,7 @@ const LOGIN_WAIT: Duration = Duration::from_secs(2);
 /// How long the last leases may take to be released.
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
+/// Runs the crontab until a stop signal arrives. With `--check`, it only checks the file.
 pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let reaper = Arc::new(reaper);
@@ -77,6 +78,7 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
     let (sender, events) = unbounded();
     let log = RunLog::open(&store, group)?;
     let shards = Arc::new(join_group(options.shards(store.clone(), group), sender.clone())?);
+    // Serves until this function returns.
     let _http = match address {
         Some(address) => Some(address.serve_crontab(Arc::clone(&shards), RunLog::open(&store, group)?)?),
         None => None,
@@ -140,6 +142,7 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {
             report(&format!("not reloaded, so the old jobs go on: {error}"));
         }
+        // This error has no message left to report.
         Err(CliError::Status(_)) => {}
     }
 }

@@ -49,6 +49,7 @@ pub(super) struct JobTable<'a> {
     /// Whether this machine is failing or stale, and so takes only the jobs that no other does.
     is_last_resort: bool,
     failures_elsewhere: FailuresElsewhere,
+    /// When to read the crontab's record next, by [`now`]. Zero means at once.
     poll_at: Duration,
     /// `None` while Redis does not answer.
     last_poll: Option<PollResult>,
@@ -111,9 +112,11 @@ impl<'a> JobTable<'a> {
         }
 
         self.visit_due_jobs(room);
+        // The caller only checks for signals and events. The next call goes on with the visits, or finds the pause.
         Duration::ZERO
     }
 
+    /// Takes note of a won lease, or takes a job back from its thread.
     pub(super) fn handle(&mut self, event: JobEvent) {
         match event {
             JobEvent::Promoted { name, leadership } => {
@@ -160,6 +163,7 @@ impl<'a> JobTable<'a> {
                 break;
             }
 
+            // Taken out of the map, since `visit` borrows the whole table.
             let mut slot = self.slots.remove(&name).expect("it was just listed");
             self.visit(&name, &mut slot);
             match &slot.state {
@@ -198,6 +202,8 @@ impl<'a> JobTable<'a> {
                     if self.can_hand_over(&hand_over) {
                         leadership.step_down();
                     }
+                    // This does not spin: the planner asks for a hand-over only once for each failure. The next visit
+                    // follows the job as a standby or, if this machine has kept it, plans its next run.
                     Duration::ZERO
                 }
             },
@@ -206,7 +212,8 @@ impl<'a> JobTable<'a> {
         slot.visit_at = now().saturating_add(pause);
     }
 
-    /// A machine that steps down stays out for `--wait`. If it is alone, it must be back in time for the next run.
+    /// A machine that steps down stays out for `--wait`. In case it is alone, that may take at most a quarter of the time
+    /// until the next run. A retry is handed over however soon it is due, if there is another machine.
     fn can_hand_over(&self, hand_over: &HandOver) -> bool {
         let is_back_in_time = hand_over.next_run_in / 4 >= self.options.lease.wait;
         is_back_in_time || hand_over.is_retry && self.shards.status().members > 1
@@ -253,6 +260,7 @@ impl<'a> JobTable<'a> {
 
     /// How to start and stop a line's command.
     fn invocation(&self, line: &CronJob) -> Invocation {
+        // `None` removes a variable from the command's environment.
         let credentials = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
         let variables = line.env().map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
         let invocation = Invocation {
@@ -265,6 +273,7 @@ impl<'a> JobTable<'a> {
             finish_by: self.finish_by,
             grace: self.options.grace,
             linger: self.options.linger.unwrap_or(SHORT_LINGER),
+            // Without `--linger`, background processes may run until the job is due again.
             background: self.options.linger.is_none().then(Arc::default),
             detaches_last_command: line.detaches_last_command(),
             ttl: self.options.lease.ttl,

@@ -15,7 +15,7 @@ pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
     Sleep(Duration),
     Work(Work),
-    /// A run has failed here, so another machine should take over.
+    /// A run has failed here, so another machine should take over. The planner says so only once for each failure.
     HandOver(HandOver),
 }
 
@@ -28,6 +28,7 @@ pub(crate) enum Work {
 }
 
 pub(crate) struct HandOver {
+    /// Limits how long this machine may stay out of the election. If a run is due already, this is the schedule's interval.
     pub(crate) next_run_in: Duration,
     /// Whether that next run retries the failed one.
     pub(crate) is_retry: bool,
@@ -83,10 +84,11 @@ impl Planner {
         let (name, _) = later.max_by_key(|(_, alias)| alias.recency())?;
         effects.writes.push(Write::Adopt(name.clone()));
         effects.messages.push(format!("continuing the history of {name}"));
+        // The next decision needs the adopted record.
         Some(NextStep::Sleep(Duration::ZERO))
     }
 
-    /// Runs, skips or awaits the next due time. An operator's request starts a run when there is nothing else to do.
+    /// Decides whether to run, skip or await the next due time. With nothing else to do, it grants a requested run.
     fn follow_schedule(&mut self, record: &Record, effects: &mut Effects) -> NextStep {
         let progress = self.restore_progress(record, effects);
         if !self.term.is_declared {
@@ -130,7 +132,7 @@ impl Planner {
         }
     }
 
-    /// Starts the run of a due time, unless its retry has to wait or another machine should try it.
+    /// Decides whether a due time runs here now, waits for its retry, or goes to another machine after a failure here.
     fn attempt(
         &mut self,
         record: &Record,
@@ -141,9 +143,10 @@ impl Planner {
         let timetable = &self.definition.timetable;
         let failed_run = record.last_run.filter(|run| run.due == Some(due) && run.has_failed());
         let failed_at = failed_run.and_then(|run| run.ended_at);
-        // An operator's request starts a pending retry at once.
         let retry_at = failed_at
+            // If the clock of Redis was set back, the failure can be in the future. It then counts as having just happened.
             .map(|at| at.min(record.now) + timetable.retry_delay)
+            // An operator's request starts a pending retry at once.
             .filter(|at| *at > record.now && !record.is_run_requested);
 
         let next_due = Some(retry_at.unwrap_or(due));
@@ -154,6 +157,7 @@ impl Planner {
         if mem::take(&mut self.term.has_failed) {
             let next_run_in = match retry_at {
                 Some(_) => time_until(retry_at, record.now),
+                // The job may be behind its schedule. Counting from now could leave another machine no time to take over.
                 None => time_until(timetable.schedule.next_after(due), due),
             };
             return NextStep::HandOver(HandOver { next_run_in, is_retry: failed_at.is_some() });
@@ -198,9 +202,9 @@ impl Planner {
         NextStep::Work(Work::Notify(result))
     }
 
-    /// Announces the next due time and sleeps until then, or hands the job over if its last run has failed here.
+    /// Announces the next due time. The next step is to sleep until just after it, or to hand over after a failure here.
     fn wait(&mut self, record: &Record, done_until: SystemTime, effects: &mut Effects) -> NextStep {
-        // A stored time can be more precise than a schedule.
+        // `done_until` goes back only if the clock has. Less than a tick is rounding: a stored time can be more precise.
         if record.last_due >= Some(done_until + TICK) {
             effects.messages.push(
                 "the clock of Redis was set far back, so the schedule starts again from now".to_owned(),

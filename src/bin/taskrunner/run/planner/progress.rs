@@ -88,6 +88,7 @@ impl Progress {
     pub(super) fn is_ahead_of(&self, record: &Record) -> bool {
         // A time in the future means that the clock was set back.
         let known: Option<SystemTime> = self.done_until.filter(|at| *at <= record.now);
+        // A difference of less than a tick is only rounding.
         record.last_due.is_some_and(|stored| known >= Some(stored + TICK))
     }
 
@@ -109,15 +110,18 @@ impl Progress {
 
         // An interrupted run is repeated under every policy.
         if let Some(due) = unfinished {
-            // With `--missed once`, the repeat also covers the times missed since.
+            // Plan from just before `due`. With `--missed once`, the repeat also covers the times missed since.
             let (planned, covered) = schedule.plan(due - TICK, idle_since, self.now);
             return DueStep::Run { due, done_until: if planned == Some(due) { covered } else { due } };
         }
 
         let (due, done_until) = schedule.plan(from, idle_since, self.now);
+        // A requested run makes up for the due times before it, unless each must have its own run.
         let covered_until = self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All);
+        // `--max-late` applies only to missed due times, which are those up to `idle_since`.
         let too_late_until =
             timetable.max_late.and_then(|limit| self.now.checked_sub(limit)).map(|at| at.min(idle_since));
+        // Whatever the plan has passed over gets no run.
         let missed_until = due.map_or(done_until, |due| due - TICK);
         let skip = skip_until(covered_until, SkipReason::Covered)
             .or_else(|| skip_until(too_late_until, SkipReason::TooLate))
@@ -134,6 +138,7 @@ impl Progress {
     fn catch_up_from(&self, done_until: SystemTime, schedule: &Schedule) -> SystemTime {
         match self.announced {
             Some(announced) if schedule.next_after(done_until).is_some_and(|next| next < announced) => {
+                // The announced time itself still counts, and so does every due time after now.
                 done_until.max(self.now.min(announced - TICK))
             }
             _ => done_until,
@@ -142,6 +147,7 @@ impl Progress {
 
     /// Skips the due times from `first` to `until`. `None` if there are none, or if `until` is in the future.
     fn skip(&self, first: SystemTime, until: SystemTime, reason: SkipReason) -> Option<DueStep> {
+        // Round down to the resolution of due times.
         let below_tick = until.duration_since(UNIX_EPOCH).ok()?.subsec_nanos() % TICK.subsec_nanos();
         let done_until = until - Duration::from_nanos(below_tick.into());
         (until <= self.now && first <= done_until).then_some(DueStep::Skip { first, done_until, reason })

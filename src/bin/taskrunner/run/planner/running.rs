@@ -17,7 +17,9 @@ pub(super) const MAX_ABANDONED: usize = 5;
 const MAX_KILLED_KEEPERS: u32 = 3;
 /// A run hangs once it has taken this many times as long as the longest success in the history.
 const HUNG_FACTOR: u32 = 3;
+/// No shorter run counts as hung.
 const HUNG_AT_LEAST: Duration = Duration::from_secs(10 * 60);
+/// The limit if the history has no success.
 const HUNG_WITHOUT_SUCCESS: Duration = Duration::from_secs(60 * 60);
 /// The shortest time between two messages about a hung run.
 const REMINDER_PAUSE: Duration = Duration::from_secs(60);
@@ -70,7 +72,7 @@ impl Planner {
         expected.max(guess)
     }
 
-    /// The start of a run is recorded.
+    /// The start of a run is recorded. Decides whether its command has to run. `planned` is `None` for a requested run.
     pub(crate) fn started(&mut self, planned: Option<DueRun>, at: SystemTime) -> Start {
         let due = planned.map(|run| run.due);
         if let Some(known) = &mut self.memory.progress {
@@ -97,7 +99,8 @@ impl Planner {
             return Decision { next: self.report_hang(record, &mut effects), effects };
         }
 
-        // The run must not be repeated, even if this machine dies before its background processes end.
+        // The shell has succeeded, so the run must not be repeated, even if this machine dies before its
+        // background processes end.
         if let Some(run) = self.term.run.planned
             && record.last_due < Some(run.due)
         {
@@ -128,6 +131,7 @@ impl Planner {
     /// The command has ended. Decides whether its due time is done, and whether to notify.
     pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
         let run = std::mem::take(&mut self.term.run);
+        // See `shell_succeeded`. If this is `None`, the leader counts as free from its next decision.
         self.term.idle_since = run.succeeded_at;
         self.term.has_failed = ending.may_succeed_elsewhere();
         self.remember_ending(ending, run.started_at);
@@ -179,6 +183,7 @@ impl Planner {
         Some(FinishedRun { ending: None, message: None, ..earlier })
     }
 
+    /// The failure to record instead of a run, if the due time has lost its machine [`MAX_ABANDONED`] times.
     fn give_up_if_hopeless(&self, run: DueRun) -> Option<FinishedRun> {
         if !run.is_hopeless {
             return None;
@@ -208,6 +213,7 @@ impl Planner {
             return None;
         }
 
+        // Each report needs a due time that has passed since the previous report, or since the start.
         let next_due =
             self.definition.timetable.schedule.next_after(watch.reported_at.unwrap_or(run.started_at));
         let blocked = rfc3339(next_due.filter(|due| *due <= record.now)?);
