@@ -144,7 +144,7 @@ impl Planner {
         let failed_run = record.last_run.filter(|run| run.due == Some(due) && run.has_failed());
         let failed_at = failed_run.and_then(|run| run.ended_at);
         let retry_at = failed_at
-            // If the clock of Redis was set back, the failure can be in the future. It then counts as having just happened.
+            // If the clock of Redis was set back, the failure can be in the future. Until then it counts as happening now.
             .map(|at| at.min(record.now) + timetable.retry_delay)
             // An operator's request starts a pending retry at once.
             .filter(|at| *at > record.now && !record.is_run_requested);
