@@ -95,6 +95,7 @@ impl Operation for GrowingTask {
     }
 }
 
+/// Hands back tasks whose effects a full server refuses during a stop. They have already run, but will run again.
 fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> Result<(), Error> {
     let reassignment = |GrowingTask(task): &GrowingTask| Reassignment {
         entry: task.entry.clone(),
@@ -102,6 +103,7 @@ fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> R
     };
     let mut remaining = Vec::from_iter(tasks.iter().map(reassignment));
 
+    // `send` returns after one `TURN`, and leaves the entries that it has not yet handed back in `remaining`.
     while !remaining.is_empty() {
         Reassignment::send(&mut remaining, context)?;
     }
