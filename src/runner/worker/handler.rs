@@ -17,7 +17,7 @@ use crate::runner::shared::timings::RunTimes;
 pub(crate) struct Handler {
     pub(crate) task: AnyTask,
     run: Box<RunTask>,
-    /// For a test client, which has its own middleware.
+    /// The user's code without middleware, for a test client, which has its own.
     pub(crate) bare: Arc<BareHandler>,
     /// Tries to read a payload as the type that the task takes.
     read: fn(&RawValue) -> Result<(), serde_json::Error>,
@@ -34,13 +34,14 @@ type RunTask = dyn Fn(&Hooks, &Context, &RawValue) -> Result<(), RunError> + Sen
 /// Why a run did not succeed.
 #[derive(Debug)]
 pub(crate) enum RunError {
-    /// The payload cannot be read as the type that the task takes. Trying again does not help.
+    /// The payload cannot be read as the type that the task takes. Another version of the program may read it.
     Payload(serde_json::Error),
     Failed(TextError, NextAttempt),
     Panicked(TextError, NextAttempt),
 }
 
 impl Handler {
+    /// Wraps the user's code in closures that take the payload as JSON, so that all tasks have the same type of handler.
     pub(crate) fn new<P, E>(
         task: Task<P>,
         run: impl Fn(&Context, P) -> Result<(), E> + Send + Sync + 'static,
@@ -51,17 +52,18 @@ impl Handler {
     {
         let user_code = Arc::new(run);
 
-        let shared = Arc::clone(&user_code);
+        let bare_code = Arc::clone(&user_code);
         let bare = move |context: &Context, json: &RawValue| -> TaskResult {
             let payload = serde_json::from_str(json.get()).map_err(Retry::never)?;
-            shared(context, payload).map_err(Into::into)
+            bare_code(context, payload).map_err(Into::into)
         };
 
         let run = move |hooks: &Hooks, context: &Context, json: &RawValue| {
-            // This is outside the middleware, which could otherwise discard a task that another version can read.
+            // The payload is read outside the middleware, which could otherwise discard a task that another version of the
+            // program can read.
             let payload = serde_json::from_str(json.get()).map_err(RunError::Payload)?;
 
-            // The middleware sees a panic as an error.
+            // The middleware sees a panic as an ordinary error, so only this flag tells the two apart afterwards.
             let mut has_panicked = false;
             let result = hooks.run(context, json.get(), || {
                 let result = caught(|| user_code(context, payload).map_err(Into::into));
@@ -69,8 +71,8 @@ impl Handler {
                 result
             });
 
-            let failure = if has_panicked { RunError::Panicked } else { RunError::Failed };
-            result.map_err(|error| failure(TextError::new(&*error), NextAttempt::of(&*error)))
+            let run_error = if has_panicked { RunError::Panicked } else { RunError::Failed };
+            result.map_err(|error| run_error(TextError::new(&*error), NextAttempt::of(&*error)))
         };
 
         let read = |payload: &RawValue| serde_json::from_str::<P>(payload.get()).map(drop);
@@ -81,13 +83,14 @@ impl Handler {
             read,
             times: RunTimes::default(),
             metrics: TaskMetricsByQueue::default(),
+            // The builder sets this when the task runner starts.
             queue: Arc::default(),
             other_queue_warning: Once::new(),
             missing_limits_warning: Once::new(),
         }
     }
 
-    /// Whether the task can read this payload.
+    /// Fails if the task cannot read this payload.
     pub(crate) fn check_payload(&self, payload: &RawValue) -> Result<(), serde_json::Error> {
         (self.read)(payload)
     }

@@ -65,14 +65,15 @@ impl HeldTask<'_> {
         self.message.ok()?.lock()
     }
 
-    /// How long its result is kept, or 0 if it is not.
+    /// How long its result is kept, in ms, or 0 if it is not.
     pub(super) fn result_ms(&self) -> u64 {
         self.handler.map_or(0, |handler| handler.task.result_ms())
     }
 
     /// Whether a retry would wait in the set of retries. Otherwise the failed entry stays pending until it is reclaimed.
     ///
-    /// A Go leader does not move retries back to the stream, and Go instances can take over only pending entries.
+    /// Storing a retry takes a script that copies the entry's fields. It also takes a leader that moves retries back to the
+    /// stream, which one of the Go TaskRunner does not; Go instances can take over only pending entries.
     pub(super) fn stores_retry(&self) -> bool {
         fits_script(self.entry()) && self.instance.go_leader().is_none()
     }

@@ -25,7 +25,7 @@ pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), 
     instance.pool.resize(workers, || worker(instance))
 }
 
-/// Starts a substitute for each worker whose task is overdue.
+/// Starts a substitute for each worker whose task is overdue: it runs on after its timeout or its cancellation.
 pub(crate) fn substitute_workers(instance: &Arc<Instance>, overdue: usize) -> Result<(), Error> {
     instance.pool.substitute(overdue, || worker(instance))
 }
@@ -39,12 +39,13 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 /// Processes entries until the pool shrinks or closes.
 fn work(instance: &Instance) {
     let pool = &instance.pool;
-    // `capped` counts this worker against the queue's cap, and `busy` counts it as busy, each until it is dropped.
-    while let Some((shared, capped)) = pool.next_batch() {
-        let queue = &instance.queues[shared.queue];
-        let batch = &shared.batch;
+    // Until it is dropped, `capped` counts this worker against the queue's cap on workers, if there is one. `busy` is a
+    // similar guard for the pool's count of busy workers.
+    while let Some((shared_batch, capped)) = pool.next_batch() {
+        let queue = &instance.queues[shared_batch.queue];
+        let batch = &shared_batch.batch;
 
-        while let Some((index, busy)) = pool.take(&shared) {
+        while let Some((index, busy)) = pool.take(&shared_batch) {
             // The handler catches the user's panics, so this one is ours. The entry stays pending.
             if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
                 let entry = batch.entry(index);
@@ -53,7 +54,7 @@ fn work(instance: &Instance) {
                 instance.report_worker_panic(&full_id(queue, entry), &panic);
             }
 
-            // Dropping this makes room under the queue's cap, so it comes before the wake-up.
+            // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
             drop(busy);
             if capped.is_some() {
                 instance.wake_fetcher.wake();

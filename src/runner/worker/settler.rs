@@ -86,7 +86,9 @@ struct Settler {
 }
 
 impl Settler {
-    /// The queues, in the order in which they are sent. Endings precede starts, since a task's end also charges its start.
+    /// The queues, in the order in which they are sent.
+    ///
+    /// Endings precede starts, since a task's end also charges its start to its rate limit, which can save that call.
     fn queues(&mut self) -> [&mut dyn AnyOperationQueue; 9] {
         [
             &mut self.acknowledgements,
@@ -105,6 +107,7 @@ impl Settler {
     fn receive(&mut self, instance: &Instance, settlements: &Receiver<Settlement>) -> bool {
         let pause = self.time_until_next_call(Instant::now());
         if !pause.is_zero() {
+            // Without room, new settlements stay in the channel, and the workers wait once that is full.
             let never = crossbeam_channel::never();
             let incoming = if self.room() > 0 { settlements } else { &never };
             select! {
@@ -125,10 +128,10 @@ impl Settler {
 
     /// How long until any queue can send. `Duration::MAX` if all are empty.
     fn time_until_next_call(&mut self, now: Instant) -> Duration {
-        self.queues().iter().filter_map(|queue| queue.pause(now)).min().unwrap_or(Duration::MAX)
+        self.queues().iter().filter_map(|queue| queue.remaining_pause(now)).min().unwrap_or(Duration::MAX)
     }
 
-    /// How many more settlements to receive. The others stay in the channel.
+    /// How many more settlements to receive. They may all be of one kind, so the fullest queue decides.
     fn room(&mut self) -> usize {
         self.queues().iter().map(|queue| queue.room()).min().unwrap_or(0)
     }
@@ -158,10 +161,13 @@ impl Settler {
     fn send_all(&mut self, context: &mut OperationContext<'_>) {
         context.is_flushing = !self.flushes.is_empty();
 
+        // This uses an index, since an iterator would borrow `self` for the whole loop.
         for index in 0..self.queues().len() {
+            // A turn may block on the server, so the count must be current before it.
             self.publish_unsettled(context.queue);
             self.queues()[index].send(context);
 
+            // What the turn has left undone becomes operations of its own.
             for id in context.undeleted.drain(..) {
                 self.deletions.push(id);
             }
@@ -174,11 +180,11 @@ impl Settler {
 
     /// Lets the other threads see how many entries wait here.
     fn publish_unsettled(&mut self, state: &QueueState) {
-        let unsettled = self.queues().iter().map(|queue| queue.entries()).sum();
+        let unsettled = self.queues().iter().map(|queue| queue.pending_entries()).sum();
         state.unsettled.store(unsettled, Ordering::Relaxed);
     }
 
-    /// While the server refuses growing tasks, ends the cancelled ones. Without their effects they need no memory.
+    /// While the server refuses [`GrowingTask`]s, ends the cancelled ones. Without their effects they need no memory.
     fn end_cancelled_growing(&mut self) {
         let Some(refused) = self.growing.refused() else { return };
 
@@ -192,7 +198,7 @@ impl Settler {
         }
     }
 
-    /// Whether the server has refused so many growing tasks that fetching must pause.
+    /// Whether the server has refused so many [`GrowingTask`]s that fetching must pause.
     fn has_too_many_growing(&mut self) -> bool {
         let Some(refused) = self.growing.refused() else { return false };
 
@@ -209,7 +215,8 @@ impl Settler {
             return;
         }
 
-        report_left_in_stream(context, self.deletions.clear());
+        let undeleted_count = self.deletions.clear();
+        report_left_in_stream(context, undeleted_count);
         finish_at_stop(context.instance, context.queue, context.connection);
 
         for done in self.flushes.drain(..) {

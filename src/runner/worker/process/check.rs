@@ -71,7 +71,9 @@ pub(super) fn check_delivery(
     }
 }
 
-/// Asks the server about a batch whose confirmation is out of date. Returns false if that call fails.
+/// Asks the server which of a batch's entries this instance still holds, unless its last answer is still valid.
+///
+/// Returns false only if that call fails. An entry that turns out to be lost is withdrawn from the batch instead.
 fn ensure_confirmed(instance: &Instance, queue: &QueueState, batch: &EntryBatch) -> bool {
     if queue.is_confirmed(batch) {
         return true;
@@ -79,13 +81,14 @@ fn ensure_confirmed(instance: &Instance, queue: &QueueState, batch: &EntryBatch)
 
     if let Err(error) = confirm_for_start(instance, queue, batch) {
         instance.report_unless(&instance.exiting, error);
+        // The entry is handed back next, and must not return in a tight loop.
         instance.stopping.wait(FAILURE_PAUSE);
         return false;
     }
     true
 }
 
-/// The error says why the entry has no valid message.
+/// Reads the task message in an entry. The error says why it has no valid one.
 pub(super) fn parse_message(entry: &Entry) -> Result<TaskMessage<'_>, String> {
     match entry.message() {
         Some(field) => TaskMessage::parse(field),
@@ -93,7 +96,9 @@ pub(super) fn parse_message(entry: &Entry) -> Result<TaskMessage<'_>, String> {
     }
 }
 
-/// Finds the handler and the retry limits for an entry's message. Near a crashing task's last attempt, this asks the server.
+/// Finds the handler and the retry limits for an entry's message.
+///
+/// Near a crashing task's last attempt, this asks the server whether its crashes may be another task's fault.
 pub(super) fn look_up_task<'a>(
     instance: &'a Instance,
     queue: &'a QueueState,
@@ -114,7 +119,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     let HeldTask { instance, queue, fetched, .. } = task;
     let is_redelivered = task.entry().deliveries > 1;
 
-    // A task that may have crashed its earlier instances waits for its turn, so that the next crash has one suspect.
+    // Tasks that may have crashed their earlier instances take turns, so that the next crash points to one of them.
     if is_redelivered
         && task.handler.is_some()
         && check_suspect(instance, queue, fetched, task.retry_limits) == CrashCheck::Done
@@ -122,7 +127,8 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
         return Verdict::Done;
     }
 
-    // The fetch has counted every other delivery. These count only now that a worker has taken them.
+    // The server counts most deliveries at the fetch. A redelivery, or that of a task that can expire, counts only now,
+    // so that a crash is not blamed on a task that was still waiting for a worker.
     let deadline = task.start_deadline();
     if (is_redelivered || deadline.is_some()) && count_start(instance, queue, fetched) == CrashCheck::Done {
         return Verdict::Done;
@@ -153,7 +159,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
 /// Fails a task that was given up before, has an invalid message or no handler, or has crashed too often.
 fn check_runnable<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     let counts = task.entry().counts();
-    // Such a task has come back only for another try of the callback for failed tasks.
+    // A task that was given up comes back only for another try of the callback for failed tasks.
     if let Some(given_up) = &counts.given_up {
         return Verdict::Fail(TaskFailure::permanent(given_up.error()));
     }
@@ -170,12 +176,14 @@ fn check_runnable<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
         return Verdict::Fail(unknown_task(task, &message.task_name));
     };
 
+    // Crashes have used up its attempts. It is spared if they may have been another task's fault.
     if counts.attempts > task.retry_limits.last_attempt() && !task.retry_limits.is_spared {
         return Verdict::Fail(too_many_crashes(task, handler.task.name(), &counts));
     }
     Verdict::Run(RunnableTask { handler, message, counts })
 }
 
+/// The failure of a late task that may have started before a crash, and so must neither run nor be dropped as expired.
 fn expiry_in_doubt(task: &HeldTask<'_>) -> TaskFailure<'static> {
     let what = format!(
         "task {:?} ({}) is past its expiry, but may have started on an instance that is gone; a requeue runs it late",
@@ -190,6 +198,7 @@ fn invalid_message(task: &HeldTask<'_>, why: &str) -> TaskFailure<'static> {
     TaskFailure::permanent(Error::new(ErrorKind::Payload, what))
 }
 
+/// The failure of a task without a handler here. It is given up only once it has waited for an instance that has one.
 fn unknown_task<'a>(task: &HeldTask<'_>, name: &'a str) -> TaskFailure<'a> {
     let id = task.full_id();
     let what = format!("entry {id} needs task {name:?}, which is not registered on this instance");

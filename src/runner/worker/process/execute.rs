@@ -31,6 +31,7 @@ pub(super) fn execute(
     run.set_ended();
 
     let effects = std::mem::take(&mut context.workflow().effects);
+    // What the task has saved, such as a checkpoint, is a record on the server even if the run has failed.
     if effects.has_saved {
         instance.note_records(queue);
     }
@@ -43,8 +44,8 @@ pub(super) fn execute(
 
     let cutoff = Cutoff::of(run.timeout, times.took, instance.interrupting.is_set());
     let outcome = failed_outcome(&error, cutoff, task.is_cancelled());
-    let attempt = task.fetched.describe(handler.task.name(), &queue.store.name);
-    let failure = explain(error, &attempt, cutoff);
+    let attempt_name = task.fetched.describe(handler.task.name(), &queue.store.name);
+    let failure = explain(error, &attempt_name, cutoff);
     match outcome {
         Some(outcome) => record_run(task, runnable, times, outcome, Some(&failure.error)),
         None => task.count_rejected(),
@@ -69,6 +70,7 @@ enum Cutoff {
 }
 
 impl Cutoff {
+    /// `None` if nothing had asked the run to end. `is_interrupting` is whether a stop is asking all tasks to end.
     fn of(timeout: Option<Duration>, took: Duration, is_interrupting: bool) -> Option<Self> {
         match timeout {
             Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
@@ -79,8 +81,11 @@ impl Cutoff {
 }
 
 /// Publishes the run, so that the other threads can watch its timeout and ask it to end.
+///
+/// If the task has a deadline to start, this also records the start on the server, so that it cannot expire after a crash.
 fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a TaskRun {
     let RunnableTask { handler, message, .. } = runnable;
+    // A message can ask for more frequent heartbeats, which are sent for its whole batch.
     if let Some(interval) = message.heartbeat_interval() {
         task.fetched.batch.limit_heartbeat_interval(interval);
     }
@@ -98,7 +103,7 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
 /// The context that the handler receives.
 fn new_context(task: &HeldTask<'_>, runnable: &RunnableTask<'_>) -> Context {
     let counts = &runnable.counts;
-    // How retries are stored matters only after a crash, so other tasks skip that check.
+    // `has_retry` uses this only to discount crashes, so a task without any skips the look-up.
     let stores_retry = counts.crashes == 0 || task.stores_retry();
     Context {
         entry: task.fetched.clone(),
@@ -111,6 +116,7 @@ fn new_context(task: &HeldTask<'_>, runnable: &RunnableTask<'_>) -> Context {
 
 /// How long ago an entry was added. Its id has the server's time, so any clock skew is included.
 fn time_in_queue(entry: &Entry) -> Duration {
+    // A stream id is `<Unix ms>-<sequence number>`.
     let added_ms = entry.id.split_once('-').and_then(|(ms, _)| ms.parse().ok());
     let Some(added_ms) = added_ms else { return Duration::ZERO };
 
@@ -131,6 +137,7 @@ fn record_run(
     handler.times.add(times.took);
     metrics.record(outcome, times.waited, times.took);
 
+    // A cancelled, postponed or interrupted run is neither a success nor a failure, so it leaves no details.
     if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
         let key = coalescing_key(handler, message, task.entry());
         let error = error.map(Error::to_string);
@@ -154,7 +161,7 @@ fn failed_outcome(error: &RunError, cutoff: Option<Cutoff>, is_cancelled: bool) 
     Some(outcome)
 }
 
-/// Classifies a failed run, and writes its error. `attempt` names the run in that message.
+/// Classifies a failed run, and builds its error. `attempt` names the run in that message.
 fn explain(error: RunError, attempt: &str, cutoff: Option<Cutoff>) -> TaskFailure<'static> {
     let kind_of = |next| match cutoff {
         Some(Cutoff::Stop) => FailureKind::Interrupted(next),

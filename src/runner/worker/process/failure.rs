@@ -30,8 +30,8 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     }
 
     let transition = choose_transition(&task, kind, &error);
-    let before = task.entry().counts();
-    let uses_attempt = uses_attempt(&transition, &before);
+    let counts_before = task.entry().counts();
+    let uses_attempt = uses_attempt(&transition, &counts_before);
     if uses_attempt {
         count_failure(&task);
     }
@@ -39,9 +39,10 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     match transition {
         Transition::Retry(delay, counts) if fits_script(task.entry()) => {
             let delay = delay.unwrap_or_else(|| backoff_delay(&task, counts.attempts));
-            let was_unreadable = before.unreadable_ms > 0;
+            let was_unreadable = counts_before.unreadable_ms > 0;
             retry(task, error, NextTry { delay, counts, uses_attempt, was_unreadable });
         }
+        // A retry cannot be stored if its entry has more fields than a script can copy.
         Transition::Retry(..) | Transition::DeadLetter => move_to_dead_letters(task, &error),
         Transition::Handled => end_handled(task, error),
         Transition::HandBack(to) => hand_back(task, error, to),
@@ -51,7 +52,8 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
 
 /// Asks the model what happens to a failed task. If that gives it up, this calls the callback for failed tasks.
 fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> Transition {
-    // Workers of format 4 take an entry that is handed back for one that never started, and would let it expire.
+    // An interrupted task is normally handed back. Older workers (data format 4) would then assume that it never started,
+    // and let it expire. So a task with an expiry becomes a retry without a delay, which shows that it has run.
     let has_expiry = task.message.is_ok_and(|message| message.expires_at.is_some());
     let kind = match kind {
         FailureKind::Interrupted(NextAttempt::ByBackoff) if has_expiry => {
@@ -68,12 +70,14 @@ fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) 
 fn uses_attempt(transition: &Transition, before: &Counts) -> bool {
     match transition {
         Transition::HandBack(_) => false,
+        // The model has taken this attempt back, as it does for a postponement.
         Transition::Retry(_, counts) if counts.attempts < before.attempts => false,
         // A task that was given up earlier has not run this time.
         _ => before.given_up.is_none(),
     }
 }
 
+/// Adds to the instance's statistics. The task's own attempts are in its [`Counts`].
 fn count_failure(task: &HeldTask<'_>) {
     task.instance.counters.failed.fetch_add(1, Ordering::Relaxed);
 }
@@ -82,6 +86,7 @@ fn count_failure(task: &HeldTask<'_>) {
 fn release_lost(task: &HeldTask<'_>, error: Error) {
     count_failure(task);
 
+    // A foreign entry was delivered by another server, as before a failover.
     let consequence = if task.fetched.is_foreign() {
         ", and the server has lost its delivery"
     } else {
@@ -127,6 +132,7 @@ fn report_retry(task: &HeldTask<'_>, error: Error, next: &NextTry) {
         if next.was_unreadable {
             return log::debug!("{error}");
         }
+        // The error says that this instance could not read the payload. The hour is the model's `UNKNOWN_TASK_WAIT`.
         return task.report(error.and(", so it waits up to an hour for an instance that can"));
     }
 
@@ -134,13 +140,15 @@ fn report_retry(task: &HeldTask<'_>, error: Error, next: &NextTry) {
         return log::debug!("{error}");
     }
 
+    // A task that coalesces gives way to a newer one with the same key.
     let coalesces = task.handler.is_some_and(|handler| handler.task.limits().coalesces());
     let unless = if coalesces { " unless a later task replaces it" } else { "" };
+    // Whole milliseconds keep the message short.
     let delay = Duration::from_millis(millis(next.delay));
     task.report(error.and(&format!(", and is tried again in {delay:?}{unless}")));
 }
 
-/// How long a task waits after this attempt, by its own backoff.
+/// How long a task waits after this attempt, by its own backoff. The random numbers are the default backoff's jitter.
 fn backoff_delay(task: &HeldTask<'_>, attempt: u32) -> Duration {
     let Some(handler) = task.handler else { return Duration::ZERO };
 
@@ -155,6 +163,7 @@ fn backoff_delay(task: &HeldTask<'_>, attempt: u32) -> Duration {
     }
 }
 
+/// Calls the user's callbacks for a task that was given up, and asks the settler to store its dead letter.
 fn move_to_dead_letters(task: HeldTask<'_>, error: &Error) {
     // The callback comes before the dead letter is stored, so that a crash repeats the call instead of losing it.
     call_dead_letter_callback(&task, error);
@@ -181,6 +190,7 @@ fn end_handled(task: HeldTask<'_>, error: Error) {
 /// Leaves the task to another instance, without using an attempt.
 fn hand_back(task: HeldTask<'_>, error: Error, to: NextInstance) {
     match to {
+        // An unknown task is an error. The only other cause is a stop, which is routine.
         NextInstance::KnowsTask(_) => task.report(error),
         _ => log::info!("{}", error.and(", and is handed back without using an attempt")),
     }

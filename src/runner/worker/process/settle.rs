@@ -73,16 +73,18 @@ fn is_tracked(task: &HeldTask<'_>, ending: Ending, effects: &Effects) -> bool {
 
     // A record must be deleted with its task. It may hold an earlier run's checkpoint, the task's crashes, or its start.
     let may_have_checkpoint = queue.has_records.load(Ordering::Relaxed) && fetched.may_have_run();
+    // Crashes are recorded only from the `MIN_CRASHES`th on.
     let may_have_crashes = entry.deliveries > MIN_CRASHES;
     let has_recorded_start = fetched.run().is_some_and(|run| run.could_expire);
     let may_have_record = may_have_checkpoint || may_have_crashes || has_recorded_start;
 
+    // The tag names the task's batch, and says how long its result is kept.
     let is_in_workflow = !effects.is_empty() || !entry.tag().is_empty();
-    let keeps_finished = queue.store.options.finished.is_some();
+    let keeps_finished_tasks = queue.store.options.finished.is_some();
 
     ending != Ending::Succeeded
         || may_have_record
         || is_in_workflow
-        || keeps_finished
+        || keeps_finished_tasks
         || is_limited(task.handler, entry)
 }

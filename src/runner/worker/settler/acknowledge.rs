@@ -15,6 +15,7 @@ use crate::runner::text::counted;
 use crate::runner::worker::settlement::Acknowledgement;
 
 impl Operation for Acknowledgement {
+    /// A dropped acknowledgement would make its task run again, so the workers wait instead.
     const MAX_WAITING: Option<usize> = None;
 
     fn entry(&self) -> Option<&FetchedEntry> {
@@ -44,11 +45,13 @@ impl Operation for Acknowledgement {
             .acknowledge(context.connection, ids, locks, own_entries)
             .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
 
+        // `None` means that the queue keeps its entries.
         match deleted {
             Some(Err(error)) => delete_later(items, context, error),
             Some(Ok(())) | None => context.is_delete_failing = false,
         }
 
+        // `unlocked` has one reply for each lock, in order. On a cluster it has none, and all locks are released separately.
         for lock in items.iter_mut().filter_map(Self::take_lock) {
             let is_released = matches!(unlocked.next(), Some(Ok(())));
             if !is_released {
@@ -114,10 +117,12 @@ impl Operation for UniqueLock {
 
         // One error is enough to report, since the others have the same cause.
         let mut first_error = None;
+
+        // There is one reply for each lock, in order. Only the locks that are worth another try stay.
         locks.retain(|lock| {
             let Some(Err(error)) = replies.next() else { return false };
             let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
-            // Any other permanent error means that the key is not a lock of ours.
+            // A denied permission may be granted later. Any other permanent error means that the key is not a lock of ours.
             let is_worth_retrying = error.kind() != ErrorKind::Permanent || is_denied(&error);
             first_error.get_or_insert(error);
             is_worth_retrying

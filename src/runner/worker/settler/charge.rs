@@ -13,6 +13,7 @@ impl Operation for StartedTask {
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let started = items.iter().map(|Self(fetched)| fetched);
         let charged = charge_starts(context.queue, context.connection, started);
+        // While this fails, the workers ask the server themselves before they start a task with a rate limit.
         context.queue.is_charge_failing.store(charged.is_err(), Ordering::Relaxed);
 
         charged?;

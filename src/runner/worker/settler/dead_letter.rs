@@ -18,14 +18,16 @@ impl Operation for GivenUpTask {
 
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let OperationContext { instance, queue, .. } = *context;
+        // `per_call` allows only one item.
         let Self { entry: fetched, letter } = &mut items[0];
         let entry = fetched.entry();
 
         match queue.store.move_dead_letter(context.connection, entry, &fetched.batch.consumer, letter) {
             Ok(Some(id)) => {
-                let task = fetched.run().map(|run| &*run.task);
-                instance.report_dead_letter(queue, task, &id, &letter.error);
+                let task_name = fetched.run().map(|run| &*run.task);
+                instance.report_dead_letter(queue, task_name, &id, &letter.error);
             }
+            // There is no dead letter: the entry was no longer this instance's, or the task was cancelled.
             Ok(None) => {}
             Err(error) => return context.leave_pending_if_permanent(items, error),
         }
@@ -34,6 +36,7 @@ impl Operation for GivenUpTask {
         if entry.tag().batch.is_some() {
             instance.note_records(queue);
         }
+        // The lock is still there only if the move has not released it.
         context.unreleased.extend(letter.lock.take());
         clear_and_end_heartbeats(items);
         Ok(())

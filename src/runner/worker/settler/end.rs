@@ -25,6 +25,7 @@ impl Operation for EndedTask {
     }
 
     fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+        // The script also charges the tasks' starts to their rate limits, and at most `CHARGES_PER_CALL` of them.
         let mut charges = 0;
         let chargeable = waiting.take_while(|task| {
             charges += usize::from(task.entry.is_uncharged());
@@ -53,17 +54,19 @@ pub(super) struct GrowingTask(pub(super) EndedTask);
 /// Whether a task has to end as a [`GrowingTask`].
 pub(super) fn is_growing(task: &EndedTask, deletes_entry: bool) -> bool {
     let effects = &task.effects;
+    // An entry that stays in the stream frees no memory.
     if !deletes_entry {
         return effects.follow_up_count() > 0 || effects.size() > GROWTH_SLACK;
     }
 
     // One follow-up or one result can take the place of the deleted entry.
-    let written = effects.follow_up_count() + usize::from(effects.result_ms > 0);
-    written > 1 || effects.size() > task.entry.entry().size() + GROWTH_SLACK
+    let writes = effects.follow_up_count() + usize::from(effects.result_ms > 0);
+    writes > 1 || effects.size() > task.entry.entry().size() + GROWTH_SLACK
 }
 
 impl Operation for GrowingTask {
-    /// None is dropped, since that would cost it an attempt. The settler stops the fetchers instead.
+    /// No task is dropped, since that would cost it an attempt. `None` would hold up the workers and so all other
+    /// settlements. The settler stops the fetchers instead.
     const MAX_WAITING: Option<usize> = Some(usize::MAX);
 
     fn entry(&self) -> Option<&FetchedEntry> {
@@ -110,7 +113,10 @@ fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> R
     Ok(())
 }
 
-/// Ends tasks with one call, and passes on the chores that it leaves. With `needs_memory`, a full server refuses it.
+/// Ends tasks with one call. With `needs_memory`, a full server refuses it.
+///
+/// It passes on the chores that the call leaves: the timer for tasks that a limit holds back, the upkeep of new records,
+/// and the locks that are still to be released.
 fn end_runs<'a>(
     context: &mut OperationContext<'_>,
     tasks: impl Iterator<Item = &'a EndedTask> + Clone,
@@ -129,6 +135,7 @@ fn end_runs<'a>(
     });
     let ended = queue.store.end_runs(context.connection, requests.collect(), needs_memory)?;
 
+    // The script has charged their starts to their rate limits.
     for task in tasks {
         task.entry.set_uncharged(false);
     }

@@ -32,7 +32,7 @@ pub(super) type UndeletedId = Arc<str>;
 pub(super) trait Operation: Sized {
     /// How many are kept while the server refuses them. With `None`, the workers wait instead.
     const MAX_WAITING: Option<usize> = Some(10_000);
-    /// Whether [`send`](Self::send) charges the starts of its tasks, so that they need no call before it.
+    /// Whether [`send`](Self::send) charges its tasks' starts to their rate limits, so that they need no call before it.
     const CHARGES_STARTS: bool = false;
 
     /// The entry that gets heartbeats until this operation is done.
@@ -45,7 +45,7 @@ pub(super) trait Operation: Sized {
         None
     }
 
-    /// How many of the waiting operations fit into the next call.
+    /// The most operations that fit into the next call. The iterator has those that wait, the oldest first.
     fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize
     where
         Self: 'a,
@@ -116,7 +116,8 @@ impl<'a> OperationContext<'a> {
         })
     }
 
-    /// Asks the server about the entries that were delivered in an earlier generation of the connections.
+    /// Asks the server about the entries that were last confirmed in another [`Generation`], and so perhaps by another
+    /// server. Those whose delivery it does not know are marked as foreign.
     fn confirm_deliveries<T: Operation>(&mut self, items: &[T], generation: Generation) -> Result<(), Error> {
         let is_in_doubt = |batch: &EntryBatch| batch.confirmation().generation != generation;
         let batches = items.iter().filter_map(T::entry).map(|fetched| &*fetched.batch);
@@ -146,8 +147,10 @@ impl<'a> OperationContext<'a> {
         clear_and_end_heartbeats(&mut foreign);
     }
 
-    /// Charges any uncharged starts, and then sends the items. An item whose charge fails is kept for the next call, or
-    /// it would free the permit of a start that was never counted.
+    /// Charges any uncharged starts to their rate limits, and then sends the items.
+    ///
+    /// An item whose charge fails is kept for the next call. Sending it would free the part of the rate that is reserved
+    /// for its task, although the start was never counted.
     fn charge_and_send<T: Operation>(&mut self, items: &mut Vec<T>) -> Result<(), Error> {
         let needs_charge =
             |item: &T| !T::CHARGES_STARTS && item.entry().is_some_and(FetchedEntry::is_uncharged);
@@ -161,10 +164,12 @@ impl<'a> OperationContext<'a> {
         sent.and(charged)
     }
 
+    /// Reports an error, unless the instance is exiting: then the stop has caused it.
     pub(super) fn report(&self, error: Error) {
         self.instance.report_unless(&self.instance.exiting, error);
     }
 
+    /// Reports that `count` operations were dropped from an overfull queue. `consequence` completes the message.
     pub(super) fn report_dropped(&self, count: usize, consequence: &str) {
         let what = format!("too much waits for the server, so {consequence} ({count} of them)");
         self.report(Error::new(ErrorKind::Transient, what));

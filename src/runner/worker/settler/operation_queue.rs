@@ -20,11 +20,11 @@ pub(super) struct OperationQueue<T> {
 /// What the settler does with each of its queues, whatever their kind.
 pub(super) trait AnyOperationQueue {
     /// How long until the next call can be made. `None` if the queue is empty.
-    fn pause(&self, now: Instant) -> Option<Duration>;
+    fn remaining_pause(&self, now: Instant) -> Option<Duration>;
     /// How many more items it takes before the workers have to wait.
     fn room(&self) -> usize;
     /// How many stream entries stay pending until these operations are sent.
-    fn entries(&self) -> usize;
+    fn pending_entries(&self) -> usize;
     /// Whether a stop has nothing to wait for.
     fn is_flushed(&self) -> bool;
     /// Lets the next call go out at once, if a stop has to wait for it.
@@ -46,6 +46,7 @@ impl<T: Operation> OperationQueue<T> {
 
         let is_overfull = T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
         if is_overfull && let Some(oldest) = self.items.pop_front() {
+            // Its entry stays pending, so an instance reclaims it and the task may run again.
             if let Some(fetched) = oldest.entry() {
                 fetched.end_heartbeats();
             }
@@ -55,6 +56,7 @@ impl<T: Operation> OperationQueue<T> {
 
     /// Makes one call with the oldest items.
     fn send_next_call(&mut self, context: &mut OperationContext<'_>) {
+        // Some kinds return a fixed limit, however few items wait.
         let count = T::per_call(context, self.items.iter()).min(self.items.len());
         let mut items = Vec::from_iter(self.items.drain(..count));
         let result = context.send_checked(&mut items);
@@ -85,12 +87,12 @@ impl<T: Operation> OperationQueue<T> {
         }
     }
 
-    /// The items, if the last call has failed.
+    /// All waiting items if the last call has failed, and otherwise `None`.
     pub(super) fn refused(&mut self) -> Option<&mut VecDeque<T>> {
         self.paused_until.map(|_| &mut self.items)
     }
 
-    /// Drops all items. Returns how many were dropped since the last report.
+    /// Drops all items. Returns their number, plus that of the earlier drops that are not reported yet.
     pub(super) fn clear(&mut self) -> usize {
         let count = self.items.len() + std::mem::take(&mut self.dropped);
         self.items.clear();
@@ -99,7 +101,7 @@ impl<T: Operation> OperationQueue<T> {
 }
 
 impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
-    fn pause(&self, now: Instant) -> Option<Duration> {
+    fn remaining_pause(&self, now: Instant) -> Option<Duration> {
         if self.items.is_empty() {
             return None;
         }
@@ -112,7 +114,7 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
         if drops_oldest { CAPACITY } else { CAPACITY.saturating_sub(self.items.len()) }
     }
 
-    fn entries(&self) -> usize {
+    fn pending_entries(&self) -> usize {
         // Either all operations of a kind have an entry, or none does.
         let has_entries = self.items.front().and_then(T::entry).is_some();
         if has_entries { self.items.len() } else { 0 }
@@ -120,11 +122,12 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
 
     fn is_flushed(&self) -> bool {
         // A stop does not wait for refused operations that keep no entry pending.
-        self.items.is_empty() || (self.entries() == 0 && self.paused_until.is_some())
+        self.items.is_empty() || (self.pending_entries() == 0 && self.paused_until.is_some())
     }
 
     fn end_pause(&mut self, now: Instant) {
-        if self.entries() > 0 {
+        if self.pending_entries() > 0 {
+            // It stays `Some`, which also records that the last call has failed.
             self.paused_until = self.paused_until.map(|until| until.min(now));
         }
     }
@@ -135,7 +138,7 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
         }
 
         let end_of_turn = Instant::now() + TURN;
-        while self.pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end_of_turn {
+        while self.remaining_pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end_of_turn {
             self.send_next_call(context);
         }
     }
@@ -152,15 +155,15 @@ mod tests {
         let (mut queue, now) = (OperationQueue::<Arc<str>>::default(), Instant::now());
         let fail = |queue: &mut OperationQueue<_>| {
             queue.record(false, now);
-            queue.pause(now).expect("it has an item")
+            queue.remaining_pause(now).expect("it has an item")
         };
-        assert_eq!(queue.pause(now), None);
+        assert_eq!(queue.remaining_pause(now), None);
         queue.push("1-0".into());
-        assert_eq!(queue.pause(now), Some(Duration::ZERO));
+        assert_eq!(queue.remaining_pause(now), Some(Duration::ZERO));
         let pauses = [(); 5].map(|()| fail(&mut queue));
         assert!(pauses[0] > Duration::ZERO && pauses[4] > pauses[0], "{pauses:?}");
         queue.record(true, now);
-        assert_eq!(queue.pause(now), Some(Duration::ZERO));
+        assert_eq!(queue.remaining_pause(now), Some(Duration::ZERO));
         assert!(fail(&mut queue) > pauses[0]);
         queue.clear();
         queue.record(true, now);

@@ -15,6 +15,7 @@ impl Operation for Reassignment {
         Some(&self.entry)
     }
 
+    /// May need several calls. It returns after one [`TURN`], and leaves the items that it has not sent.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let end_of_turn = Instant::now() + TURN;
         while !items.is_empty() && Instant::now() < end_of_turn {
@@ -24,13 +25,14 @@ impl Operation for Reassignment {
     }
 }
 
-/// Hands back the first item, and all others with the same consumer and recipient.
+/// Hands back the first item, and all others with the same consumer and recipient. `items` must not be empty.
 fn send_next_call(items: &mut Vec<Reassignment>, context: &mut OperationContext<'_>) -> Result<(), Error> {
     let consumer = Arc::clone(&items[0].entry.batch.consumer);
     let to = items[0].to.clone();
     let shares_call = |item: &Reassignment| item.entry.batch.consumer == consumer && item.to == to;
 
     let in_call = items.iter().filter(|item| shares_call(item));
+    // `returned` gives an entry's id, and its count of deliveries without this one.
     let entries = Vec::from_iter(in_call.map(|item| item.entry.entry().returned()));
     if let Err(error) =
         hand_back(context.instance, context.queue, context.connection, &consumer, &to, &entries)

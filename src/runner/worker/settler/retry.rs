@@ -26,6 +26,7 @@ impl Operation for ScheduledRetry {
             error: &retry.error,
         });
 
+        // A unique task's lock is extended to cover the delay. If that fails, the retry is still stored.
         let report_lock_error = |error| instance.report_unless(&instance.exiting, error);
         let scheduled = queue.store.schedule_retries(context.connection, requests, report_lock_error);
         let missing_from_stream = match scheduled {
