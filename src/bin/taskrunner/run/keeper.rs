@@ -124,7 +124,11 @@ enum Next {
 }
 
 impl Keeper<'_> {
+    /// Obeys the supervisor and advances through the stages until this process has no children left.
+    ///
+    /// On Linux it adopts orphans, so this also waits for the processes that the command left running.
     fn run(&mut self) -> io::Result<()> {
+        // `reap` returns `true` while any child is left.
         while self.reap()? {
             // Orders come first: a renewal may have moved the deadline.
             for order in self.supervisor.receive() {
