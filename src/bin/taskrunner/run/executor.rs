@@ -50,6 +50,7 @@ impl<'a> Executor<'a> {
         let invocation = self.invocation.clone().with_due(due);
         let on_demotion = match term.holder {
             Holder::Elector(..) => OnDemotion::Stop,
+            // A crontab job's term also ends when the job should move to another machine, which waits for the run.
             Holder::Shard { .. } => OnDemotion::Continue,
         };
         let supervisor = Supervisor {
@@ -64,7 +65,9 @@ impl<'a> Executor<'a> {
         Ok((run.ending, self.result_of(run, due)))
     }
 
-    /// For a command without a schedule: executes it, records the run and notifies. It runs even without a record.
+    /// For a command without a schedule: executes it, records the run, and runs `--notify` after a failure.
+    ///
+    /// The command runs even if its start cannot be recorded.
     pub(super) fn run_unscheduled(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
         self.run_unscheduled_then(term, |_| {})
     }
@@ -90,7 +93,7 @@ impl<'a> Executor<'a> {
         Ok(ending)
     }
 
-    /// Makes one attempt to record the result of a run that completes no due time.
+    /// Makes one attempt to record the result of an unscheduled or interrupted run. It marks no due time as done.
     pub(super) fn try_record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
         if term.lease_remaining().is_zero() {
@@ -103,7 +106,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Lets a scheduled run read this process's standard input from the start.
+    /// Lets a scheduled run read this process's standard input from the start, unless the job has its own input.
     pub(super) fn rewind_input(&self) {
         if self.invocation.input.is_none()
             && let Some(warning) = self.input.borrow_mut().rewind()
@@ -116,7 +119,7 @@ impl<'a> Executor<'a> {
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
         if matches!(run.ending, Ending::Lingered(_)) && self.invocation.background.is_some() {
-            // The keeper may have been killed before it could name them.
+            // The keeper may have been killed before it could name the leftover processes.
             detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
         }
         if run.output.dropped_lines > 0 {

@@ -27,6 +27,7 @@ use crate::output::exit_with;
 /// How often to look for a descendant that is waiting for the terminal. Only its own parent is notified of that.
 const TERMINAL_CHECK: Duration = Duration::from_millis(500);
 
+/// The entry point of `taskrunner keeper`. The command's result goes to the supervisor, not into the exit status.
 pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
     let (mut supervisor, input) = match SupervisorLink::open() {
         Ok(opened) => opened,
@@ -43,18 +44,20 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
 /// Runs the command, and returns when it and everything below it have ended.
 fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
     processes::adopt_orphans()?;
-    // Registered first, so that it is set by the time the signal wakes this process.
+    // Registered before the handlers below, so that its flag is set by the time SIGURG wakes this process.
     let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
 
     // This process shares the command's group, so it must survive the signals sent there. They only wake it.
     let (signals, wake) = UnixStream::pair()?;
     signals.set_nonblocking(true)?;
+    // `forwarded` omits signals that were ignored from the start, but these four always need a handler.
     for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP, SIGURG]) {
         pipe::register(signal, wake.try_clone()?)?;
     }
     let timer = Timer::new()?;
 
     let deadline = Duration::from_nanos(options.until);
+    // The command would get SIGTERM at once.
     if now() + options.warning >= deadline {
         return Ok(Report::TooLate);
     }
@@ -76,6 +79,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         terminated: Vec::new(),
     };
     keeper.run()?;
+    // No child is left, so the command was reaped and `status` is set.
     Ok(Report::Ended { status: keeper.status.unwrap_or_default(), cause: keeper.cause })
 }
 
@@ -90,7 +94,8 @@ struct Keeper<'a> {
     /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
     status: Option<ExitStatus>,
     detach_signal: Option<DetachSignal>,
-    /// The command, while it only waits for its detached command. It does not count as a leftover process.
+    /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
+    /// `&`. It does not count as a leftover process.
     waiting_shell: Option<Pid>,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Duration,
@@ -184,6 +189,7 @@ impl Keeper<'_> {
             return Next::SleepUntil(until.min(self.warn_at()));
         }
 
+        // Daemons do not count as background work, so they are stopped once nothing else is left.
         if self.options.waits_for_background && processes::has_background(self.waiting_shell) {
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else {
@@ -192,7 +198,7 @@ impl Keeper<'_> {
         Next::NewStage
     }
 
-    /// Waits for the end of the grace period or the lease's deadline, and then starts to kill.
+    /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
     fn advance_stopping(&mut self, now: Duration, until: Duration) -> Next {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
@@ -203,7 +209,8 @@ impl Keeper<'_> {
             return Next::NewStage;
         }
 
-        // A shell runs its trap only after its child has ended, and that child may be in another group.
+        // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
+        // processes get SIGTERM when a quarter of the grace period, or of the warning before the deadline, is left.
         let last_quarter = (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
         if now < last_quarter {
             return Next::SleepUntil(last_quarter);
@@ -244,6 +251,7 @@ impl Keeper<'_> {
                     signal_name(signal).unwrap_or("a signal"),
                 )),
                 Children::Alive => {
+                    // Only here is it certain that the command has left processes behind, as `Exited` says.
                     let has_begun_lingering = was_running && matches!(self.stage, Stage::Lingering { .. });
                     if has_begun_lingering && let Some(status) = self.status {
                         self.supervisor.send(&Message::Exited(status));
@@ -255,6 +263,7 @@ impl Keeper<'_> {
         }
     }
 
+    /// Lets the processes that the command has left linger. During a stop, it terminates them instead.
     fn command_ended(&mut self, status: ExitStatus) {
         self.status = Some(status);
         match self.stage {
@@ -263,6 +272,8 @@ impl Keeper<'_> {
         }
     }
 
+    /// Reports a failure of the command before the final `&`, unless the keeper's own stop may have caused it.
+    ///
     /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
     fn detached_command_ended(&mut self, status: ExitStatus) {
         self.waiting_shell = None;
@@ -274,7 +285,7 @@ impl Keeper<'_> {
     fn obey(&mut self, order: Order) {
         match order {
             Order::Until(deadline) => self.deadline = self.deadline.max(deadline),
-            // Only to the command: its children may not handle the signal.
+            // Only to the command: its children may not handle the signal. Once `status` is set, its id may be reused.
             Order::Forward(signal) => {
                 if let Some(signal) = signals::from_number(signal).filter(|_| self.status.is_none()) {
                     kill_process(self.command, signal).ok();
@@ -291,6 +302,8 @@ impl Keeper<'_> {
         matches!(self.stage, Stage::Stopping { .. } | Stage::Killing)
     }
 
+    /// Stops the command with SIGTERM, unless it is being stopped already.
+    ///
     /// Many programs take a second SIGTERM to mean "exit immediately", so a second reason to stop sends none.
     fn stop_once(&mut self, cause: Cause) {
         if !self.is_stopping() {
@@ -298,7 +311,8 @@ impl Keeper<'_> {
         }
     }
 
-    /// Starts the grace period, and signals this process group and the command's own, if it has created one.
+    /// Signals this process group and the command's own, if it has created one. The first call starts the grace period,
+    /// and sets the cause.
     fn stop(&mut self, cause: Cause, signal: Signal) {
         if let Stage::Lingering { .. } = self.stage {
             let advice =
@@ -337,7 +351,7 @@ impl Keeper<'_> {
         self.terminated.extend(rest);
     }
 
-    /// Whether this process has got a stop signal that it does not ignore. A shell's background jobs ignore SIGINT and SIGQUIT.
+    /// Whether `pid` has got a stop signal that it does not ignore. A shell's background jobs ignore SIGINT and SIGQUIT.
     fn has_reached(&self, pid: Pid) -> bool {
         let group = getpgid(Some(pid));
         let is_ignored = processes::ignored_signals(pid);
@@ -347,11 +361,12 @@ impl Keeper<'_> {
 
     /// Sleeps until then, or until a signal or an order arrives.
     fn sleep(&mut self, until: Duration) -> io::Result<()> {
-        let limit = self.timer.set(until)?;
+        // On Linux the timer's file becomes readable. Elsewhere there is no such file, and `poll` needs a timeout.
+        let timeout = self.timer.set(until)?;
         let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file()];
         let mut files: Vec<_> =
             files.into_iter().flatten().map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN)).collect();
-        match poll(&mut files, limit.as_ref()) {
+        match poll(&mut files, timeout.as_ref()) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -367,7 +382,8 @@ fn is_from_terminal(signal: i32) -> bool {
     [SIGTTIN, SIGTTOU].contains(&signal)
 }
 
-/// Kills everything below this process. Without `/proc` that is this process group, with this process.
+/// Kills everything below this process. If it finds nothing, as without `/proc`, it kills this whole process group,
+/// including this process.
 fn kill_all() {
     let pids = processes::below_this_one(&[]);
     processes::signal_all(&pids, Signal::KILL);

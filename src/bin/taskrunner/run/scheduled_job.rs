@@ -56,17 +56,20 @@ impl ScheduledJob {
 
     /// For the leader: decides the next step, and makes the writes that need no command. After an error, the step is a pause.
     pub(super) fn plan(&mut self, leadership: &Leadership) -> NextStep {
+        // Each term has its own token, so this is the first call of a new term.
         if self.token != leadership.token() {
             self.token = leadership.token();
             self.failed_calls = None;
             self.planner.promoted();
         }
 
-        let planned = self.read_and_decide();
-        self.check_call(leadership, planned).unwrap_or_else(|| NextStep::Sleep(self.retry_pause()))
+        let step = self.read_and_decide();
+        self.check_call(leadership, step).unwrap_or_else(|| NextStep::Sleep(self.retry_pause()))
     }
 
-    /// Like [`plan`](Self::plan), but starts no run that may last beyond the deadline of a stop.
+    /// Like [`plan`](Self::plan), but returns no run that may last beyond `deadline`.
+    ///
+    /// `deadline` is when `--finish` runs out, or `None` unless this machine is stopping.
     pub(super) fn plan_within_deadline(
         &mut self,
         leadership: &Leadership,
@@ -93,7 +96,9 @@ impl ScheduledJob {
         self.decide(|planner| planner.observe(&Record::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
     }
 
-    /// Reads the records of the job and of its other names, and lets the planner decide the leader's next step.
+    /// Reads the records of the job and of its aliases, and lets the planner decide the leader's next step.
+    ///
+    /// An alias is the job's name in another version of the crontab.
     fn read_and_decide(&mut self) -> Result<NextStep, Error> {
         let status = self.log.status()?;
 
@@ -143,6 +148,7 @@ impl ScheduledJob {
         Ok(next)
     }
 
+    /// Makes one of the Redis writes that the planner has decided on.
     fn write(&self, write: &Write) -> Result<(), Error> {
         match write {
             Write::Adopt(name) => self.log.adopt(self.token, &self.log.sibling(name)?),
@@ -158,7 +164,8 @@ impl ScheduledJob {
         }
     }
 
-    /// Returns the value of a leader's call. Reports an error instead, and steps down once the errors have lasted a ttl.
+    /// Returns the value of a leader's Redis call, or `None` if it has failed. Reports repeated failures, and steps down
+    /// once they have lasted a ttl.
     ///
     /// No error is fatal: these settings have won the lease, so even a rejected login or permission may be restored.
     fn check_call<T>(&mut self, leadership: &Leadership, result: Result<T, Error>) -> Option<T> {

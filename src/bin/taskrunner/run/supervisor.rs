@@ -62,7 +62,7 @@ pub(super) struct SupervisedRun {
 impl Supervisor<'_> {
     /// Returns when the command and everything that it has started have ended.
     pub(super) fn run(&self, term: &Term<'_>) -> io::Result<SupervisedRun> {
-        let turn = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let start_lock = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(ending) = self.reason_not_to_start(term) {
             return Ok(SupervisedRun { ending, output: Captured::default(), leftovers: None });
         }
@@ -75,8 +75,9 @@ impl Supervisor<'_> {
         // A keeper exists now, so an error has to wait until after the clean-up.
         let prefix = self.invocation.message_prefix().to_owned();
         let link = KeeperLink::open(our_socket, input.as_ref().map(AsFd::as_fd), prefix);
+        // The keeper has received its own copy of this file, and the next job may start.
         drop(input);
-        drop(turn);
+        drop(start_lock);
         let observed = link.map(|link| Relay::new(self, term, keeper, &link, deadline).run());
 
         let report = observed.as_ref().ok().and_then(|observed| observed.report);
@@ -93,6 +94,7 @@ impl Supervisor<'_> {
     /// A stop signal or the end of the term may have come while the start was being recorded.
     fn reason_not_to_start(&self, term: &Term<'_>) -> Option<Ending> {
         if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
+            // As a raw status, a signal's number means that the signal has killed the command.
             return Some(Ending::Stopped(ExitStatus::from_raw(signal)));
         }
 
@@ -104,6 +106,8 @@ impl Supervisor<'_> {
     }
 
     /// Starts `taskrunner keeper`. That waits on its socket for the command's standard input, and then starts the command.
+    ///
+    /// Returns the keeper's process id, and the capture of the output if that is enabled.
     fn start_keeper(
         &self,
         socket: UnixStream,
@@ -139,7 +143,8 @@ impl Supervisor<'_> {
             .args(["--until", &deadline.as_nanos().to_string(), "--"])
             .args(&invocation.command)
             .stdin(OwnedFd::from(socket))
-            // Not a session: if this process dies while the keeper is suspended, the kernel resumes the keeper.
+            // A new process group, but the same session: if this process dies while the keeper is suspended, the kernel
+            // then resumes the keeper.
             .process_group(0);
 
         let capture = match &invocation.output_prefix {
@@ -149,7 +154,7 @@ impl Supervisor<'_> {
         Ok((self.reaper.spawn(&mut keeper)?, capture))
     }
 
-    /// Kills everything that the command has started, and returns when nothing is left.
+    /// Kills everything that the command has started, and returns when nothing is left. Fails after [`KILL_LIMIT`].
     fn kill_leftovers(&self, keeper: Pid, term: &Term<'_>, report: Option<Report>) -> io::Result<()> {
         let started_at = now();
         while let Some(left) = self.reaper.kill_leftovers(keeper)? {
@@ -162,7 +167,7 @@ impl Supervisor<'_> {
                 if matches!(report, Some(Report::Ended { .. })) {
                     break;
                 }
-                // The other machines must not wait for ever.
+                // The processes may never end, and the other machines must not wait for the lease for ever.
                 term.leadership.step_down();
             }
             thread::sleep(KILL_INTERVAL);

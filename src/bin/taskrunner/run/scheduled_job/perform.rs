@@ -43,7 +43,8 @@ impl ScheduledJob {
         }
     }
 
-    /// Records the start, runs the command, and records the result.
+    /// Records the start, runs the command, and records the result. `planned` is `None` for a run that an operator has
+    /// requested. Returns `None` if the command was not started.
     fn run(
         &mut self,
         planned: Option<DueRun>,
@@ -104,12 +105,14 @@ impl ScheduledJob {
     ) -> Result<FinishedRun, CliError> {
         if let Some(background) = active.background {
             let started_at = active.record.started_at;
+            // Processes that the shell leaves behind may run until the first due time that this run does not cover.
             let done_until = active.planned.map_or(started_at, |run| run.done_until);
             background.make_way_for(&self.planner.definition().timetable.schedule, done_until, started_at);
         }
 
         match self.execute_and_watch(active, term, executor) {
             Ok((ending, result)) => {
+                // The shell may have exited since the last poll of the watch.
                 self.planner.shell_succeeded(active.succeeded_at());
                 Ok(self.planner.ended(ending, result))
             }
@@ -164,12 +167,15 @@ impl ScheduledJob {
             // The run is over: it is recorded, or it was requested, and such a run is never repeated.
             _ => self.conclude(active, finished, term, executor),
         }
+
+        // An error is a signal that has ended the retries. The caller exits because of it.
         write.map(drop)
     }
 
     /// Writes a run's result, retrying until that succeeds or the term ends.
     ///
-    /// With `--finish`, a stop ends the term before the run. That result is worth the rest of the lease, but no more than a ttl.
+    /// With `--finish`, a run can outlast a stop signal and the term. The retries then go on while the lease lasts, for up
+    /// to a ttl.
     fn write_result(
         &mut self,
         token: u64,
@@ -187,6 +193,7 @@ impl ScheduledJob {
             }
 
             if outlasts_stop && now() < give_up_at && !term.lease_remaining().is_zero() {
+                // `signals.wait` would return at once after a stop signal or the end of the term.
                 thread::sleep(RETRY_PAUSE);
             } else if term.leadership.is_valid() {
                 executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
@@ -207,9 +214,10 @@ impl ScheduledJob {
         self.planner.recorded(finished);
 
         if let Some((first, detail)) = &finished.change.skipped {
-            // Nothing is lost, so this must not match an alert on "skipping".
+            // This run has covered them, so the message must not match an alert on the word "skipping".
             self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(*first)));
         }
+        // The watch may have run `--notify` for this failure already.
         if finished.notifies && !active.background.is_some_and(Background::has_notified) {
             executor.notifier.notify(term, &finished.result);
         }

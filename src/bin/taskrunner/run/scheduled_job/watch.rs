@@ -29,18 +29,22 @@ pub(super) struct ActiveRun<'a> {
 }
 
 impl ActiveRun<'_> {
-    /// When the shell succeeded, if it has left processes behind.
+    /// When the shell succeeded, by the Redis server's clock. `None` unless it has succeeded and left processes behind.
     pub(super) fn succeeded_at(&self) -> Option<SystemTime> {
         let exit = self.background?.exit.get().filter(|exit| exit.status.success())?;
         Some(self.record.started_at + (exit.at - self.start))
     }
 
     /// The job's last success before this run, if this run was recorded as a success while it lasted.
+    ///
+    /// `Some(None)` means that the job had never succeeded.
     pub(super) fn earlier_success(&self) -> Option<Option<SystemTime>> {
         self.background?.earlier_success.get().copied()
     }
 
-    /// A failure whose notification must not wait for the run's other background processes. Their output is not known yet.
+    /// Returns, once, the failure of the command before the line's final `&`, if other processes keep the run going.
+    ///
+    /// Its notification must not wait for them, so it has no output.
     fn take_early_failure(&self) -> Option<RunResult> {
         let status = self.background?.take_failure_after(POLL_INTERVAL)?;
         let detail = Ending::DetachedFailed(status).to_string();
@@ -49,7 +53,9 @@ impl ActiveRun<'_> {
 }
 
 impl ScheduledJob {
-    /// Polls the record until `ended` disconnects, or until it has passed on an operator's abort.
+    /// Polls the job's record until `ended` disconnects, or until it has passed on an operator's abort.
+    ///
+    /// Calls `notify` if the run hangs, or has an [early failure](ActiveRun::take_early_failure).
     pub(super) fn watch(
         &mut self,
         run: &ActiveRun<'_>,
@@ -63,6 +69,7 @@ impl ScheduledJob {
                 notify(&failure);
             }
 
+            // `TURN` is a lock, built from a channel so that the end of the run can interrupt the wait for it.
             select! {
                 send(take_turn, ()) -> _ => {}
                 recv(ended) -> _ => return,
@@ -73,7 +80,7 @@ impl ScheduledJob {
             // The run does not depend on these polls, so after any error the next one simply tries again.
             let Ok(status) = status else { continue };
             if status.job.is_abort_requested {
-                // The command may just have ended.
+                // The send fails if the command has just ended.
                 abort.send(()).ok();
                 return;
             }
@@ -88,7 +95,8 @@ impl ScheduledJob {
         }
     }
 
-    /// Once only background processes are left, stops them for a requested run, and records the shell's success.
+    /// Once the shell has succeeded and only its background processes are left, records that success after
+    /// [`RECORD_AFTER`]. If an operator requests another run, it has those processes stopped.
     fn follow_background(&self, run: &ActiveRun<'_>, status: &GroupStatus) {
         let Some(background) = run.background else { return };
         let Some(succeeded_at) = run.succeeded_at() else { return };
@@ -103,6 +111,7 @@ impl ScheduledJob {
             && status.now >= succeeded_at + RECORD_AFTER
             && background.detached_failure.get().is_none()
         {
+            // Kept to take this success back if the command before the final `&` fails later.
             background.earlier_success.get_or_init(|| status.last_success);
             let ended = EndedRun {
                 run: run.record,
@@ -111,7 +120,7 @@ impl ScheduledJob {
                 output: "",
                 at: Some(succeeded_at),
             };
-            // The next poll tries again.
+            // After an error, the next poll tries again.
             self.log.change(run.record.token, &JobChange { ended: Some(ended), ..JobChange::default() }).ok();
         }
     }

@@ -84,10 +84,11 @@ impl Observed {
         }
 
         let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
-        if let Some(shell) = self.shell_before_leftovers(exit, invocation)
-            && (shell.success() || !is_interrupted)
+        // A shell's success counts even if a stop signal has ended its background processes. Its failure does not.
+        if let Some(shell_status) = self.shell_before_leftovers(exit, invocation)
+            && (shell_status.success() || !is_interrupted)
         {
-            return Ok(Ending::Lingered(shell));
+            return Ok(Ending::Lingered(shell_status));
         }
         if is_interrupted {
             return Ok(Ending::Stopped(exit.status));
@@ -99,6 +100,7 @@ impl Observed {
             (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,
             _ if self.is_demoted => Ending::Demoted(term.demotion_reason()),
+            // The keeper has acted on the lease's deadline before this process saw a demotion.
             (Some(_), _) => Ending::Demoted(Reason::Expired),
             (None, _) => Ending::KeeperKilled,
         })
@@ -116,7 +118,8 @@ impl Observed {
         }
     }
 
-    /// The detached command's failure, unless a service manager has terminated it together with this process.
+    /// The failure of the command before a crontab line's final `&`, unless a service manager has terminated that command
+    /// together with this process.
     fn own_detached_failure(&self, signals: &Signals) -> Option<ExitStatus> {
         let status = self.detached_failure?;
         let is_part_of_stop =
@@ -124,7 +127,10 @@ impl Observed {
         (!is_part_of_stop).then_some(status)
     }
 
-    /// Whether the command has reached its own end under `--finish`. A service manager may have signalled it as well.
+    /// Whether `--finish` keeps a stop signal from counting as an interruption of this run.
+    ///
+    /// It does if the command has succeeded by itself, or if it was allowed to finish. The exception is a command that has
+    /// died of SIGTERM, which a service manager may send to all processes.
     fn has_finished(&self, exit: CommandExit, invocation: &Invocation) -> bool {
         let has_succeeded = !invocation.finish.is_zero() && exit.is_unprompted() && exit.status.success();
         let got_sigterm = exit.is_terminated_by_another() || exit.status.code() == Some(CHILD_TERMINATED);
@@ -145,12 +151,14 @@ impl CommandExit {
         matches!(self.cause, Some(Cause::Exit | Cause::Linger))
     }
 
+    /// Whether the command has died of a SIGTERM that the keeper did not send.
     fn is_terminated_by_another(self) -> bool {
         self.is_unprompted() && self.status.signal() == Some(SIGTERM)
     }
 }
 
-/// Whether this process has got a stop signal. If somebody else has terminated the command, ours may be on its way.
+/// Whether this process has got a stop signal. If somebody else has terminated the command, this waits briefly,
+/// since the same signal may be on its way here.
 fn is_stopping(exit: CommandExit, signals: &Signals) -> bool {
     let wait = if exit.is_terminated_by_another() { SIGNAL_SKEW } else { Duration::ZERO };
     signals.stop_within(wait).is_some()

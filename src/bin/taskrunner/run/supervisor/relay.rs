@@ -60,7 +60,7 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Returns when the keeper reports, dies or runs out of time.
+    /// Returns when the keeper reports, dies or runs out of time, or when the lease is gone. The caller kills what is left.
     pub(super) fn run(mut self) -> Observed {
         let invocation = self.supervisor.invocation;
         let signals = self.supervisor.signals;
@@ -81,11 +81,13 @@ impl<'a> Relay<'a> {
                 }
                 recv(signals.incoming) -> signal => self.handle_signal(signals.note(signal)),
                 recv(lost) -> _ => {
+                    // A disconnected channel is always ready, so it must not be selected again.
                     lost = never();
                     self.handle_demotion();
                 }
                 recv(aborts) -> abort => {
                     aborts = never();
+                    // An error only means that the sender is gone.
                     if abort.is_ok() {
                         self.handle_abort();
                     }
@@ -98,6 +100,7 @@ impl<'a> Relay<'a> {
             let is_lease_gone = now() >= deadline;
             if is_lease_gone || self.kill_at.is_some_and(|at| now() >= at) {
                 self.observed.is_demoted |= is_lease_gone;
+                // The keeper's report may have arrived meanwhile.
                 for message in messages.try_iter() {
                     self.observed.note(message, invocation);
                 }
@@ -107,7 +110,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// Short enough that the keeper hears of a renewal in time. After a demotion, no event announces a lost lease.
+    /// The pause before the next check of the lease: a small part of its remaining time, so that the keeper hears of a
+    /// renewal in time. Once the term has ended, no event announces a lost lease, so the checks are more frequent.
     fn time_to_lease_check(&self) -> Duration {
         let left = self.keeper_deadline.saturating_sub(now());
         let pause = if self.observed.is_demoted {
@@ -115,6 +119,7 @@ impl<'a> Relay<'a> {
         } else if self.term.leadership.is_valid() {
             left / 20
         } else {
+            // The term has ended, but the command goes on, as with `OnDemotion::Continue`.
             left / 200
         };
         pause.max(LEASE_CHECK)
@@ -128,12 +133,13 @@ impl<'a> Relay<'a> {
 
         let next = self.timeout_at.min(self.finish_by);
         match self.background_limit() {
-            // A reload can move that limit.
+            // A reload or a requested run can move that limit, so it is read again regularly.
             Some(limit) => next.min(limit.stop_at).min(now() + CHECK_INTERVAL),
             None => next,
         }
     }
 
+    /// With `--finish`, the first SIGTERM lets the run go on. Any other stop signal stops it, and the rest are forwarded.
     fn handle_signal(&mut self, signal: i32) {
         let may_finish = !self.supervisor.invocation.finish.is_zero()
             && self.kill_at.is_none()
@@ -143,7 +149,7 @@ impl<'a> Relay<'a> {
             self.let_finish();
         } else if STOP_SIGNALS.contains(&signal) {
             self.stop(Order::StopWith(signal));
-            // If a timeout or an abort came first, that remains the cause.
+            // The run now counts as interrupted, unless a timeout or an abort has stopped it during `--finish`.
             if self.observed.stopped_as.is_none() {
                 self.observed.is_finishing = false;
             }
@@ -155,6 +161,7 @@ impl<'a> Relay<'a> {
     /// Starts the time of `--finish`. The command gets no signal.
     fn let_finish(&mut self) {
         let invocation = self.supervisor.invocation;
+        // A run that began while this machine was stopping gets only the rest of `--finish`.
         let left = invocation.finish_by.map_or(invocation.finish, |end| end.saturating_sub(now()));
         let whole_millis = Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000);
         report(&format!(
@@ -174,6 +181,7 @@ impl<'a> Relay<'a> {
         }
     }
 
+    /// Stops the command for an operator. If it is being stopped already, the earlier cause remains.
     fn handle_abort(&mut self) {
         if self.kill_at.is_none() {
             self.stop(Order::Stop);
@@ -192,6 +200,7 @@ impl<'a> Relay<'a> {
             Some(timeout) if self.timeout_at <= self.finish_by => {
                 self.observed.stopped_as = Some(Ending::TimedOut(timeout));
             }
+            // `--finish` has run out first, so the run counts as interrupted by the SIGTERM.
             _ => self.observed.is_finishing = false,
         }
     }
@@ -208,6 +217,7 @@ impl<'a> Relay<'a> {
         }
     }
 
+    /// When to stop the processes that a crontab's shell has left. `None` while the shell runs, and for other commands.
     fn background_limit(&self) -> Option<BackgroundLimit> {
         let invocation = self.supervisor.invocation;
         let is_job_moving = !self.term.leadership.is_valid();
