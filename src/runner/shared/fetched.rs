@@ -355,9 +355,9 @@ impl FetchedEntry {
     }
 }
 
-/// All batches with entries that need heartbeats, and the entries that are to be handed back.
+/// All batches with entries that are not settled, and the entries that are to be handed back.
 ///
-/// An entry's heartbeats end with its state, see [`EntryBatch::held`]. A batch is forgotten when nobody holds an entry of it.
+/// An entry's heartbeats end with its state, see [`EntryBatch::held`]. A batch is forgotten once all its entries are settled.
 #[derive(Debug, Default)]
 pub(crate) struct FetchedBatches {
     batches: Mutex<Vec<FetchedBatch>>,
@@ -394,10 +394,13 @@ impl FetchedBatches {
             let Some(batch) = fetched.batch.upgrade() else { return false };
             let every = Duration::from_millis(batch.heartbeat_interval.load(Ordering::Acquire));
             if fetched.last_heartbeat + every <= now {
-                if batch.held().next().is_none() {
+                // A deleted or lost entry needs no heartbeat, but timeouts and stops must still find its running task.
+                if batch.unsettled().next().is_none() {
                     return false;
                 }
-                due.push(DueHeartbeat { batch, last_heartbeat: fetched.last_heartbeat });
+                if batch.held().next().is_some() {
+                    due.push(DueHeartbeat { batch, last_heartbeat: fetched.last_heartbeat });
+                }
                 fetched.last_heartbeat = now;
             }
             next = next.min(fetched.last_heartbeat + every);
@@ -526,5 +529,23 @@ mod tests {
         assert!(batch.withdraw(1));
         assert!(fetched.due(ms(900)).0.is_empty());
         assert!(locked(&fetched.batches).is_empty());
+    }
+
+    #[test]
+    fn a_stop_still_wakes_a_running_task_whose_entry_was_deleted() {
+        let fetched = FetchedBatches::default();
+        let batch = batch(&["1-0"]);
+        fetched.add(&batch);
+        let now = Instant::now();
+
+        assert!(batch.begin(0));
+        let entry = FetchedEntry { batch: Arc::clone(&batch), index: 0 };
+        let end = entry.begin(TaskRun::new(&"task".into(), now, None)).end();
+
+        batch.set_deleted(0);
+        assert!(fetched.due(now + Duration::from_secs(1)).0.is_empty(), "it gets no heartbeat");
+        assert_eq!(fetched.running().len(), 1);
+        fetched.end_waits();
+        assert!(end.is_set());
     }
 }
