@@ -130,7 +130,7 @@ impl<'a> OperationContext<'a> {
             .map_err(|error| self.acknowledgement_failed(items.len(), error))
     }
 
-    /// Drops the items whose delivery this server does not know. Their locks are still released.
+    /// Drops the items whose delivery this server does not know. Any lock from [`Operation::take_lock`] is still released.
     fn drop_foreign<T: Operation>(&mut self, items: &mut Vec<T>) {
         let is_foreign = |item: &mut T| item.entry().is_some_and(FetchedEntry::is_foreign);
         let mut foreign = Vec::from_iter(items.extract_if(.., is_foreign));

@@ -134,7 +134,7 @@ impl Observed {
     fn has_finished(&self, exit: CommandExit, invocation: &Invocation) -> bool {
         let has_succeeded = !invocation.finish.is_zero() && exit.is_unprompted() && exit.status.success();
         let got_sigterm = exit.is_terminated_by_another() || exit.status.code() == Some(CHILD_TERMINATED);
-        has_succeeded || self.is_finishing && !got_sigterm
+        has_succeeded || (self.is_finishing && !got_sigterm)
     }
 
     /// The status of a crontab's shell, if it had exited by itself and only its background processes had to be stopped.
