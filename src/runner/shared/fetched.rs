@@ -248,6 +248,10 @@ impl EntryBatch {
         }
     }
 
+    pub(crate) fn is_deleted(&self, index: usize) -> bool {
+        self.entries[index].is_deleted.load(Ordering::Acquire)
+    }
+
     /// An entry was deleted from the stream. Returns false if that was known.
     pub(crate) fn set_deleted(&self, index: usize) -> bool {
         !self.entries[index].is_deleted.swap(true, Ordering::AcqRel)

@@ -87,6 +87,8 @@ fn send_heartbeats(
         for (holding, &UnconfirmedEntry { batch, index, .. }) in holdings.iter().zip(remaining) {
             match holding {
                 Holding::Held => {}
+                // The heartbeat that found it deleted has also ended its delivery. No other instance has taken it over.
+                Holding::Lost if batch.is_deleted(index) => {}
                 Holding::Lost => batch.set_lost(index),
                 Holding::Foreign => batch.set_foreign(index),
                 Holding::Deleted => {

@@ -75,6 +75,32 @@ fn what_was_trimmed_away_while_somebody_had_it_is_told_and_pending_no_more() {
     assert_eq!(bench.told(ErrorKind::Lost).len(), 1);
 }
 
+#[test]
+fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
+    let bench = Bench::new("deleted");
+    let (started, contexts) = crossbeam_channel::bounded(1);
+    let long = move |context: &Context, (): ()| {
+        started.send(context.cancelled().clone()).expect("the test waits");
+        context.sleep(CAP)
+    };
+    let (note, noted) = noting::<u32>();
+    let runner = bench.builder().task("long", long).task("note", note).start().expect("it starts");
+    // It asks for a heartbeat every 50 ms, which notices the deletion.
+    let id = bench.add("payload", r#"{"task_name":"long","reservation_timeout":50000000}"#);
+    let cancelled = contexts.recv_timeout(CAP).expect("it runs");
+
+    bench.server.command(&["XDEL", STREAM, &id]);
+    bench.tells(ErrorKind::Lost, "was deleted from the stream");
+
+    // After a reconnect, the runner checks all its entries before it fetches another.
+    bench.server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
+    bench.add("payload", r#"{"task_name":"note","payload":1}"#);
+    noted.recv_timeout(CAP).expect("it fetches again");
+
+    assert_eq!(cancelled.try_recv(), Err(crossbeam_channel::TryRecvError::Empty));
+    runner.stop(CAP).expect("it stops");
+}
+
 /// Has a stream be as if the server's clock had been set back by an hour since its one pending entry was delivered. Nothing
 /// but a restored key has a time in the future.
 fn set_clock_back(bench: &Bench, id: &str) {
