@@ -218,9 +218,13 @@ impl<'a> Fetcher<'a> {
             return;
         }
 
+        // New entries may follow these, so the queue stays ready for a read.
         queue.is_empty.store(false, Ordering::Relaxed);
+
+        // Another fetcher may have filled the cap since `is_usable` checked it.
+        let count = queue.room_for(count).max(1);
         let takes_extra = false;
-        match reclaimer.claim(&mut self.connection, queue.room_for(count).max(1), takes_extra) {
+        match reclaimer.claim(&mut self.connection, count, takes_extra) {
             Ok((claimed, _)) => self.turns.fetched(index, claimed),
             Err(error) => self.back_off(index, error),
         }

@@ -427,7 +427,7 @@ impl Pool {
             }
 
             let has_more = state.has_several_entries();
-            // Exhausted batches would otherwise pile up behind one that has reached its cap.
+            // Exhausted batches would otherwise pile up behind one that waits for room under its cap.
             if state.batches.front().is_some_and(|shared| shared.cap.is_some()) {
                 state.batches.retain(|shared| shared.left() > 0);
             }

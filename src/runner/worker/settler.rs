@@ -60,6 +60,7 @@ pub(crate) fn run(
     while settler.receive(instance, settlements) {
         settler.send_all(&mut context);
 
+        // A full server refuses *growing* tasks, whose results and follow-ups need more memory than their entries free.
         settler.end_cancelled_growing();
         queue.waits_for_memory.store(settler.has_too_many_growing(), Ordering::Relaxed);
 

@@ -118,6 +118,7 @@ impl<'a> Executor<'a> {
     /// Describes a run for the history, and reports any output that was lost.
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
+        // Only a crontab job without `--linger` names its leftover processes in the history.
         if matches!(run.ending, Ending::Lingered(_)) && self.invocation.background.is_some() {
             // The keeper may have been killed before it could name the leftover processes.
             detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));

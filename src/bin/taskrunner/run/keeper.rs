@@ -183,13 +183,14 @@ impl Keeper<'_> {
         Next::SleepUntil(self.warn_at().min(now + TERMINAL_CHECK))
     }
 
-    /// Stops the leftover processes after `--linger`. A crontab's background work goes on until the supervisor stops it.
+    /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
+    /// supervisor stops it.
     fn advance_lingering(&mut self, now: Duration, until: Duration) -> Next {
         if now < until {
             return Next::SleepUntil(until.min(self.warn_at()));
         }
 
-        // Daemons do not count as background work, so they are stopped once nothing else is left.
+        // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
         if self.options.waits_for_background && processes::has_background(self.waiting_shell) {
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else {

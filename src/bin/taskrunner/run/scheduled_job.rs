@@ -55,6 +55,8 @@ impl ScheduledJob {
     }
 
     /// For the leader: decides the next step, and makes the writes that need no command. After an error, the step is a pause.
+    ///
+    /// It steps down once its Redis calls have failed for a ttl.
     pub(super) fn plan(&mut self, leadership: &Leadership) -> NextStep {
         // Each term has its own token, so this is the first call of a new term.
         if self.token != leadership.token() {

@@ -125,7 +125,7 @@ fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
     let mut strings = bytes(values.next()?)?;
     let starts = entry_starts(&strings, values.as_slice())?;
 
-    // Cutting from the end frees memory as the entries are copied, so that a reply of large tasks is not held twice.
+    // Cutting from the end frees memory as the entries are copied, so that only one large task at a time is held twice.
     let mut entries = Vec::with_capacity(starts.len());
     for start in starts.into_iter().rev() {
         let packed = Value::BulkString(strings.split_off(start));

@@ -31,7 +31,7 @@ pub(super) fn execute(
     run.set_ended();
 
     let effects = std::mem::take(&mut context.workflow().effects);
-    // What the task has saved, such as a checkpoint, is a record on the server even if the run has failed.
+    // A saved checkpoint stays on the server even after a failure, so the upkeep of records must start.
     if effects.has_saved {
         instance.note_records(queue);
     }
@@ -103,7 +103,7 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
 /// The context that the handler receives.
 fn new_context(task: &HeldTask<'_>, runnable: &RunnableTask<'_>) -> Context {
     let counts = &runnable.counts;
-    // `has_retry` uses this only to discount crashes, so a task without any skips the look-up.
+    // Crashes use up no retries if retries are stored. Without crashes that does not matter, so this skips the look-up.
     let stores_retry = counts.crashes == 0 || task.stores_retry();
     Context {
         entry: task.fetched.clone(),

@@ -150,6 +150,7 @@ fn report_retry(task: &HeldTask<'_>, error: Error, next: &NextTry) {
 
 /// How long a task waits after this attempt, by its own backoff. The random numbers are the default backoff's jitter.
 fn backoff_delay(task: &HeldTask<'_>, attempt: u32) -> Duration {
+    // Only a task with a handler is retried by backoff.
     let Some(handler) = task.handler else { return Duration::ZERO };
 
     match handler.task.delay_after(attempt, rand::random()) {

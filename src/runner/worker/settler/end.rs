@@ -25,7 +25,8 @@ impl Operation for EndedTask {
     }
 
     fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
-        // The script also charges the tasks' starts to their rate limits, and at most `CHARGES_PER_CALL` of them.
+        // The script also charges the tasks' starts to their rate limits, so a call takes at most `CHARGES_PER_CALL`
+        // uncharged tasks.
         let mut charges = 0;
         let chargeable = waiting.take_while(|task| {
             charges += usize::from(task.entry.is_uncharged());

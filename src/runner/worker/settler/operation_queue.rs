@@ -81,7 +81,7 @@ impl<T: Operation> OperationQueue<T> {
         }
 
         self.paused_until = None;
-        // Items that are left may have failed before, and keep their long pauses.
+        // The remaining items may have failed before, so the backoff stays: their next failure pauses for longer.
         if self.items.is_empty() {
             self.backoff.reset();
         }

@@ -69,6 +69,7 @@ impl JobThread {
 
         let supervision_error = match performed {
             Err(EarlyExit::Error(CliError::Runtime(error))) => Some(error),
+            // The other early exit is a stop signal, which the main thread has sent.
             _ => None,
         };
         // The main thread may have stopped listening.

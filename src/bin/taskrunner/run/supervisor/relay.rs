@@ -139,7 +139,8 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// With `--finish`, the first SIGTERM lets the run go on. Any other stop signal stops it, and the rest are forwarded.
+    /// With `--finish`, the first SIGTERM lets the run go on, unless it is being stopped already. Any other stop signal
+    /// stops it, and the remaining signals are forwarded.
     fn handle_signal(&mut self, signal: i32) {
         let may_finish = !self.supervisor.invocation.finish.is_zero()
             && self.kill_at.is_none()
