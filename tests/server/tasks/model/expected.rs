@@ -382,9 +382,12 @@ impl Model {
         for task in self.tasks.iter_mut().filter(|task| task.waits()) {
             let serving =
                 Vec::from_iter(self.instances.values().filter(|version| version.serves(task.job.queue)));
-            if self.paused[task.job.queue] {
+            if task.is_cancelled && !serving.is_empty() {
+                // Even in a paused queue: an instance hands back what a dead one has left, and the leader ends it.
+                task.state = State::Ended;
+            } else if self.paused[task.job.queue] {
                 task.met_pause |= !serving.is_empty();
-            } else if (task.is_cancelled || task.is_expired) && !serving.is_empty() {
+            } else if task.is_expired && !serving.is_empty() {
                 task.state = State::Ended;
             } else if serving.iter().any(|version| version.runs(task.job.kind)) {
                 (task.state, task.met_pause) = (State::Running, false);
