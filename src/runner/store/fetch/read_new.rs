@@ -207,7 +207,7 @@ mod tests {
         };
         let strings = ["1-0", "payload", "a", "2-0", "payload", "b"];
         assert_eq!(split(&strings, &[1, 1]), Some(2));
-        for field_counts in [&[1][..], &[1, 2], &[1, 1, 0], &[2, 0], &[1, -1], &[1, i64::MAX]] {
+        for field_counts in [&[1][..], &[1, 0], &[1, 2], &[1, 1, 0], &[2, 0], &[1, -1], &[1, i64::MAX]] {
             assert_eq!(split(&strings, field_counts), None, "{field_counts:?}");
         }
     }
