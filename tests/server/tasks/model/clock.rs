@@ -41,6 +41,11 @@ impl Clock<'_> {
         self.wake("schedules");
     }
 
+    /// Ends the lease on the queue's outbox. While a stopped leader has it, a client leaves its messages to the next leader.
+    pub(super) fn end_forwarding_lease(&self) {
+        self.run(&["HDEL", &self.of_stream("records"), "forwarder"]);
+    }
+
     /// Lets everything expire that a killed instance held: its lease, its search, its records and its entries.
     pub(super) fn outlive(&self, host: &str, lease: &str) {
         let script = "local lease, search, instances, declarations, stream = unpack(KEYS)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::RngExt;
 use taskrunner::runner::{Client, Completion, Context, DelayedTask, Dispatched, TaskRunner, TestClient};
 
-use super::app::{HOUR, Job, Kind, Options, RunResult, Verdict, final_task, queue};
+use super::app::{HOUR, Job, Kind, Options, RunResult, TICKS, Verdict, final_task, queue};
 use super::clock::Clock;
 use super::{STEPS, for_each_seed};
 use crate::support::{CAP, Server, eventually};
@@ -149,6 +149,8 @@ fn run_on_server(side: &Side, clock: &Clock<'_>) {
     }
     wait_until_only_delayed(0);
     runner.stop(CAP).expect("it stops");
+    // Otherwise the cancellation of the next dropped batch could reach this queue after its member has started.
+    Clock { queue: TICKS, ..*clock }.end_forwarding_lease();
 }
 
 #[test]
