@@ -17,6 +17,10 @@ use super::process::{Instance, Order, Report, host};
 use crate::support::{CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
+/// How often an unreadable payload is offered again. Redis serves the instance that has blocked longest, and one with a paused
+/// queue blocks for only 500 ms at a time. So three old instances must have had their offers within that time.
+const OFFER_EVERY: Duration = Duration::from_millis(100);
+
 pub(super) struct Group<'a> {
     pub(super) model: Model,
     server: &'a Server,
@@ -207,7 +211,7 @@ impl<'a> Group<'a> {
         let began = Instant::now();
         while !self.model.awaited.is_empty() || !self.reports.is_empty() {
             let Ok((instance, Report { event, id, attempt, checkpoint })) =
-                self.reports.recv_timeout(Duration::from_millis(200))
+                self.reports.recv_timeout(OFFER_EVERY)
             else {
                 let awaited = &self.model.awaited;
                 assert!(began.elapsed() < CAP, "did not happen: {awaited:?}; stored: {:?}", self.snapshots());
