@@ -107,6 +107,8 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
     assert_eq!(attempts.recv_timeout(CAP), Ok(1));
     let slot = nodes[0].command(&["CLUSTER", "KEYSLOT", STREAM]).int();
     let (from, to) = (&nodes[usize::from(slot >= 8192)], &nodes[usize::from(slot < 8192)]);
+    // The heartbeat thread's first chores must be over. One that met the migration would retry for this test's long call limit.
+    from.executes("xclaim", 2);
     for (node, state, other) in [(to, "IMPORTING", from), (from, "MIGRATING", to)] {
         let id = other.command(&["CLUSTER", "MYID"]);
         assert_eq!(node.command(&["CLUSTER", "SETSLOT", &slot.to_string(), state, id.text()]).text(), "OK");
