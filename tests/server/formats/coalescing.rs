@@ -149,9 +149,14 @@ fn tasks() -> [(&'static str, Task<String>); 6] {
 
 /// Runs all tasks. The one that is `still_quiet` must outlast the others that are held back, and is then cancelled.
 fn finish(redis: &Loaded, still_quiet: Option<&str>) -> Vec<Run> {
+    // A delayed task runs if a later one has ended before the leader moves it. So nothing starts until all are moved.
+    let client = redis.client("search");
+    client.inspector().pause("queue").expect("a pause");
     let instance = Instance::start(redis, "search", tasks().map(|(_, task)| task), |builder, _| builder);
+    wait_until(|| client.stats().is_ok_and(|stats| stats.delayed == 0));
+    client.inspector().resume("queue").expect("a resume");
+
     if let Some(id) = still_quiet {
-        let client = instance.runner.client();
         wait_until(|| client.stats().is_ok_and(|stats| stats.length == 0 && stats.limited <= 1));
         assert_eq!(client.cancel(id).expect("an answer"), Cancellation::Removed);
     }
