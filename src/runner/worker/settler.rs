@@ -199,7 +199,7 @@ impl Settler {
         }
     }
 
-    /// Whether the server has refused so many [`GrowingTask`]s that fetching must pause.
+    /// Whether fetching must pause, because too many refused [`GrowingTask`]s wait for memory.
     fn has_too_many_growing(&mut self) -> bool {
         let Some(refused) = self.growing.refused() else { return false };
 
