@@ -9,7 +9,7 @@
 //! - `tls`: TLS connections (`rediss://` URLs), using rustls and ring.
 //! - `cli`: the `taskrunner` binary. It enables the other two.
 //!
-//! ## Log levels
+//! ## Log levels and targets
 //!
 //! The library logs through the `log` crate and installs no logger. Above `trace`, it is silent while nothing changes.
 //!
@@ -26,6 +26,10 @@
 //! - **info:** promotions, requested demotions, a new primary and migration progress.
 //! - **debug:** each individual error, reconnects, leader changes and changes in the number of workers.
 //! - **trace:** each operation.
+//!
+//! A message's target begins with the public module that it is about, and stays so from release to release:
+//! `taskrunner::runner` for tasks, and `taskrunner::election` for leases, jobs and the connections to Redis. A task runner
+//! holds an election, so it logs under both. The rest of a target may change.
 //!
 //! A logger that blocks or panics does not affect an election, because the library's threads leave their messages to
 //! a separate one. Up to 4 MiB of messages can wait; further ones are dropped and counted. `stop()` gives the logger up

@@ -5,7 +5,6 @@
 //! macros instead of the crate's: a file that logs has `use crate::log;`.
 
 use std::collections::HashMap;
-use std::fmt::Display;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -25,10 +24,11 @@ static UNMENTIONED: AtomicU64 = AtomicU64::new(0);
 macro_rules! log_at {
     ($level:ident, $($message:tt)+) => {{
         if ::log::Level::$level <= ::log::STATIC_MAX_LEVEL.min(::log::max_level()) {
+            const TARGET: &str = $crate::log::target_of(module_path!());
             // Expanded here, so that the record has the caller's module and line.
-            let write = |text: &str| ::log::log!(::log::Level::$level, "{text}");
+            let write = |text: &str| ::log::log!(target: TARGET, ::log::Level::$level, "{text}");
             // The program's panic hook has shown the panic.
-            $crate::panics::caught(|| $crate::log::deliver(&format!($($message)+), write)).ok();
+            $crate::panics::caught(|| $crate::log::deliver(&format!($($message)+), TARGET, write)).ok();
         }
     }};
 }
@@ -53,12 +53,52 @@ macro_rules! log_trace {
     ($($message:tt)+) => { $crate::log::log_at!(Trace, $($message)+) };
 }
 
+/// Logs an error as [`WarningLimit::count`] says. Separate, because no lock may be held while the logger runs.
+macro_rules! log_repeated {
+    ($warning:expr, $error:expr) => {
+        match $warning {
+            None => $crate::log::log_at!(Debug, "{}", $error),
+            Some(0) => $crate::log::log_at!(Warn, "{}", $error),
+            Some(count) => {
+                $crate::log::log_at!(Warn, "{}; {count} more errors since the last warning", $error)
+            }
+        }
+    };
+}
+
 pub(crate) use {
-    log_at, log_debug as debug, log_error as error, log_info as info, log_trace as trace, log_warn as warn,
+    log_at, log_debug as debug, log_error as error, log_info as info, log_repeated as repeated,
+    log_trace as trace, log_warn as warn,
 };
 
+/// The target of a module's messages. Users filter by it, so it begins with the public module that they are about.
+///
+/// The macros call this at compile time. Code that moves to another folder therefore builds only once its target is named here.
+pub(crate) const fn target_of(module: &'static str) -> &'static str {
+    if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
+        module
+    } else if is_within(module, "taskrunner::redis")
+        || is_within(module, "taskrunner::records")
+        || is_within(module, "taskrunner::jobs")
+    {
+        // It exports `RedisStore`, `groups` and `once_per`.
+        "taskrunner::election"
+    } else {
+        panic!("this module has no log target; give it one in log::target_of")
+    }
+}
+
+const fn is_within(module: &str, parent: &str) -> bool {
+    let (module, parent) = (module.as_bytes(), parent.as_bytes());
+    let mut at = 0;
+    while at < parent.len() && at < module.len() && module[at] == parent[at] {
+        at += 1;
+    }
+    at == parent.len() && (at == module.len() || module[at] == b':')
+}
+
 /// Passes a message to the logger, or queues it if this thread must not wait.
-pub(crate) fn deliver(message: &str, write: fn(&str)) {
+pub(crate) fn deliver(message: &str, target: &'static str, write: fn(&str)) {
     let text = escape_controls(message);
     if !must_defer() {
         return write(&text);
@@ -68,7 +108,10 @@ pub(crate) fn deliver(message: &str, write: fn(&str)) {
         if MESSAGES.is_empty()
             && let count @ 1.. = UNMENTIONED.swap(0, Ordering::Relaxed)
         {
-            warn!("dropped {count} log messages, because the logger was blocked or too slow");
+            #[allow(clippy::disallowed_macros, reason = "the queue's thread survives a panic")]
+            {
+                ::log::warn!(target: target, "dropped {count} log messages, because the logger was blocked or too slow");
+            }
         }
     });
     if !is_queued {
@@ -167,15 +210,6 @@ impl<K: Eq + Hash> WarningLimit<K> {
         }
         self.kinds.insert(kind, Repeated { warned_at: now, last_at: now, count: 0 });
         Some(count)
-    }
-}
-
-/// Logs an error as [`WarningLimit::count`] says. Separate, because no lock may be held while the logger runs.
-pub(crate) fn repeated(warning: Option<u64>, error: &impl Display) {
-    match warning {
-        None => debug!("{error}"),
-        Some(0) => warn!("{error}"),
-        Some(count) => warn!("{error}; {count} more errors since the last warning"),
     }
 }
 

@@ -50,7 +50,7 @@ impl Warnings {
 
     pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
         let warning = locked(&self.0).count(topic, Instant::now());
-        log::repeated(warning, message);
+        log::repeated!(warning, message);
     }
 
     /// Makes the next error count as new.

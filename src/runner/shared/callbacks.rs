@@ -50,7 +50,7 @@ impl EventCallbacks {
             };
             if let Err(panic) = caught(call) {
                 let warning = panics.count(mem::discriminant(&event), Instant::now());
-                log::repeated(warning, &format_args!("a callback of the task runner panicked: {panic}"));
+                log::repeated!(warning, format_args!("a callback of the task runner panicked: {panic}"));
             }
         }
     }
@@ -92,7 +92,7 @@ impl CallbackQueue {
             ErrorKind::Lost if subject.is_none() => log::warn!("{error}"),
             kind => {
                 let warning = locked(&self.warnings).count((kind, subject.cloned()), Instant::now());
-                log::repeated(warning, &error);
+                log::repeated!(warning, error);
             }
         }
         self.send(CallbackEvent::Error(error));

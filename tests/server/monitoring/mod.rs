@@ -3,4 +3,5 @@
 mod check;
 mod dashboard;
 mod http;
+mod log_targets;
 mod problems;
