@@ -9,4 +9,5 @@ mod election;
 mod formats;
 mod guide;
 mod monitoring;
+mod settled;
 mod tasks;

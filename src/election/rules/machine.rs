@@ -406,6 +406,14 @@ impl Machine {
         self.is_leading() || matches!(&self.phase, Phase::Releasing(term) if term.is_cleaning_up())
     }
 
+    /// Whether the user's code may be running under a lease that this instance still renews.
+    pub(crate) fn relies_on_lease(&self) -> bool {
+        match &self.phase {
+            Phase::Releasing(term) => term.overrun_at.is_some() && term.may_hold_lease && !term.lets_expire,
+            _ => self.is_leading(),
+        }
+    }
+
     /// Whether the last answer stays the same until somebody changes something.
     pub(crate) fn needs_intervention(&self) -> bool {
         self.needs_intervention

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use crate::clock::Instant;
 
-/// A store that restarts is usually back within this time. Until then, tries come quickly: nobody leads meanwhile, or,
-/// if the store has lost its data, an old leader has yet to learn that.
+/// A store that restarts is usually back within this time. Until then, tries come quickly, since nobody may lead meanwhile.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// The random part of each pause, so that instances do not come back together.
 const JITTER: Duration = Duration::from_millis(50);
@@ -30,10 +29,15 @@ impl Backoff {
         Self { grows_from: now }
     }
 
+    /// The pause of an instance that must not back off.
+    pub(super) fn shortest_pause(dice: f64) -> Duration {
+        JITTER.mul_f64(dice)
+    }
+
     /// The pause after a try that has failed now. `dice` is uniform in 0..1.
     pub(super) fn pause(self, now: Instant, dice: f64) -> Duration {
         let grown = now.saturating_duration_since(self.grows_from) / GROWTH_PART;
-        grown.min(LONGEST_PAUSE - JITTER) + JITTER.mul_f64(dice)
+        grown.min(LONGEST_PAUSE - JITTER) + Self::shortest_pause(dice)
     }
 }
 

@@ -209,6 +209,8 @@ struct Loop {
     alarms: BTreeSet<(Instant, ElectionId)>,
     /// The elections with a subscriber that is behind.
     lagging: BTreeSet<ElectionId>,
+    /// The elections whose job relies on its lease.
+    relied_on: BTreeSet<ElectionId>,
     unsent: SendQueue,
     calls: Option<Arc<CallQueue>>,
     /// Whether a callback may be holding something up.
@@ -234,6 +236,7 @@ impl Loop {
             elections: BTreeMap::new(),
             alarms: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            relied_on: BTreeSet::new(),
             unsent: SendQueue::default(),
             calls,
             has_pending_calls: false,
@@ -256,8 +259,15 @@ impl Loop {
             self.call_due();
             self.dispatch();
             self.listener.reconnect_if_due(Instant::now());
+            self.listener.set_urgent(self.leads_without_store());
             self.check_callbacks();
         }
+    }
+
+    /// Whether this instance leads while the store is unreachable. The store may return without the lease, and then two
+    /// instances lead until this one has reconnected.
+    fn leads_without_store(&self) -> bool {
+        self.unsent.is_failing() && !self.relied_on.is_empty()
     }
 
     /// Reports a callback that is stuck, and makes all elections yield until it returns.
@@ -454,6 +464,11 @@ impl Loop {
         let orders = election.handle(moment(), input);
         if election.is_lagging() {
             self.lagging.insert(number);
+        }
+        if election.relies_on_lease() {
+            self.relied_on.insert(number);
+        } else {
+            self.relied_on.remove(&number);
         }
         if election.has_stopped() {
             self.elections.remove(&number);

@@ -156,6 +156,11 @@ impl Election {
         self.machine.wake_at()
     }
 
+    /// Whether the user's code relies on the lease: this instance leads, or is cleaning up.
+    pub(super) fn relies_on_lease(&self) -> bool {
+        self.machine.relies_on_lease()
+    }
+
     pub(super) fn has_stopped(&self) -> bool {
         self.has_stopped
     }

@@ -1,5 +1,6 @@
 //! The thread that receives release notifications. They only save time: without it, takeovers come at the lease's end.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ enum Change {
 pub(super) struct ListenerThread {
     changes: Sender<Change>,
     wait: Arc<Wait>,
+    is_urgent: Arc<AtomicBool>,
     /// When to replace the connection, unless something arrives on it first. Never if no notification is missing.
     pub(super) reconnect_at: Instant,
 }
@@ -71,15 +73,26 @@ impl ListenerThread {
     ) -> Result<(Self, Thread), Error> {
         let wait = Arc::new(Wait::new(listener.waker()));
         let (changes, of_thread) = unbounded();
-        let body =
-            ListenerLoop { listener, wait: Arc::clone(&wait), changes: of_thread, report: Box::new(report) };
+        let is_urgent = Arc::default();
+        let body = ListenerLoop {
+            listener,
+            wait: Arc::clone(&wait),
+            is_urgent: Arc::clone(&is_urgent),
+            changes: of_thread,
+            report: Box::new(report),
+        };
         let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
-        Ok((Self { changes, wait, reconnect_at: Instant::NEVER }, thread))
+        Ok((Self { changes, wait, is_urgent, reconnect_at: Instant::NEVER }, thread))
     }
 
     /// Listens for the releases in a group. Without the right to, it tries again after `retry_after`.
     pub(super) fn listen(&self, group: &Group, retry_after: Duration) {
         self.change(Change::Listen(group.clone(), retry_after));
+    }
+
+    /// Says whether to reconnect without backing off.
+    pub(super) fn set_urgent(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Ordering::Relaxed);
     }
 
     /// Notes that a notification is missing, so the connection may be half open.
@@ -120,6 +133,7 @@ type ReportFunction = dyn Fn(Result<ListenerEvent, CallError>) -> bool + Send;
 struct ListenerLoop {
     listener: Box<dyn Listener>,
     wait: Arc<Wait>,
+    is_urgent: Arc<AtomicBool>,
     changes: Receiver<Change>,
     report: Box<ReportFunction>,
 }
@@ -149,6 +163,9 @@ impl ListenerLoop {
                     }
                     let pause = match error.class() {
                         ErrorClass::Permanent => retry_after,
+                        _ if self.is_urgent.load(Ordering::Relaxed) => {
+                            Backoff::shortest_pause(rand::random())
+                        }
                         _ => backoff.pause(now, rand::random()),
                     };
                     if !(self.report)(Err(error)) || !self.pause(pause) {

@@ -124,6 +124,11 @@ impl SendQueue {
         });
     }
 
+    /// Whether every operation of the latest batch has failed.
+    pub(super) fn is_failing(&self) -> bool {
+        self.outage.is_some()
+    }
+
     /// Ends the present pause, because another connection has reached the store.
     pub(super) fn end_pause(&mut self) {
         if let Some(outage) = &mut self.outage {

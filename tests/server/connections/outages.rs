@@ -2,16 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use taskrunner::election::{Builder, Elector, Shards, ShardsBuilder};
+use taskrunner::election::{Builder, Shards, ShardsBuilder};
 
-use crate::support::electors::{LONG, MS, builder, expect_listeners, leads, side_by_side, term_of};
+use crate::support::electors::{LONG, MS, builder, expect_listeners, leads, term_of};
 use crate::support::warnings::warnings;
-use crate::support::{Proxy, Server, in_own_process, wait_until};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::support::{Server, in_own_process, wait_until};
 
 fn feeds(url: &str, count: usize) -> ShardsBuilder {
     Shards::builder(url, "feeds", (0..count).map(|number| format!("feed {number}")))
@@ -118,46 +114,5 @@ fn shards_that_keep_failing_are_logged_once_and_on_error_gets_every_failure() {
         assert_eq!(errors.load(Ordering::Relaxed), job.terms());
         assert_eq!(logged.with("the database is down").len(), 1, "{:#?}", logged.lock());
         assert_eq!(logged.with("demoted").len(), 1, "{:#?}", logged.lock());
-    });
-}
-
-/// A slow machine opens fewer connections, so it cannot fail this test.
-#[test]
-fn ten_seconds_into_an_outage_an_instance_opens_at_most_five_connections_a_second() {
-    type Start = fn(&str) -> Box<dyn Fn() -> bool>;
-    fn leader(builder: Builder) -> Box<dyn Fn() -> bool> {
-        let elector = builder.start().expect("good options");
-        Box::new(move || elector.is_leader())
-    }
-    let instances: [(&str, Start); 3] = [
-        ("an elector", |url| leader(Elector::builder(url, "outage"))),
-        ("an elector that keeps trying to release", |url| {
-            leader(Elector::builder(url, "outage").ttl(16 * SECOND))
-        }),
-        ("shards", |url| {
-            let shards = feeds(url, 100).start().expect("good options");
-            Box::new(move || shards.held().len() == 100)
-        }),
-    ];
-
-    side_by_side(instances, |(name, start)| {
-        let (server, mut dead) = (Server::start(), Server::start());
-        dead.kill();
-        let proxy = Proxy::to(&server);
-        let works = start(&proxy.url());
-        wait_until(&works);
-
-        // The proxy accepts each connection, and drops it.
-        proxy.retarget(dead.address());
-        proxy.reset_all();
-        thread::sleep(10 * SECOND);
-        let (from, before) = (Instant::now(), proxy.traffic().connections);
-        thread::sleep(3 * SECOND);
-        let opened = proxy.traffic().connections - before;
-        let took = from.elapsed();
-        assert!(opened as f64 <= 5.0 * took.as_secs_f64(), "{name}: {opened} connections in {took:?}");
-
-        proxy.retarget(server.address());
-        wait_until(&works);
     });
 }
