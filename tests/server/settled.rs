@@ -2,3 +2,4 @@
 //! `tests/local/contract/settled` has the cases that need no server.
 
 mod outage;
+mod step_downs;

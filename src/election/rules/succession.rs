@@ -16,6 +16,10 @@
 //! - The leader has stepped down, or was asked to resign.
 //! - The group records runs, which say whether they have succeeded.
 //! - A rolling deploy explains them: they are no more than the group's instances, or the last leader outranks those before it.
+//!
+//! A leader may step down because its round is done, or because it cannot work. So when a step-down ends the last of
+//! [`UNSTABLE_TERMS`] short or failed terms, a standby with a lower priority than all of them gets a *turn*: the release names it
+//! as its successor. That happens at most once in [`TERMS_PER_TURN`] terms. The token picks the standby, which is as good as chance.
 
 use std::time::Duration;
 
@@ -35,6 +39,8 @@ pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_secs(5);
 pub(crate) const UNSTABLE_TERMS: usize = 5;
 pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_secs(60 * 60);
 pub(crate) const SHORT_TERM: Duration = Duration::from_secs(60);
+/// `turn.lua` has the same number.
+pub(crate) const TERMS_PER_TURN: usize = 20;
 /// Long enough for a nightly job to get past several broken machines.
 const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a single failure lowers an instance's rank.

@@ -121,6 +121,7 @@ impl GroupKeys {
                         self.standbys.terms.withdraw();
                     } else if is_held {
                         self.standbys.terms.end(operation.end_reason().0, Some(time));
+                        self.standbys.give_turn(token, time);
                     }
                 }
                 if is_held {
@@ -156,9 +157,8 @@ impl GroupKeys {
             Action::Resign => {
                 let answer = self.look(server.now);
                 if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
-                    (self.resign, self.standbys.requested) =
-                        (Some(*token), Some(id.clone()).filter(|id| !id.as_str().is_empty()));
-                    self.standbys.is_ranked |= self.standbys.requested.is_some();
+                    self.resign = Some(*token);
+                    self.standbys.name_successor(Some(id.clone()).filter(|id| !id.as_str().is_empty()));
                 }
                 return Ok(answer.into());
             }

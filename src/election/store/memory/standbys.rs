@@ -15,13 +15,13 @@ pub(crate) type WakeFunction<'a> = &'a dyn Fn(&InstanceId, u64) -> bool;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredStandbys {
     pub(crate) entries: Vec<StoredStandby>,
-    /// Whom a resignation of the latest term has asked for.
-    pub(super) requested: Option<InstanceId>,
+    /// Whom a resignation or a turn has named as the successor of the latest term.
+    requested: Option<InstanceId>,
     /// When an attempt first gave way after the latest term.
     reserved_at: Option<Duration>,
     pub(crate) terms: PastTerms,
     /// Whether any instance has had a rank other than the default, or was asked for.
-    pub(super) is_ranked: bool,
+    is_ranked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +56,23 @@ impl StoredStandbys {
         self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
         (self.requested, self.reserved_at) = (None, None);
         self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
+    }
+
+    pub(super) fn name_successor(&mut self, id: Option<InstanceId>) {
+        self.is_ranked |= id.is_some();
+        self.terms.since_named = id.is_some().then_some(0);
+        self.requested = id;
+    }
+
+    /// Names a standby with a lower priority, if it is due a turn after the term with this token.
+    pub(super) fn give_turn(&mut self, token: u64, now: Duration) {
+        let Some(lowest) = self.terms.turn_below() else { return };
+        let lower = self.entries.iter().filter(|it| it.is_alive(now) && it.rank.priority < lowest);
+        let mut lower = Vec::from_iter(lower.map(|it| it.id.clone()));
+        lower.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        if let Some(at) = token.checked_rem(lower.len() as u64) {
+            self.name_successor(Some(lower.swap_remove(at as usize)));
+        }
     }
 
     pub(super) fn wake_successor(&self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {

@@ -1,10 +1,10 @@
-//! What `terms.lua` does, for the embedded store and the simulation. Times are Unix times.
+//! What `terms.lua` and `turn.lua` do, for the embedded store and the simulation. Times are Unix times.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::model::{InstanceId, Rank};
-use crate::election::rules::succession::{SHORT_TERM, UNSTABLE_PERIOD, UNSTABLE_TERMS};
+use crate::election::rules::succession::{SHORT_TERM, TERMS_PER_TURN, UNSTABLE_PERIOD, UNSTABLE_TERMS};
 use crate::election::store::record::KEPT;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +12,8 @@ pub(crate) struct PastTerms {
     /// The newest first. Shared, because the simulation copies a group's keys at every step.
     terms: Arc<Vec<PastTerm>>,
     pub(crate) has_runs: bool,
+    /// How many terms have begun since a successor was last named.
+    pub(super) since_named: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +32,7 @@ impl PastTerms {
         let terms = Arc::make_mut(&mut self.terms);
         terms.insert(0, PastTerm { leader, rank, since, standbys, released_at: None, ending: "open" });
         terms.truncate(KEPT as usize);
+        self.since_named = self.since_named.map(|count| count + 1).filter(|count| *count < TERMS_PER_TURN);
     }
 
     /// Records why the latest term has ended, unless it was released already.
@@ -41,6 +44,7 @@ impl PastTerms {
 
     pub(super) fn withdraw(&mut self) {
         self.terms = Arc::new(self.terms.iter().skip(1).cloned().collect());
+        self.since_named = self.since_named.map(|count| count.saturating_sub(1));
     }
 
     /// The latest term, if an outage may have ended it.
@@ -48,19 +52,37 @@ impl PastTerms {
         self.terms.first().filter(|term| matches!(term.ending, "open" | "expired" | "lost" | "renew_error"))
     }
 
+    /// If a turn is due, the priority that a standby must be below to get it.
+    pub(super) fn turn_below(&self) -> Option<i64> {
+        let latest = self.terms.get(..UNSTABLE_TERMS)?;
+        let is_due = latest[0].ending == "stepped_down"
+            && self.since_named.is_none()
+            && latest.iter().all(|term| term.has_failed() || term.is_short());
+        latest.iter().map(|term| term.rank.priority).min().filter(|_| is_due)
+    }
+
     pub(super) fn is_unstable(&self, now: Duration, only_failures: bool) -> bool {
-        let has_failed = |term: &PastTerm| matches!(term.ending, "open" | "lead_ended" | "silent");
         let is_short = |term: &PastTerm| {
             !self.has_runs
                 && !only_failures
                 && !matches!(term.ending, "stepped_down" | "resigned")
-                && term.released_at.is_some_and(|at| at < term.since + SHORT_TERM)
+                && term.is_short()
         };
         let counts =
-            |term: &&PastTerm| now < term.since + UNSTABLE_PERIOD && (has_failed(term) || is_short(term));
+            |term: &&PastTerm| now < term.since + UNSTABLE_PERIOD && (term.has_failed() || is_short(term));
         let in_a_row = self.terms.iter().take_while(counts).count();
         let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
-        latest.any(|terms| terms.iter().all(has_failed) || !may_be_deploy(terms))
+        latest.any(|terms| terms.iter().all(PastTerm::has_failed) || !may_be_deploy(terms))
+    }
+}
+
+impl PastTerm {
+    fn has_failed(&self) -> bool {
+        matches!(self.ending, "open" | "lead_ended" | "silent")
+    }
+
+    fn is_short(&self) -> bool {
+        self.released_at.is_some_and(|at| at < self.since + SHORT_TERM)
     }
 }
 

@@ -68,12 +68,37 @@ fn priorities_yield_to_short_terms_unless_a_deploy_or_runs_explain_them() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
-fn priorities_hold_however_often_leaders_step_down_or_resign() {
+fn step_downs_and_resignations_do_not_make_a_group_unstable() {
     for ending in ["stepped_down", "resigned"] {
         let mut fleet = Fleet::new();
         (0..9).for_each(|_| fleet.term(1, 1, ending));
         assert_eq!(fleet.attempt("other", 0, false), None, "{ending}");
         assert_eq!(fleet.server.command(&["HGET", fleet.caller.group.term(), "unstable"]), Reply::Nil);
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn a_step_down_gives_a_turn_after_five_short_terms_however_the_others_ended() {
+    for (endings, has_turn) in [
+        (&["stepped_down"; 5][..], true),
+        (&["stopped", "lead_ended", "stepped_down", "stopped", "stepped_down"], true),
+        (&["stepped_down"; 4], false),
+        (&["resigned"; 9], false),
+    ] {
+        let mut fleet = Fleet::new();
+        for ending in endings {
+            let token = fleet.attempt("leader", 1, false).expect("nobody is better");
+            fleet.attempt("standby", 0, false);
+            let reason = Some(EndReason { name: ending, error: String::new() });
+            let release = LeaseOperation {
+                reason,
+                id: "leader".into(),
+                ..fleet.caller.operation(Action::Release { token })
+            };
+            expect_answer(execute(&mut *fleet.caller.session, &[release]).remove(0), Answer::Released);
+        }
+        assert_eq!(fleet.attempt("leader", 1, false).is_none(), has_turn, "{endings:?}");
     }
 }
 

@@ -8,6 +8,7 @@
 --#include "includes/held.lua"
 --#include "includes/term_ended.lua"
 --#include "includes/successors.lua"
+--#include "includes/turn.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, notify, reason = unpack(ARGV)
@@ -32,6 +33,7 @@ if not holder then return {'vacant'} end
 
 redis.call('DEL', lease)
 pcall(record_end, term_key, token, term[4], reason)
+if reason == 'stepped_down' then pcall(give_turn, term_key, token) end
 if notify == '1' and select(2, pcall(wake_successor)) == true then return {'handed'} end
 -- A user without the right to publish can still release. The followers then notice it later.
 local published = notify == '1' and redis.pcall('PUBLISH', lease .. ':wake', token)

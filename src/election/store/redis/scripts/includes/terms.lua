@@ -9,7 +9,8 @@ local function read_term(term_key, number)
   local token, since, ended, ending, id = (entry or ''):match('^(%d+) (%d+) (%S+) (%S+) (.*)')
   if not token then return end
   local rank, standbys = (more or ''):match('^' .. token .. ' (%d+) (%d+)')
-  return {id = id, since = since, lasted = (tonumber(ended) or math.huge) - since, ending = ending,
+  return {token = token, id = id, since = since, lasted = (tonumber(ended) or math.huge) - since, ending = ending,
+    has_failed = ending == 'open' or ending == 'lead_ended' or ending == 'silent',
     rank = rank or DEFAULT_RANK, standbys = standbys or 0}
 end
 
@@ -22,7 +23,7 @@ local function unstable_terms(term_key, now, only_failures)
     local term = read_term(term_key, (tonumber(last) or 0) + 1 - count)
     if not term or now - term.since >= 3600e6 then return end
     if term.ending == 'stepped_down' or term.ending == 'resigned' then return end
-    if term.ending ~= 'open' and term.ending ~= 'lead_ended' and term.ending ~= 'silent' then
+    if not term.has_failed then
       if runs or only_failures or term.lasted >= 60e6 then return end
       all_failed = false
     end

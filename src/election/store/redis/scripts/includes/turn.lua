@@ -1,0 +1,34 @@
+-- Gives a lower priority a turn, so that leaders who keep stepping down starve nobody. succession.rs has the rule.
+--#include "../../../../../lua/time.lua"
+--#include "terms.lua"
+--#include "successors.lua"
+
+-- A rank's priority follows its five digits for failures.
+local function priority(rank) return rank:sub(6) end
+
+-- The lowest priority among the last five terms, if each of them was short or has failed.
+local function lowest_of_short_terms(term_key, last)
+  local lowest
+  for number = last - 4, last do
+    local term = read_term(term_key, number)
+    if not term or term.lasted >= 60e6 and not term.has_failed then return end
+    if not lowest or priority(term.rank) < lowest then lowest = priority(term.rank) end
+  end
+  return lowest
+end
+
+-- If a turn is due after the term with this token, names its standby as a resignation would.
+local function give_turn(term_key, token)
+  local last, successor, has_ranks = unpack(redis.call('HMGET', term_key, 'terms', 'successor', 'ranked'))
+  if not has_ranks then return end
+  local named_in, twentieth = (successor or ''):match('^(%d+) .'), read_term(term_key, last - 19)
+  if named_in and (not twentieth or tonumber(named_in) >= tonumber(twentieth.token)) then return end
+
+  local lowest, lower = lowest_of_short_terms(term_key, last), {}
+  for _, standby in ipairs(lowest and ranked(term_key, server_millis()) or {}) do
+    if priority(standby.rank) < lowest then lower[#lower + 1] = standby.id end
+  end
+  if #lower == 0 then return end
+  table.sort(lower)
+  redis.call('HSET', term_key, 'successor', token .. ' ' .. lower[token % #lower + 1])
+end

@@ -1,0 +1,107 @@
+//! Short terms end in `step_down()`: the round is done, or the leader cannot work. Preferred instances get nearly all terms, and
+//! no problem is raised. But after five in a row, a standby gets a term.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use taskrunner::election::{Elector, LeaseStore, MemoryStore, RedisStore, group_status};
+use taskrunner::runner::Monitor;
+
+use crate::connections::logins::{rights, set_user};
+use crate::support::electors::LONG;
+use crate::support::{CAP, Server, eventually, unique_group, wait_until};
+
+/// How long a better standby has to answer. A machine that stalls for longer can give a term to anybody.
+const RESERVATION: Duration = Duration::from_millis(250);
+
+/// Instances whose terms the test ends. Each contends again at once.
+struct Fleet<S> {
+    store: S,
+    group: String,
+    instances: Vec<Elector>,
+    /// The instance of each term so far.
+    leaders: Arc<Mutex<Vec<usize>>>,
+}
+
+impl<S: LeaseStore + Clone> Fleet<S> {
+    fn start(store: &S, priorities: &[i64]) -> Self {
+        let (group, leaders) = (unique_group("rounds"), Arc::<Mutex<Vec<usize>>>::default());
+        let start = |(number, priority): (usize, &i64)| {
+            let leaders = Arc::clone(&leaders);
+            let builder = Elector::builder(store.clone(), &group).ttl(LONG).wait(LONG).priority(*priority);
+            let builder = builder.on_promote(move |_| leaders.lock().expect("no panic").push(number));
+            let elector = builder.start().expect("good options");
+            wait_until(|| elector.status().leader.is_some());
+            elector
+        };
+        let instances = priorities.iter().enumerate().map(start).collect();
+        Self { store: store.clone(), group, instances, leaders }
+    }
+
+    /// The leader of this term, counted from 0, once all others stand by.
+    fn leader(&self, term: usize) -> usize {
+        let leader =
+            eventually(CAP, || self.leaders.lock().expect("no panic").get(term).copied().ok_or(term));
+        let standbys = || group_status(&self.store, &self.group).expect("it answers").standbys.len();
+        wait_until(|| standbys() == self.instances.len() - 1);
+        leader
+    }
+
+    /// Lets each leader step down until `is_last` says otherwise. Returns the leaders, unless the machine has stalled.
+    fn play(&self, is_last: impl Fn(&[usize]) -> bool) -> Option<Vec<usize>> {
+        let mut leaders = vec![self.leader(0)];
+        while !is_last(&leaders) {
+            let (leader, from) = (&self.instances[leaders[leaders.len() - 1]], Instant::now());
+            leader.set_candidate(false).expect("it steps down");
+            wait_until(|| self.leaders.lock().expect("no panic").len() > leaders.len());
+            if from.elapsed() >= RESERVATION {
+                return None;
+            }
+            leader.set_candidate(true).expect("it runs");
+            leaders.push(self.leader(leaders.len()));
+        }
+        Some(leaders)
+    }
+}
+
+/// A store with the released ACL.
+fn store_on(server: &Server) -> RedisStore {
+    set_user(server, "svc", &rights());
+    RedisStore::open(&server.url().replace("//", "//svc:svc@")).expect("a good URL")
+}
+
+#[test]
+fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem() {
+    fn case(store: &(impl LeaseStore + Clone)) {
+        let leaders = eventually(4 * CAP, || {
+            Fleet::start(store, &[1, 1, 0, 0, -1]).play(|leaders| leaders.len() == 27).ok_or("it has stalled")
+        });
+        let lost = leaders.iter().enumerate().filter(|(_, leader)| **leader > 1).map(|(term, _)| term);
+        assert_eq!(Vec::from_iter(lost), [5, 25]);
+    }
+    let server = Server::start();
+    case(&store_on(&server));
+    case(&MemoryStore::new());
+
+    let fleet = Fleet::start(&store_on(&server), &[1, 1, 0]);
+    fleet.play(|leaders| leaders.len() == 12);
+    let monitor = Monitor::new(RedisStore::open(&server.url()).expect("a good URL"));
+    let problems = monitor.snapshot_of(&fleet.group).expect("it answers").problems();
+    assert!(problems.iter().all(|problem| problem.group.is_none()), "{problems:?}");
+}
+
+#[test]
+fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_work() {
+    fn case(store: &(impl LeaseStore + Clone)) {
+        for priorities in [&[1, 1, 0][..], &[2, 1, 0], &[1, 1, 1, 1, 1, 1, 1, 0]] {
+            let healthy = priorities.len() - 1;
+            let is_last = |leaders: &[usize]| leaders.contains(&healthy) || leaders.len() > 6;
+            let leaders =
+                eventually(4 * CAP, || Fleet::start(store, priorities).play(is_last).ok_or("it has stalled"));
+            assert_eq!(leaders.iter().position(|leader| *leader == healthy), Some(5), "{priorities:?}");
+        }
+    }
+    let server = Server::start();
+    case(&store_on(&server));
+    case(&MemoryStore::new());
+}
