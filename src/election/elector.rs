@@ -228,8 +228,10 @@ impl Elector {
     ///   forked since the start.
     /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
     /// - [`Overrun`](ErrorKind::Overrun) if leader work, a guard or a callback has outlived its grace period and not
-    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason. Also for the rest of the
-    ///   grace period after a panic in an [awaited](Builder::wait_for_callbacks) `on_demote`.
+    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
+    /// - [`Overrun`](ErrorKind::Overrun) for good after a panic in a service's stop or in an
+    ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job held a
+    ///   [guard](Leadership::hold_release), its end is known, and the instance recovers.
     pub fn health(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         if !self.runtime.driver.ping(PING_LIMIT) && self.election.shared.outcome().is_none() {

@@ -221,7 +221,7 @@ impl Runtime {
         locked(&self.elections)
     }
 
-    /// Fails if a thread has panicked, or if the user's code has outlived its grace period.
+    /// Fails if a thread has panicked, or if the user's code has outlived its grace period or may have done so.
     pub(crate) fn check_health(&self) -> Result<(), Error> {
         for (shard, election) in self.elections().iter() {
             election.shared.check_health().map_err(|error| match shard.is_empty() {
@@ -230,6 +230,9 @@ impl Runtime {
             })?;
         }
         self.check_crashed()?;
+        if let Some(error) = self.common.unstopped_job.get() {
+            return Err(error.clone());
+        }
         self.calls.as_ref().map_or(Ok(()), |calls| calls.check_health())
     }
 

@@ -5,6 +5,7 @@ mod heartbeat;
 mod order;
 mod recovery;
 mod services;
+mod settled;
 mod stops;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -133,7 +133,8 @@ impl Builder {
     ///
     /// Priorities are ignored after a series of short terms, unless a deploy explains it: the terms do not outnumber the
     /// instances, or the last leader has a higher priority than those before it. If you use the build's time as the
-    /// priority, a rollback prefers the outgoing build while that runs.
+    /// priority, a rollback prefers the outgoing build while that runs. Step-downs cost less: after five short terms, a lower
+    /// priority gets one term, and then at most one in twenty.
     ///
     /// Defaults to 0.
     pub fn priority(mut self, priority: i64) -> Self {
@@ -195,7 +196,8 @@ impl Builder {
     ///   `anyhow::Error` or a string.
     /// - `stop` is called exactly once after each successful start, even if the term has ended during the start. It can be
     ///   `drop`. It returns `()` or a `Result<(), _>`, whose error is logged and passed to [`on_error`](Self::on_error).
-    ///   So is a panic. The lease is released all the same.
+    ///   So is a panic. The lease is released all the same. After a panic, the service may still run, so
+    ///   [`Elector::health`] fails until the process restarts, unless the service held a guard.
     /// - A running service reports its own failure with [`Leadership::fail`]. To have a panic on one of its
     ///   threads noticed, move a [guard](Leadership::hold_release) into that thread.
     /// - With a [`heartbeat`](Self::heartbeat), `start` and then the running service must call [`Leadership::alive`] in
@@ -361,8 +363,9 @@ impl Builder {
     /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
     /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
     /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. If `on_demote` panics, the job may
-    /// still run, so the lease is kept and [`Elector::health`] fails for the rest of the grace period. The lease is then
-    /// released, and this instance contends again after one `wait`.
+    /// still run, so the lease is kept for the rest of the grace period. It is then released, and this instance contends
+    /// again after one `wait`. [`Elector::health`] fails until the process restarts, or only until that release if the job
+    /// held a [guard](Leadership::hold_release).
     ///
     /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
     /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call

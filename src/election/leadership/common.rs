@@ -1,9 +1,10 @@
 //! What all elections of one instance have in common.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use crate::deferred::DeferredCalls;
+use crate::election::model::Error;
 use crate::log::WarnOnce;
 
 pub(crate) struct CommonState {
@@ -14,6 +15,8 @@ pub(crate) struct CommonState {
     pub(crate) sends_heartbeats: AtomicBool,
     /// The warnings about the heartbeat that were logged.
     pub(crate) heartbeat_warnings: WarnOnce,
+    /// Why a job of an earlier term may still run. Nothing can tell us that it has ended, so this is never cleared.
+    pub(crate) unstopped_job: OnceLock<Error>,
 }
 
 impl Default for CommonState {
@@ -22,6 +25,7 @@ impl Default for CommonState {
             wakers: DeferredCalls::new("tr-wake"),
             sends_heartbeats: AtomicBool::new(false),
             heartbeat_warnings: WarnOnce::new(),
+            unstopped_job: OnceLock::new(),
         }
     }
 }

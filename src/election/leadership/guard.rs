@@ -1,9 +1,16 @@
 //! Holds the release of a lease back while the user's code cleans up.
 
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread;
 
 use super::Leadership;
 use crate::election::model::Error;
+
+thread_local! {
+    /// Whether a panic on this thread has dropped a guard.
+    static HAS_UNWOUND_GUARD: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Holds the release of a term's lease back until it is dropped. Made by [`Leadership::hold_release`].
 ///
@@ -61,6 +68,21 @@ impl Leadership {
             false => Err(Error::not_leading(self.token())),
         }
     }
+
+    /// Runs the code that stops this term's job, and passes its panic on. The job may then run for ever, so the health check
+    /// fails for good. That is needless if the job holds a guard, because the guard tells us when it ends.
+    pub(crate) fn stop_job<T>(&self, name: &str, stop: impl FnOnce() -> T) -> T {
+        HAS_UNWOUND_GUARD.set(false);
+        catch_unwind(AssertUnwindSafe(stop)).unwrap_or_else(|panic| {
+            // A guard that this panic has dropped was held by the clean-up, and says nothing about the job.
+            let is_watched = self.shared().lock().guards.covers_job && !HAS_UNWOUND_GUARD.get();
+            if !is_watched && let Some(common) = self.shared().common() {
+                let group = self.group().map_or("", |group| group.name());
+                common.unstopped_job.get_or_init(|| Error::job_unstopped(group, self.token(), name));
+            }
+            resume_unwind(panic)
+        })
+    }
 }
 
 impl ReleaseGuard {
@@ -79,6 +101,7 @@ impl ReleaseGuard {
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
         if self.fails_on_panic && thread::panicking() {
+            HAS_UNWOUND_GUARD.set(true);
             self.leadership.report_failure(Error::guard_panicked());
         }
         let shared = self.leadership.shared();

@@ -95,6 +95,8 @@ pub(super) struct Guards {
     pub(super) count: usize,
     /// Whether an awaited `on_demote` has panicked. Its job may still run, so that counts as a guard for the grace period.
     has_failed_clean_up: bool,
+    /// Whether the user's code has taken one in the latest term, so that we learn when its job ends.
+    pub(super) covers_job: bool,
     /// Whether there has ever been one.
     is_used: bool,
     /// The machine has ended the term, and may have released its lease.
@@ -141,6 +143,7 @@ impl ElectorState {
     pub(super) fn begin(&mut self, term: ProvenTerm) {
         (self.last_token, self.has_ended_early) = (Some(term.token), false);
         self.lease_until = Some(term.deadline);
+        self.guards.covers_job = false;
         self.term = Some(term);
     }
 
@@ -186,7 +189,7 @@ impl SharedState {
         Self { link: Some(link), ..self }
     }
 
-    fn common(&self) -> Option<&CommonState> {
+    pub(super) fn common(&self) -> Option<&CommonState> {
         self.link.as_ref().map(|link| &*link.common)
     }
 
@@ -540,6 +543,7 @@ impl SharedState {
         let is_added = is_open && !state.remaining(token).is_zero();
         if is_added {
             state.guards.add();
+            state.guards.covers_job = true;
         }
         is_added
     }

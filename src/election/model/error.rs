@@ -334,6 +334,15 @@ impl Error {
         Self::new(ErrorKind::Overrun, message)
     }
 
+    /// The code of this name has panicked while it was stopping a job that held no guard.
+    pub(crate) fn job_unstopped(group: &str, token: u64, clean_up: &str) -> Self {
+        let message = format!(
+            "the job of group {group:?} with token {token} may still run, because {clean_up} has panicked; \
+             restart this process; a job that holds a guard needs no restart"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
     pub(crate) fn dropped_by_panic() -> Self {
         Self::new(ErrorKind::Panicked, "the thread that owned the elector panicked")
     }

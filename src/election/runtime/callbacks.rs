@@ -116,9 +116,13 @@ impl Caller<'_> {
     fn call_on_demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
         let Some(on_demote) = &mut self.callbacks.on_demote else { return };
         let ended_at = demotion.at;
-        let Err(panic) = caught(|| on_demote(&term.election.shard, demotion)) else { return };
+        let is_awaited = self.queue.rules.is_awaited();
+        let call = || on_demote(&term.election.shard, demotion);
+        let returned =
+            caught(|| if is_awaited { term.leadership.stop_job("on_demote", call) } else { call() });
+        let Err(panic) = returned else { return };
 
-        if self.queue.rules.is_awaited() {
+        if is_awaited {
             term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
             // The release now waits out the grace period, which must not be logged as a slow clean-up.
             clean_up.take_turn_to_log();

@@ -26,7 +26,7 @@ where
         leadership.with_heartbeat(|heartbeat| heartbeat.progress());
 
         leadership.wait_until_ended();
-        stop(service).into_work_result(&leadership)
+        leadership.stop_job("the service's stop", || stop(service)).into_work_result(&leadership)
     })
 }
 

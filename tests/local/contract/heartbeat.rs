@@ -3,13 +3,13 @@
 use super::*;
 
 /// Long enough that a healthy job keeps it on a busy machine.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(2);
 
-fn hang(leadership: &Leadership) {
+pub(super) fn hang(leadership: &Leadership) {
     leadership.lost().recv().ok();
 }
 
-fn sleep_elsewhere(leadership: &Leadership, step: Duration) -> thread::JoinHandle<()> {
+pub(super) fn sleep_elsewhere(leadership: &Leadership, step: Duration) -> thread::JoinHandle<()> {
     let leadership = leadership.clone();
     thread::spawn(move || while leadership.sleep(step).is_ok() {})
 }
@@ -27,62 +27,6 @@ fn a_hang_is_noticed_beside_a_thread_that_waits_for_the_end_of_the_term() {
         let instance = Program { heartbeat: 200 * MS, wait: HOUR, lead, ..program }.start();
         instance.next_call();
         assert!(matches!(instance.next_call(), Call::Demote(_, Reason::Silent)));
-    });
-}
-
-#[test]
-fn a_thread_that_paces_the_job_keeps_the_term_with_its_sleep() {
-    /// Sleeps, and then wakes the calling thread, which has done its first round.
-    fn work_hourly(leadership: &Leadership) {
-        let pacer = sleep_elsewhere(leadership, HOUR);
-        leadership.alive();
-        pacer.join().expect("no panic");
-    }
-    let jobs = [
-        (None, code(|_, it| work_hourly(it))),
-        (code(|_, it| drop(sleep_elsewhere(it, HOUR))), code(|_, it| hang(it))),
-    ];
-    side_by_side(jobs, |(on_promote, lead)| {
-        for_both(&[None], |program| {
-            let (on_promote, lead) = (on_promote.clone(), lead.clone());
-            let instance = Program { heartbeat: HEARTBEAT, on_promote, lead, ..program }.start();
-            let leadership = instance.promoted();
-            thread::sleep(HEARTBEAT + 200 * MS);
-            assert!(instance.handle.health().is_ok() && leadership.is_valid());
-        });
-    });
-}
-
-#[test]
-fn a_sleep_that_may_hide_a_hang_is_logged_once_and_that_of_the_job_itself_is_not() {
-    in_own_process(|| {
-        let logged = warnings();
-        let jobs = [
-            code(|_, it| drop(it.sleep(HOUR))),
-            code(|_, it| {
-                sleep_elsewhere(it, HOUR);
-                it.alive();
-                it.sleep(HOUR).ok();
-            }),
-            code(|_, it| {
-                sleep_elsewhere(it, HOUR);
-                it.alive();
-                hang(it);
-            }),
-        ];
-        side_by_side(jobs, |lead| {
-            for_both(&[None], |program| {
-                let instance = Program { heartbeat: HEARTBEAT, lead: lead.clone(), ..program }.start();
-                instance.promoted();
-                thread::sleep(2 * HEARTBEAT + 200 * MS);
-                instance.handle.stop().expect("a clean stop");
-            });
-        });
-        assert_eq!(
-            logged.with("lost().recv_timeout()").len(),
-            2,
-            "once for each handle, and only for the last job"
-        );
     });
 }
 

@@ -1,0 +1,8 @@
+//! Pairs of programs that make the same calls and need different things. Each file has both programs of one case.
+//! `tests/server/settled` has the cases that need a server.
+
+mod panicking_clean_up;
+mod sleeping_thread;
+mod stuck_callback;
+
+use super::*;
