@@ -1,4 +1,4 @@
-//! Scheduled runs: their log, an operator's requests, and `once_per`.
+//! Scheduled runs: their log, an operator's requests, `once_per` and `every`.
 //!
 //! This folder writes what `records` reads. It may use an election, and nothing of `runner`.
 
@@ -8,6 +8,7 @@ pub(crate) mod cli;
 mod control;
 #[cfg(feature = "runner")]
 pub(crate) mod crontab;
+mod every;
 mod periodic;
 mod run_log;
 

@@ -15,8 +15,8 @@
 //!
 //! - **error:** an internal thread panicked or could not be started.
 //! - **warn:** something needs attention. A recurring error is logged immediately, then once a minute with a count.
-//!   Errors of one kind count together, whatever their text or shard. `on_error` gets each of them. An elector logs
-//!   every unexpected demotion, with its cause.
+//!   Errors of one kind count together, whatever their shard, but up to ten different errors of jobs are each logged at
+//!   once. `on_error` gets them all. An elector logs every unexpected demotion, with its cause.
 //!   - Elections: Redis errors, unexpected demotions, failed leader work, a late clean-up, a slow or panicking callback,
 //!     an unclean stop on drop, an unsent release notification, a token far ahead of the server's clock.
 //!   - Tasks: runner errors, failed tasks, new and expired dead letters, entries deleted while their task was
@@ -77,6 +77,8 @@ mod deferred;
 pub mod election;
 #[cfg(all(unix, doc))]
 pub mod guide;
+#[cfg(unix)]
+mod interval;
 #[cfg(unix)]
 mod jobs;
 #[cfg(unix)]

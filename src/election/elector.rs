@@ -11,12 +11,12 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::leadership::{Event, Leadership};
-use super::model::{Demotion, Error, ErrorKind, Inspection, Status};
+use super::model::{Demotion, Error, ErrorKind, Inspection, Status, WorkResult};
 #[cfg(feature = "runner")]
 use super::model::{Group, InstanceId};
 use super::runtime::{
     Command, ElectionHandle, EventReceivers, PING_LIMIT, Runtime, SLACK, SUBSCRIPTION_CAPACITY, Stopper,
-    Subscriber, WorkResult,
+    Subscriber,
 };
 use super::store::IntoLeaseStore;
 pub use builder::Builder;
@@ -40,7 +40,8 @@ pub use observer::Observer;
 /// | `tr-callbacks` | Calls `on_promote` and `on_demote` | after the last callback |
 /// | `tr-reports` | Calls `on_error` and `on_new_leader` | after the last callback |
 /// | `tr-log`, `tr-wake`, `tr-drop` | Call the logger, the wakers of `ended()` and the destructors of jobs' errors for the other threads. If the system refuses the thread, the caller does that itself. | 50 ms after the last call |
-/// | `tr-lead` | Runs the leader work or the service of one term | when the work returns |
+/// | `tr-lead` | Runs the work of `lead`, `service` or `every` for one term | when the work returns |
+/// | `tr-spawn` | Runs one job of [`Leadership::spawn`] | when the job returns |
 /// | `tr-shards` | For `Shards` only: updates the membership on its own connection, and assigns shards | on stop or drop |
 /// | `tr-sentinel` | Polls one Sentinel every 200 ms for a failover. Clones of a store share these threads. | when no connection needs it |
 /// | `tr-lookup` | Resolves a host name when connecting, and every 5 s while the connection is in use | after the lookup, which cannot be interrupted |
@@ -230,8 +231,8 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if leader work, a guard or a callback has outlived its grace period and not
     ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
     /// - [`Overrun`](ErrorKind::Overrun) for good after a panic in a service's stop or in an
-    ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job held a
-    ///   [guard](Leadership::hold_release), its end is known, and the instance recovers.
+    ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job was
+    ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), its end is known, and the instance recovers.
     pub fn health(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         if !self.runtime.driver.ping(PING_LIMIT) && self.election.shared.outcome().is_none() {

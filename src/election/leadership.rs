@@ -8,6 +8,7 @@ mod event;
 mod fence;
 mod guard;
 mod heartbeat;
+mod spawn;
 mod state;
 
 use std::fmt;
@@ -24,7 +25,7 @@ pub use fence::Fence;
 pub use guard::ReleaseGuard;
 use heartbeat::Heartbeat;
 use state::ProvenTerm;
-pub(crate) use state::{DriverLink, SharedState};
+pub(crate) use state::{DriverLink, IfEnded, Setback, SharedState};
 
 /// The longest wait for the driver's answer to a look: two call limits, and some slack.
 const LOOK_LIMIT: Duration = Duration::from_millis(4500);
@@ -192,10 +193,10 @@ impl Leadership {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn fail(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) {
-        if self.is_valid()
-            && let Some(error) = self.as_failure(error.into())
-        {
-            self.report_failure(error);
+        match self.as_failure(error.into()) {
+            Some(error) if self.is_valid() => self.fail_with(error, IfEnded::Ignore),
+            Some(error) => self.note_setback(Setback::Failed(error.to_string())),
+            None => self.note_setback(Setback::Interrupted),
         }
     }
 
@@ -281,11 +282,36 @@ impl Leadership {
 
     /// Reports the error, and ends the term because of it unless it has ended.
     pub(crate) fn report_failure(&self, error: Error) {
+        self.fail_with(error, IfEnded::Report);
+    }
+
+    fn fail_with(&self, error: Error, if_ended: IfEnded) {
+        self.note_setback(Setback::Failed(error.to_string()));
         match &self.shared.link {
-            Some(link) => (link.fail)(self.token, error),
+            Some(link) => (link.fail)(self.token, error, if_ended),
             None => self.step_down(),
         }
         self.shared.give_up(self.token);
+    }
+
+    fn note_setback(&self, setback: Setback) {
+        let mut state = self.shared.lock();
+        if state.last_token == Some(self.token) {
+            state.setback.get_or_insert(setback);
+        }
+    }
+
+    /// The first setback that the job has reported from any thread, during this term or its clean-up.
+    pub(crate) fn setback(&self) -> Option<Setback> {
+        let state = self.shared.lock();
+        state.setback.clone().filter(|_| state.last_token == Some(self.token))
+    }
+
+    /// Reports an error that keeps the job waiting, and does not end the term.
+    pub(crate) fn report(&self, error: Error) {
+        if let Some(link) = &self.shared.link {
+            (link.report)(error);
+        }
     }
 
     /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.

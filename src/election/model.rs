@@ -16,7 +16,7 @@ mod strictness;
 mod term;
 
 pub(crate) use answer::{Answer, HeldLease, PARKED_PREFIX, ScriptReply, StrictHolder};
-pub use error::{Error, ErrorKind, Operation};
+pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
 pub(crate) use identity::Identity;
 pub(crate) use key::{Group, InstanceId, LEASE_PREFIX, digest, name_in};

@@ -26,16 +26,17 @@ mod reports;
 mod running_call;
 mod send_queue;
 mod service;
+mod settings;
 mod stop;
 mod thread;
 mod warnings;
+mod work_threads;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) use callback_rules::CallbackWait;
-use callbacks::Callbacks;
 use calls::CallQueue;
 pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
@@ -43,68 +44,22 @@ pub(crate) use driver::PING_LIMIT;
 use election::Election;
 pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
 pub(crate) use handle::ElectionHandle;
-pub use leader_work::WorkResult;
 use leader_work::{LeaderWork, WorkFunction};
-use reports::{ReportCallbacks, Reports, ReportsOpen};
+use reports::{Reports, ReportsOpen};
 pub(crate) use service::{ServiceError, StopResult, service_work};
+pub(crate) use settings::{Settings, WorkKind};
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
 #[cfg(test)]
 pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::ThreadRole;
 use warnings::Warnings;
+use work_threads::WorkThreads;
 
 use super::leadership::CommonState;
-use super::model::{Error, Group, Identity, InstanceId, Options, Timing};
+use super::model::{Error, Group, InstanceId, Timing};
 use super::store::{Backend, LeaseStore};
 use crate::panics::locked;
-
-/// What both builders collect.
-pub(crate) struct Settings {
-    pub(crate) store: Result<Box<dyn LeaseStore>, Error>,
-    pub(crate) group: String,
-    pub(crate) identity: Identity,
-    pub(crate) options: Options,
-    pub(crate) is_candidate: bool,
-    pub(crate) callbacks: Callbacks,
-    pub(crate) report_callbacks: ReportCallbacks,
-    pub(crate) lead: Option<WorkFunction>,
-    /// More than one is an error.
-    pub(crate) services: Vec<WorkFunction>,
-    /// See [`ElectionHandle::ignores_late_work`].
-    pub(crate) ignores_late_work: bool,
-}
-
-impl Settings {
-    pub(crate) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
-        Self {
-            store,
-            group,
-            identity: Identity::default(),
-            options: Options::default(),
-            is_candidate: true,
-            callbacks: Callbacks::default(),
-            report_callbacks: ReportCallbacks::default(),
-            lead: None,
-            services: Vec::new(),
-            ignores_late_work: false,
-        }
-    }
-
-    /// The leader work, if there is any.
-    pub(crate) fn work(&self) -> Result<Option<WorkFunction>, Error> {
-        match (&self.lead, self.services.as_slice()) {
-            (lead, []) => Ok(lead.clone()),
-            (None, [service]) => Ok(Some(Arc::clone(service))),
-            (Some(_), _) => Err(Error::options(
-                "lead() and service() are both set, but a term has only one job; start the work of one from the other",
-            )),
-            (None, _) => Err(Error::options(
-                "service() is set more than once, but a term has only one job; let one call start and stop all services",
-            )),
-        }
-    }
-}
 
 pub(crate) struct Runtime {
     pub(crate) owner: ElectorId,
@@ -137,8 +92,9 @@ pub(crate) struct Started {
 
 impl Runtime {
     /// Checks the settings and starts the threads.
-    pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
+    pub(crate) fn start(mut settings: Settings) -> Result<Started, Error> {
         let work = settings.work()?;
+        settings.log_replaced_functions();
         let Settings {
             store, group, identity, options, callbacks, report_callbacks, ignores_late_work, ..
         } = settings;
@@ -199,10 +155,17 @@ impl Runtime {
         let number = self.last_election.fetch_add(1, Ordering::Relaxed);
         let commands = self.driver.commands(number);
         let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);
+        let threads = WorkThreads::new(self.owner);
         let handle = Arc::new(ElectionHandle {
             number,
-            shared: commands.shared_state(group.clone(), Arc::clone(&self.common)),
-            leader_work: LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote),
+            shared: commands.shared_state(group.clone(), Arc::clone(&self.common), threads.clone()),
+            leader_work: LeaderWork::new(
+                self.owner,
+                commands.clone(),
+                self.work.clone(),
+                has_on_promote,
+                threads,
+            ),
             ignores_late_work: self.ignores_late_work,
             reports: self.reports.clone(),
             warnings: self.warnings.clone(),

@@ -39,6 +39,11 @@ pub fn control_job(
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.
     if is_unscheduled && !(control == JobControl::Resume && status.paused_since.is_some()) {
+        if status.job.is_embedded() {
+            return Err(Error::options(format!(
+                "the job of group {group:?} runs inside a program, by Builder::every, and cannot be run, paused or aborted from outside"
+            )));
+        }
         return Err(Error::options(format!(
             "group {group:?} has no scheduled command, or its leader is of an older version; a job of a crontab is GROUP/JOB"
         )));

@@ -34,7 +34,7 @@ const LONG_OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
 /// is ending a run as [`Running`](RunOutcome::Running).
 ///
-/// Every elector records its terms, and `once_per` its runs, without a `RunLog`.
+/// Every elector records its terms, and `once_per` and `every` their runs, without a `RunLog`.
 ///
 /// # Examples
 ///
@@ -173,16 +173,7 @@ impl RunLog {
             let is_repeat = record
                 .last_run()
                 .is_some_and(|last| last.outcome == RunOutcome::Running && last.due.encode() == due.encode());
-            let number = record.get(fields::RUNS).unwrap_or(0) + u64::from(!is_repeat);
-            let run = new_run(record, number, due);
-            updates.extend([
-                fields::RUNS.set(number),
-                fields::LAST_RUN.set(run.clone()),
-                fields::run(number).set(run.clone()),
-                fields::LAST_SUCCESS.set(record.last_success()),
-                fields::PERIODIC_RUN_SEEN
-                    .set(record.text(fields::PERIODIC_RUN).unwrap_or_default().to_owned()),
-            ]);
+            let run = begin_run(record, due, is_repeat, updates);
             if due.is_none() {
                 updates.push(fields::ANNOUNCED.set(record.job_state().announced));
                 updates.push(fields::NEXT_DUE.set(None));
@@ -253,8 +244,28 @@ impl RunLog {
         token: u64,
         change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.update_until(Instant::now() + RETRY_LIMIT, token, change)
+    }
+
+    /// Like [`update`](Self::update), without a retry. From now on, the session's calls end by the deadline.
+    pub(super) fn update_once<T>(
+        &self,
+        token: u64,
+        deadline: Instant,
+        change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        locked(&self.session).session.set_deadline(deadline);
+        self.update_until(Instant::now(), token, change)
+    }
+
+    /// No retry begins after `until`.
+    fn update_until<T>(
+        &self,
+        until: Instant,
+        token: u64,
+        change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let lease = self.group.lease();
-        let until = Instant::now() + RETRY_LIMIT;
         loop {
             let record = self.call(|it| it.read_one(lease, &fields::of_group(), true));
             let error = match record {
@@ -262,6 +273,9 @@ impl RunLog {
                 Ok(record) => {
                     let mut updates = Vec::new();
                     let result = change(&record, &mut updates)?;
+                    if updates.is_empty() {
+                        return Ok(result);
+                    }
                     match self.write(lease, token, record.text(fields::REVISION), updates) {
                         Ok(()) => return Ok(result),
                         Err(error) => error,
@@ -358,6 +372,25 @@ impl fmt::Debug for RunLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RunLog").field("group", &self.group.name()).finish_non_exhaustive()
     }
+}
+
+/// Records that the latest term starts a run now. A repeat replaces the last run.
+pub(super) fn begin_run(
+    record: &RawRecord,
+    due: Option<SystemTime>,
+    is_repeat: bool,
+    updates: &mut Vec<Update>,
+) -> RunRecord {
+    let number = record.get(fields::RUNS).unwrap_or(0) + u64::from(!is_repeat);
+    let run = new_run(record, number, due);
+    updates.extend([
+        fields::RUNS.set(number),
+        fields::LAST_RUN.set(run.clone()),
+        fields::run(number).set(run.clone()),
+        fields::LAST_SUCCESS.set(record.last_success()),
+        fields::PERIODIC_RUN_SEEN.set(record.text(fields::PERIODIC_RUN).unwrap_or_default().to_owned()),
+    ]);
+    run
 }
 
 /// A run that the record's latest term starts now.

@@ -57,6 +57,7 @@ fields! { of_group:
     /// Empty once the job has moved to another name.
     SCHEDULE: String = "schedule",
     COMMAND: String = "command",
+    /// Empty for the job of `Builder::every`.
     DECLARED_BY: String = "declared_by",
     HUNG: RunStart = "hung",
 

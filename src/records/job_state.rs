@@ -26,9 +26,16 @@ pub struct JobState {
 }
 
 impl JobState {
+    /// Whether the schedule is that of `Builder::every`. Such a job takes no requests.
+    #[must_use]
+    pub fn is_embedded(&self) -> bool {
+        self.declared.as_ref().is_some_and(|(_, id)| id.is_empty())
+    }
+
     /// A leader of an older release declares nothing, and ignores all requests.
     pub(crate) fn is_obeyed_by(&self, leader: Option<&Leader>) -> bool {
-        leader.is_none_or(|leader| self.declared.as_ref().is_some_and(|(_, id)| *id == leader.id))
+        let has_declared = |leader: &Leader| self.declared.as_ref().is_some_and(|(_, id)| *id == leader.id);
+        !self.is_embedded() && leader.is_none_or(has_declared)
     }
 }
 

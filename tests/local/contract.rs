@@ -6,6 +6,7 @@ mod order;
 mod recovery;
 mod services;
 mod settled;
+mod spawn;
 mod stops;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use log::{Level, LevelFilter, Log, Metadata, Record};
-use taskrunner::election::{Elector, MemoryStore};
+use taskrunner::election::{Elector, Leadership, MemoryStore, Shards};
 
 use crate::support::electors::{
-    MS, SAFE_TTL, demotion, leads, next, patient, renews, renews_when_due, steady,
+    LONG, MS, SAFE_TTL, demotion, follows, leads, next, patient, renews, renews_when_due, steady,
 };
+use crate::support::warnings::warnings;
 use crate::support::{CAP, eventually, in_own_process, wait_until};
 
 /// Records what the library logs.
@@ -238,5 +239,75 @@ fn a_stop_from_an_awaited_callback_waits_for_the_last_log_lines() {
             drop(blocked);
             has_waited && outcome.recv_timeout(CAP).expect("stop() returns").is_ok()
         });
+    });
+}
+
+#[test]
+fn a_function_that_replaces_another_is_called_and_that_is_logged() {
+    in_own_process(|| {
+        let logged = warnings();
+        let (first, calls) = unbounded();
+        let second = first.clone();
+        let builder = steady(&MemoryStore::new()).lead(move |_| Ok(first.send("first")?));
+        let builder = builder.lead(move |_| Ok(second.send("second")?));
+        let elector = builder.on_promote(drop).on_promote(drop).on_demote(drop).start().expect("it starts");
+        assert_eq!(calls.recv_timeout(CAP), Ok("second"));
+        elector.stop().expect("a clean stop");
+
+        let warned = logged.with("is set more than once");
+        assert!(
+            matches!(&warned[..], [one, two] if one.contains("lead()") && two.contains("on_promote()")),
+            "{warned:?}"
+        );
+    });
+}
+
+#[test]
+fn each_new_error_of_a_shard_is_logged_up_to_ten() {
+    in_own_process(|| {
+        let logged = warnings();
+        for (count, expected) in [(6, 6), (40, 10)] {
+            let names = (0..count).map(|number| format!("feed {number} of {count}"));
+            let (failed, errors) = unbounded();
+            let shards = Shards::builder(MemoryStore::new(), "feeds", names).ttl(LONG).wait(50 * MS);
+            let shards = shards.lead(|name, _| Err(format!("{name} is down").into()));
+            let shards = shards.on_error(move |_, _| _ = failed.send(())).start().expect("it starts");
+            (0..2 * count).for_each(|_| errors.recv_timeout(CAP).expect("a shard fails"));
+            shards.stop().expect("a clean stop");
+            assert_eq!(logged.with(&format!("of {count} is down")).len(), expected);
+        }
+    });
+}
+
+#[test]
+fn a_promotion_says_if_the_last_lease_had_expired() {
+    in_own_process(|| {
+        log::set_logger(&KEPT).expect("the process has no other logger");
+        log::set_max_level(LevelFilter::Info);
+        let promotion = |leadership: Leadership| {
+            let words = format!("promoted, token {}", leadership.token());
+            eventually(CAP, || {
+                let kept = KEPT.0.lock().expect("no panic");
+                kept.iter()
+                    .map(|(_, text)| text.clone())
+                    .find(|text| text.contains(&words))
+                    .ok_or("no message")
+            })
+        };
+        let store = MemoryStore::new();
+        let (cut_off, switch) = store.with_switch();
+        let first = steady(&cut_off).ttl(SAFE_TTL).name("first").start().expect("it starts");
+        assert!(!promotion(leads(&first)).contains("expired"));
+
+        let second = steady(&store).ttl(LONG).start().expect("it starts");
+        follows(&second);
+        switch.cut();
+        let message = promotion(leads(&second));
+        assert!(message.contains("the lease of first/") && message.contains("had expired"), "{message}");
+
+        let third = steady(&store).ttl(LONG).start().expect("it starts");
+        follows(&third);
+        second.stop().expect("a clean stop");
+        assert!(!promotion(leads(&third)).contains("expired"));
     });
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, JoinHandle};
 
 use anyhow::Context;
 use taskrunner::election::{Builder, ErrorKind, Leadership, MemoryStore, Reason, Shards};
@@ -114,4 +115,37 @@ fn shards_start_and_stop_in_parallel() {
     wait_until(|| started.load(Ordering::Relaxed) == SHARDS);
     shards.stop().expect("a clean stop");
     assert_eq!((stopped.load(Ordering::Relaxed), shards.status().last_error.is_none()), (SHARDS, true));
+}
+
+#[test]
+fn a_stop_can_join_a_thread_and_its_error_or_panic_is_reported() {
+    fn start<T: Send + 'static>(leadership: Leadership, body: fn() -> T) -> io::Result<JoinHandle<T>> {
+        leadership.step_down();
+        thread::Builder::new().spawn(body)
+    }
+    let fails = || -> io::Result<()> { Err(io::Error::other("as planned")) };
+    let errors = [
+        builder().service(move |it| start(it, fails), |handle| handle.join()),
+        builder().service(|it| start::<()>(it, || panic!("as planned")), |handle| handle.join()),
+    ]
+    .map(|builder| first_error(builder).to_string());
+    assert_eq!(
+        errors,
+        [
+            "the leader work failed: as planned",
+            "the leader work failed: the service's thread panicked: as planned"
+        ]
+    );
+}
+
+#[test]
+fn the_end_of_a_term_fits_an_io_result_and_is_no_failure_there() {
+    let start = |leadership: Leadership| -> io::Result<_> {
+        leadership.step_down();
+        Ok(leadership.hold_release()?)
+    };
+    let elector = builder().service(start, drop).start().expect("valid options");
+    elector.on_demote().recv_timeout(CAP).expect("a demotion");
+    elector.stop().expect("a clean stop");
+    assert!(elector.on_error().is_empty());
 }

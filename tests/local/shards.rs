@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
-use taskrunner::election::{ErrorKind, MemoryStore, Shards, ShardsBuilder, inspect_shards};
+use taskrunner::election::{ErrorKind, MemoryStore, RenewErrorPolicy, Shards, ShardsBuilder, inspect_shards};
 
 use crate::support::electors::MS;
 use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
@@ -407,4 +407,29 @@ fn shards_count_as_unheld_while_the_store_does_not_answer() {
         reports(&shards, "shards_unheld", 0);
         switch.cut();
     }
+}
+
+#[test]
+fn a_shard_is_rebalanced_only_once_its_service_has_started() {
+    const TTL: Duration = Duration::from_secs(2);
+    let store = MemoryStore::new();
+    let (finish, finished) = unbounded::<()>();
+    let instance = || {
+        let finished = finished.clone();
+        let start = move |_: &str, _| Ok::<_, &str>(finished.recv_timeout(2 * CAP));
+        let builder = Shards::builder(store.clone(), "slow", ["a", "b", "c", "d"]).ttl(TTL);
+        builder.renew_error(RenewErrorPolicy::Retry).service(start, drop).start().expect("valid options")
+    };
+    let first = instance();
+    wait_until(|| first.held().len() == 4);
+    let terms = first.held();
+
+    // The second is owed its share one ttl after it has joined.
+    let second = instance();
+    second.wait_until_ready(CAP).expect("it joins");
+    std::thread::sleep(2 * TTL);
+    assert!(terms.values().all(|term| term.is_valid()) && first.health().is_ok());
+
+    drop(finish);
+    wait_until(|| second.held().len() == 2);
 }

@@ -80,17 +80,6 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
     }
 }
 
-/// The README shows only the call. The guide has it in a program that runs.
-#[test]
-fn the_readmes_service_is_part_of_a_program_in_the_guide() {
-    let readme = read(&in_repository("README.md"));
-    let guide = read(&in_repository("src/guide/election.md"));
-    let block =
-        readme.split("```").find_map(|part| part.strip_prefix("rust,ignore\n")).expect("a code block");
-    let indented = String::from_iter(block.lines().map(|line| format!("    {line}\n")));
-    assert!(guide.contains(&indented), "{block}");
-}
-
 #[test]
 fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
     let (modules, readme) = (read(&in_repository("src/guide/mod.rs")), read(&in_repository("README.md")));

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::Elector;
 use crate::election::leadership::Leadership;
-use crate::election::model::{Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict};
+use crate::election::model::{
+    Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult,
+};
 use crate::election::runtime::{
-    CallbackWait, EventSenders, Runtime, ServiceError, Settings, Started, StopResult, WorkResult,
-    service_work,
+    CallbackWait, EventSenders, Runtime, ServiceError, Settings, Started, StopResult, WorkKind, service_work,
 };
 use crate::election::store::LeaseStore;
 
@@ -157,6 +158,8 @@ impl Builder {
     /// The error from `check()`, `sleep()` or a fenced write is not a failure. That also holds inside an
     /// `anyhow::Error`, or any error that exposes it through `source()`, but not if you convert it to a string.
     ///
+    /// For a job that runs once in each period, use [`every`](Self::every). A second call replaces the work, with a warning.
+    ///
     /// Defaults to no work.
     ///
     /// # Examples
@@ -180,7 +183,7 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.lead = Some(Arc::new(move |_, leadership| work(leadership)));
+        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(move |_, leadership| work(leadership))));
         self
     }
 
@@ -195,15 +198,16 @@ impl Builder {
     ///   instance takes over. The error can be any `std::error::Error + Send + Sync`, a `Box<dyn Error>`, an
     ///   `anyhow::Error` or a string.
     /// - `stop` is called exactly once after each successful start, even if the term has ended during the start. It can be
-    ///   `drop`. It returns `()` or a `Result<(), _>`, whose error is logged and passed to [`on_error`](Self::on_error).
+    ///   `drop`. It returns `()`, a `Result<(), _>` or the result of a thread's `join()`, whose error is logged and passed to [`on_error`](Self::on_error).
     ///   So is a panic. The lease is released all the same. After a panic, the service may still run, so
-    ///   [`Elector::health`] fails until the process restarts, unless the service held a guard.
-    /// - A running service reports its own failure with [`Leadership::fail`]. To have a panic on one of its
-    ///   threads noticed, move a [guard](Leadership::hold_release) into that thread.
+    ///   [`Elector::health`] fails until the process restarts, unless the service was spawned or held a guard.
+    /// - Start the service's threads with [`Leadership::spawn`], so that their errors and panics hand over, too. Any other
+    ///   code reports a failure with [`Leadership::fail`].
+    /// - [`on_demote`](Self::on_demote) runs at the same time as `stop`.
     /// - With a [`heartbeat`](Self::heartbeat), `start` and then the running service must call [`Leadership::alive`] in
     ///   time. The return of `start` counts as one such call.
     ///
-    /// A builder takes either one service or [`lead`](Self::lead). Otherwise [`start`](Self::start) returns an error.
+    /// A builder takes only one of `service`, [`lead`](Self::lead) and [`every`](Self::every). Otherwise [`start`](Self::start) returns an error.
     ///
     /// Defaults to no service.
     ///
@@ -245,7 +249,8 @@ impl Builder {
         E: ServiceError<StartKind>,
         R: StopResult<StopKind>,
     {
-        self.settings.services.push(service_work(move |_, leadership| start(leadership), stop));
+        self.settings
+            .add_work(WorkKind::Service, Ok(service_work(move |_, leadership| start(leadership), stop)));
         self
     }
 
@@ -301,9 +306,8 @@ impl Builder {
 
     /// Sets a callback for promotions. It should return quickly.
     ///
-    /// Use it for notifications, and [`lead`](Self::lead) or [`service`](Self::service) for the job. If it panics, the
-    /// term fails and another instance takes over. A job that it starts on another thread should hold a
-    /// [guard](Leadership::hold_release), so that a panic there does the same, and pass its errors to [`Leadership::fail`].
+    /// To start a job from it, call [`Leadership::spawn`]. If it panics, the term fails and another instance takes over. As
+    /// with every callback, a second call replaces it, with a warning.
     ///
     /// One thread calls this and [`on_demote`](Self::on_demote), in pairs and in order. Neither is called for a term whose
     /// lease may already be another's when its turn comes. Any callback may call [`Elector::step_down`] and
@@ -335,6 +339,7 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn on_promote(mut self, mut callback: impl FnMut(Leadership) + Send + 'static) -> Self {
+        self.settings.note_setter("on_promote");
         self.settings.callbacks.on_promote = Some(Box::new(move |_, leadership| callback(leadership)));
         self
     }
@@ -354,6 +359,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
+        self.settings.note_setter("on_demote");
         self.settings.callbacks.on_demote = Some(Box::new(move |_, demotion| callback(demotion)));
         self
     }
@@ -365,7 +371,7 @@ impl Builder {
     /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. If `on_demote` panics, the job may
     /// still run, so the lease is kept for the rest of the grace period. It is then released, and this instance contends
     /// again after one `wait`. [`Elector::health`] fails until the process restarts, or only until that release if the job
-    /// held a [guard](Leadership::hold_release).
+    /// was [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release).
     ///
     /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
     /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call
@@ -388,6 +394,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
+        self.settings.note_setter("on_new_leader");
         self.settings.report_callbacks.on_new_leader = Some(Box::new(callback));
         self
     }
@@ -399,7 +406,25 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
+        self.settings.note_setter("on_error");
         self.settings.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
+        self
+    }
+
+    /// Sets the leader work of [`every`](Self::every), which `make` builds for the store and the group.
+    pub(crate) fn every_with<W>(
+        mut self,
+        make: impl FnOnce(&dyn LeaseStore, &str) -> Result<W, Error>,
+    ) -> Self
+    where
+        W: Fn(Leadership) -> WorkResult + Send + Sync + 'static,
+    {
+        let store = self.settings.store.as_ref().map_err(Error::clone);
+        let work = store.and_then(|store| make(&**store, &self.settings.group));
+        self.settings.add_work(
+            WorkKind::Every,
+            work.map(|work| Arc::new(move |_: &str, leadership| work(leadership)) as _),
+        );
         self
     }
 
@@ -417,7 +442,7 @@ impl Builder {
 
     #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
-        self.settings.lead.is_some() || !self.settings.services.is_empty()
+        self.settings.work_kind().is_some()
     }
 
     /// Checks the options, group, name and metadata as [`start`](Self::start) does, without contacting the store.

@@ -29,6 +29,8 @@ impl Leadership {
     /// Protects work that does not run in [`lead`](crate::election::Builder::lead): the lease is not released until the guard is
     /// dropped. Does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
     ///
+    /// For a job on a thread of its own, [`spawn`](Self::spawn) is simpler.
+    ///
     /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
     /// until all guards are dropped, as it does for leader work. After the
     /// [`grace_period`](crate::election::Builder::grace_period) it reports an [`Overrun`](crate::election::ErrorKind::Overrun) and lets the

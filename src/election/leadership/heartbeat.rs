@@ -15,7 +15,7 @@ thread_local! {
 
 pub(crate) struct Heartbeat {
     is_watched: bool,
-    /// Until `on_promote` has started the job: when silence begins to count anyway.
+    /// Until the job has started: when silence begins to count anyway.
     starts_by: Option<Instant>,
     /// The latest sign of life. It is in the future while a thread that calls `alive()` sleeps.
     last_sign: Instant,
@@ -107,7 +107,7 @@ impl Heartbeat {
         self.threads = JobThreads::None;
     }
 
-    /// Notes that the job waits for its `on_promote`.
+    /// Notes that the job waits for its `on_promote`, or for its next run. It is not watched until then.
     pub(crate) fn await_start(&mut self) {
         self.starts_by = Some(Instant::NEVER);
     }

@@ -24,13 +24,35 @@ use crate::panics::caught;
 /// Asks the driver who holds the lease. The answer goes to the sender.
 type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
 
+/// Starts a thread with this name and body, which a stop waits for.
+type SpawnFunction = dyn Fn(&str, Box<dyn FnOnce() + Send>) -> Result<(), Error> + Send + Sync;
+
+/// What to do with a job's failure if its term has ended before the driver hears of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfEnded {
+    Report,
+    Ignore,
+}
+
+/// Why a job has said that it did not finish.
+#[derive(Clone)]
+pub(crate) enum Setback {
+    /// With the error's text.
+    Failed(String),
+    /// It has passed on the end of its term.
+    Interrupted,
+}
+
 /// How the terms of an election reach its driver.
 pub(crate) struct DriverLink {
     /// The keys that fenced writes check.
     pub(crate) group: Group,
     pub(crate) look: Box<LookFunction>,
     /// Reports that the job of the term with this token has failed.
-    pub(crate) fail: Box<dyn Fn(u64, Error) + Send + Sync>,
+    pub(crate) fail: Box<dyn Fn(u64, Error, IfEnded) + Send + Sync>,
+    /// Reports an error that does not end the term.
+    pub(crate) report: Box<dyn Fn(Error) + Send + Sync>,
+    pub(crate) spawn: Box<SpawnFunction>,
     pub(crate) common: Arc<CommonState>,
 }
 
@@ -57,6 +79,8 @@ pub(super) struct ElectorState {
     pub(super) last_token: Option<u64>,
     /// Whether that term has ended before its deadline.
     pub(super) has_ended_early: bool,
+    /// The first one that its job has reported.
+    pub(super) setback: Option<Setback>,
     /// Whether its leader work is running.
     pub(super) is_working: bool,
     pub(super) guards: Guards,
@@ -83,6 +107,8 @@ pub(super) struct ProvenTerm {
     pub(super) heartbeat: Heartbeat,
     /// Whether `on_promote` has returned. The leader work waits for that.
     is_started: bool,
+    /// Whether the start of its service has returned.
+    service_runs: bool,
     /// The wakers of [`Leadership::ended`], by future. They are user code, so none is cloned, called or dropped under the lock.
     wakers: BTreeMap<u64, Waker>,
     /// Dropping the sender notifies [`Leadership::lost`]. The term must be invalid by then.
@@ -125,6 +151,7 @@ impl ProvenTerm {
             given_up_at: None,
             heartbeat: Heartbeat::new(since, false),
             is_started: false,
+            service_runs: false,
             wakers,
             lost: bounded(0),
         }
@@ -143,6 +170,7 @@ impl ElectorState {
     pub(super) fn begin(&mut self, term: ProvenTerm) {
         (self.last_token, self.has_ended_early) = (Some(term.token), false);
         self.lease_until = Some(term.deadline);
+        self.setback = None;
         self.guards.covers_job = false;
         self.term = Some(term);
     }
@@ -431,8 +459,21 @@ impl SharedState {
     }
 }
 
-/// The leader work's wait for `on_promote`.
+/// How far the job has come with its start.
 impl Leadership {
+    pub(crate) fn set_service_running(&self) {
+        if let Some(term) = self.shared.lock().term_with(self.token) {
+            term.service_runs = true;
+            term.heartbeat.progress();
+        }
+    }
+
+    /// Whether the start of this term's service has returned.
+    pub(crate) fn service_runs(&self) -> bool {
+        self.shared.lock().term_with(self.token).is_some_and(|term| term.service_runs)
+    }
+
+    /// Notes that `on_promote` has returned.
     pub(crate) fn set_started(&self) {
         if let Some(term) = self.shared.lock().term_with(self.token) {
             term.is_started = true;

@@ -12,6 +12,14 @@ use crate::causes::with_causes;
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 use cause::Cause;
 
+/// What leader work returns. The `?` operator makes one of any error.
+///
+/// `Ok(())` means that there is nothing more to do in this term, and the instance goes on leading. After an error it steps down
+/// and does not contend for one `wait`, so that another instance can try.
+///
+/// The error of [`Leadership::check`](crate::election::Leadership::check) is not a failure, even if `anyhow` or your own error type wraps it.
+pub type WorkResult = Result<(), Box<dyn StdError + Send + Sync>>;
+
 /// What went wrong, where, and (in its message) what to do about it.
 ///
 /// Branch on [`kind`](Error::kind). "Somebody else leads" is never an error.
@@ -160,6 +168,10 @@ impl Error {
         Self::system("could not open a session with the store; too many files may be open", error)
     }
 
+    pub(crate) fn thread_refused(name: &str, error: std::io::Error) -> Self {
+        Self::system(format!("could not spawn the thread {name}; the system's limits may be reached"), error)
+    }
+
     pub(crate) fn stopped() -> Self {
         Self::new(ErrorKind::Stopped, "the elector has been stopped; build a new one to contend again")
     }
@@ -304,7 +316,7 @@ impl Error {
     pub(crate) fn callback_blocks(next: &str, since: Duration) -> Self {
         let message = format!(
             "on_promote has not returned within {since:.1?}, and {next} only then; \
-             run a long job with lead() or on its own thread"
+             run a long job with lead() or Leadership::spawn"
         );
         Self::new(ErrorKind::Overrun, message)
     }
@@ -313,7 +325,7 @@ impl Error {
     pub(crate) fn callback_stuck(callback: &str, token: u64, since: Duration) -> Self {
         let message = format!(
             "{callback} has not returned {since:.1?} after the term with token {token} ended, so the job may run twice; \
-             this instance does not contend until it returns; run a long job with lead() or on its own thread, \
+             this instance does not contend until it returns; run a long job with lead() or Leadership::spawn, \
              and raise grace_period for a long clean-up"
         );
         Self::new(ErrorKind::Overrun, message)
@@ -338,7 +350,7 @@ impl Error {
     pub(crate) fn job_unstopped(group: &str, token: u64, clean_up: &str) -> Self {
         let message = format!(
             "the job of group {group:?} with token {token} may still run, because {clean_up} has panicked; \
-             restart this process; a job that holds a guard needs no restart"
+             restart this process; a job that is started with Leadership::spawn needs no restart"
         );
         Self::new(ErrorKind::Overrun, message)
     }
@@ -354,7 +366,7 @@ impl Error {
 
     pub(crate) fn work_runs_already(token: u64) -> Self {
         let message = format!(
-            "leader work runs already under token {token}; use only one of lead(), service() and a call of run() at a time"
+            "leader work runs already under token {token}; use only one of lead(), service(), every() and a call of run() at a time"
         );
         Self::new(ErrorKind::Permanent, message)
     }
@@ -363,7 +375,7 @@ impl Error {
     pub(crate) fn overrun(token: u64, since: Duration, is_guarded: bool) -> Self {
         let message = match is_guarded {
             true => format!(
-                "a callback or release guard under token {token} has not finished {since:.1?} after its term ended; \
+                "a callback or release guard under token {token}, or a job that it has spawned, has not finished {since:.1?} after its term ended; \
                  this instance does not contend until it does, and the job may run twice; \
                  raise grace_period if the clean-up needs longer",
             ),
@@ -400,7 +412,7 @@ impl Error {
     ) -> Self {
         let (kind, why) = match &error {
             _ if work_runs && is_guarded => {
-                (ErrorKind::Overrun, "a callback or release guard has not finished")
+                (ErrorKind::Overrun, "a callback or release guard has not finished, or a spawned job has not")
             }
             _ if work_runs => (ErrorKind::Overrun, "its leader work still runs"),
             Some(error) => (error.class().into(), "the release failed"),
@@ -433,6 +445,18 @@ impl Error {
             Operation::Register => "update the membership of",
         };
         Self::call_failed(operation, format!("could not {action} group {group:?}"), error)
+    }
+
+    /// A run was not recorded, although no call has failed.
+    pub(crate) fn run_unrecorded(group: &str, cause: &str) -> Self {
+        let message = format!("could not record the run of group {group:?}: {cause}");
+        Self::new(ErrorKind::Transient, message).with_operation(Operation::Record)
+    }
+
+    /// The job of `every` has succeeded, and its term has ended before the store knew that.
+    pub(crate) fn success_unrecorded(cause: Self) -> Self {
+        let error = Self::new(cause.kind, "a run has succeeded, but another instance may repeat it");
+        error.with_operation(Operation::Record).with_source(cause)
     }
 
     /// Reading something other than the leader failed. `action` is followed by the group.
@@ -471,6 +495,14 @@ impl StdError for TermEnded {}
 impl From<Infallible> for Error {
     fn from(never: Infallible) -> Self {
         match never {}
+    }
+}
+
+/// Lets a function that returns an `io::Result` use `?` on [`check`](crate::election::Leadership::check) and the like. The end
+/// of a term is still recognized as such.
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        Self::other(error)
     }
 }
 

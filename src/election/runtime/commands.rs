@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::election::leadership::{CommonState, DriverLink, Event, SharedState};
+use super::work_threads::WorkThreads;
+use crate::election::leadership::{CommonState, DriverLink, Event, IfEnded, SharedState};
 use crate::election::model::{Error, Group, Inspection};
 
 /// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
@@ -25,7 +26,7 @@ pub(crate) enum Command {
     /// Give this term up, or release its lease if it has ended and no guard is left.
     EndTerm { token: u64 },
     /// The job of this term has failed.
-    Fail { token: u64, error: Error },
+    Fail { token: u64, error: Error, if_ended: IfEnded },
     /// Ask for permission to run leader work for this term on the caller's thread.
     StartWork { token: u64, reply: Sender<Result<(), Error>> },
     /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.
@@ -97,11 +98,20 @@ impl Commands {
     }
 
     /// The shared state of this election, through which its terms reach the driver.
-    pub(crate) fn shared_state(&self, group: Group, common: Arc<CommonState>) -> Arc<SharedState> {
-        let (terms, looks, failures) = (self.clone(), self.clone(), self.clone());
+    pub(super) fn shared_state(
+        &self,
+        group: Group,
+        common: Arc<CommonState>,
+        threads: WorkThreads,
+    ) -> Arc<SharedState> {
+        let (terms, looks, failures, reports) = (self.clone(), self.clone(), self.clone(), self.clone());
         let look = Box::new(move |done| looks.send(Command::Look { done }));
-        let fail = Box::new(move |token, error| failures.send_surely(Command::Fail { token, error }));
+        let fail = Box::new(move |token, error, if_ended| {
+            failures.send_surely(Command::Fail { token, error, if_ended })
+        });
+        let report = Box::new(move |error| reports.send(Command::Report(error)));
+        let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
         let shared = SharedState::new(move |token| terms.send_surely(Command::EndTerm { token }));
-        Arc::new(shared.with_link(DriverLink { group, look, fail, common }))
+        Arc::new(shared.with_link(DriverLink { group, look, fail, report, spawn, common }))
     }
 }

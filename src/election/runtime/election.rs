@@ -14,7 +14,7 @@ use super::handle::ElectionHandle;
 use super::send_queue::{Purpose, QueuedOperation};
 use super::warnings::Topic;
 use crate::clock::Instant;
-use crate::election::leadership::{Event, Leadership, SharedState};
+use crate::election::leadership::{Event, IfEnded, Leadership, SharedState};
 use crate::election::model::{
     Action, Answer, Demotion, EndReason, Error, ErrorKind, Group, Inspection, InstanceId, Leader,
     LeaseOperation, Operation, Reason, RenewErrorPolicy, Role, Strictness, Timing, look,
@@ -47,6 +47,8 @@ pub(crate) struct Election {
     clean_up: Option<Arc<CleanUp>>,
     /// The last term whose successor this instance was named.
     named_after: Option<u64>,
+    /// The last lease of another instance that the store has shown, and when it was to expire. Cleared by its release.
+    awaited_lease: Option<(InstanceId, Instant)>,
     /// Callers of `step_down()`, who wait until the lease is released.
     waiting: Vec<Sender<Result<(), Error>>>,
     /// When the last request to the store was sent.
@@ -101,6 +103,7 @@ impl Election {
             ended: None,
             clean_up: None,
             named_after: None,
+            awaited_lease: None,
             waiting: Vec::new(),
             sent_at: now.at,
             work_runs: false,
@@ -206,13 +209,8 @@ impl Election {
             }
             // Its last guard may be gone.
             Command::EndTerm { .. } => Some(Input::Tick),
-            // `fail()` does nothing once the term has ended, but no panic goes unreported.
-            Command::Fail { token, error }
-                if self.term != Some(token) && error.kind() == ErrorKind::Failed =>
-            {
-                None
-            }
-            Command::Fail { token, error } => {
+            Command::Fail { token, if_ended: IfEnded::Ignore, .. } if self.term != Some(token) => None,
+            Command::Fail { token, error, .. } => {
                 self.job_failed(token, error);
                 Some(Input::JobFailed { token })
             }
@@ -262,7 +260,8 @@ impl Election {
         if self.term == Some(token) {
             self.failure = Some(error.clone());
         }
-        self.warn(Topic::FailedJob(error.kind()), error);
+        self.handle.warnings.log_failed_job(self.handle.group.name(), &error);
+        self.send_error(error);
     }
 
     /// Tells the machine when the job last gave a sign of life.
@@ -324,6 +323,7 @@ impl Election {
         if self.is_new_notification(&input) {
             self.shared.update_status(|status| status.counters.count_notification());
         }
+        self.track_awaited_lease(&input);
         let is_answer = matches!(input, Input::Answer { .. });
         if let Input::Answer { result, .. } = &input {
             self.note_answer(result);
@@ -376,6 +376,32 @@ impl Election {
                 self.named_after != Some(token) && !self.machine.is_outdated(token)
             }
             _ => false,
+        }
+    }
+
+    fn track_awaited_lease(&mut self, input: &Input) {
+        match input {
+            Input::Answer { result: Ok(Answer::Held(held)), .. } if !held.is_parked() => {
+                let expiry =
+                    held.remaining.filter(|_| held.holder != self.id).map(|left| self.sent_at + left);
+                self.awaited_lease = expiry.map(|expiry| (held.holder.clone(), expiry));
+            }
+            Input::ReleaseNotified { .. } | Input::NamedSuccessor { .. } | Input::SetCandidate(_) => {
+                self.awaited_lease = None;
+            }
+            _ => {}
+        }
+    }
+
+    /// Says why the group was without a leader, if this instance had to wait out a lease.
+    fn log_promotion(&mut self, token: u64, sent_at: Instant) {
+        let group = self.handle.group.name();
+        match self.awaited_lease.take().filter(|(_, expiry)| sent_at >= *expiry) {
+            Some((holder, _)) => log::info!(
+                "group {group:?}: promoted, token {token}, after the lease of {} had expired; no release was announced",
+                shortened(holder.as_str())
+            ),
+            None => log::info!("group {group:?}: promoted, token {token}"),
         }
     }
 
@@ -441,7 +467,7 @@ impl Election {
                 self.term = Some(token);
                 self.clean_up = None;
                 self.events.send(&Event::Promoted(leadership.clone()));
-                log::info!("group {group:?}: promoted, token {token}");
+                self.log_promotion(token, sent_at);
                 let previous = self.ended.map(|(_, reason)| reason);
                 self.called =
                     self.calls.as_ref().map(|calls| calls.promote(&self.handle, &leadership, previous));

@@ -1,26 +1,19 @@
 //! Leader work: the user's code that runs only while its instance leads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Sender, bounded};
 
 use super::commands::{Command, Commands};
-use super::thread::{ElectorId, Thread, ThreadRole};
+use super::thread::{ElectorId, ThreadRole};
+use super::work_threads::WorkThreads;
 use crate::clock::Instant;
 use crate::election::leadership::Leadership;
-use crate::election::model::Error;
-use crate::panics::{caught, locked, message_of};
-
-/// What leader work returns. The `?` operator makes one of any error.
-///
-/// `Ok(())` means that there is nothing more to do in this term, and the instance goes on leading. After an error it steps down
-/// and does not contend for one `wait`, so that another instance can try.
-///
-/// The error of [`Leadership::check`] is not a failure, even if `anyhow` or your own error type wraps it.
-pub type WorkResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
+use crate::election::model::{Error, WorkResult};
+use crate::panics::message_of;
 
 /// When to report that leader work waits for `on_promote`.
 const LONG_CALLBACK: Duration = Duration::from_secs(5);
@@ -38,8 +31,7 @@ pub(crate) struct LeaderWork {
     is_used: AtomicBool,
     /// Whether a panic or an overrun has ended the last call of `run()`, so that nobody would do the work.
     is_abandoned: AtomicBool,
-    /// The threads that run `work`, or have run it and are not joined yet.
-    threads: Mutex<Vec<Thread>>,
+    pub(super) threads: WorkThreads,
 }
 
 impl LeaderWork {
@@ -48,9 +40,10 @@ impl LeaderWork {
         commands: Commands,
         work: Option<WorkFunction>,
         has_on_promote: bool,
+        threads: WorkThreads,
     ) -> Self {
         let (is_used, is_abandoned) = (AtomicBool::new(work.is_some()), AtomicBool::new(false));
-        Self { owner, commands, work, has_on_promote, is_used, is_abandoned, threads: Mutex::default() }
+        Self { owner, commands, work, has_on_promote, is_used, is_abandoned, threads }
     }
 
     pub(crate) fn is_used(&self) -> bool {
@@ -79,7 +72,7 @@ impl LeaderWork {
         };
         let (shard, commands, has_on_promote) =
             (Arc::clone(shard), self.commands.clone(), self.has_on_promote);
-        let thread = Thread::spawn(self.owner, ThreadRole::LeaderWork, "tr-lead", move || {
+        self.threads.spawn("tr-lead", move || {
             // Created on this thread: if the thread cannot be spawned, the driver drops this closure, and the driver must
             // not wait for room in its own inbox.
             let mut guard = WorkGuard::new(commands.clone(), leadership.clone());
@@ -87,13 +80,8 @@ impl LeaderWork {
                 return;
             }
             leadership.set_working(true);
-            guard.failure = caught(|| guard.leadership.as_failure(work(&shard, leadership).err()?))
-                .unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)));
+            guard.failure = leadership.failure_of(|leadership| work(&shard, leadership));
         })?;
-        let mut threads = self.threads();
-        // At most one of them is running: no term begins while the work of an earlier one runs.
-        threads.retain(|thread| !thread.has_ended());
-        threads.push(thread);
         Ok(true)
     }
 
@@ -126,20 +114,6 @@ impl LeaderWork {
         }
         guard.wait();
         Ok(())
-    }
-
-    /// For each thread, a channel that disconnects when it has ended.
-    pub(crate) fn ended(&self) -> Vec<Receiver<()>> {
-        self.threads().iter().map(Thread::ended).collect()
-    }
-
-    pub(crate) fn join_ended(&self) {
-        let ended: Vec<_> = self.threads().extract_if(.., |thread| thread.has_ended()).collect();
-        ended.into_iter().for_each(Thread::join);
-    }
-
-    fn threads(&self) -> MutexGuard<'_, Vec<Thread>> {
-        locked(&self.threads)
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::error::Error as StdError;
 use std::sync::Arc;
+use std::thread;
 
-use super::leader_work::{WorkFunction, WorkResult};
+use super::leader_work::WorkFunction;
 use crate::causes::with_causes;
 use crate::election::leadership::Leadership;
+use crate::election::model::WorkResult;
+use crate::panics::message_of;
 
 /// The leader work that runs a service for the length of each term. `start` gets the shard's name.
 pub(crate) fn service_work<S, E, R, StartKind, StopKind>(
@@ -23,7 +26,7 @@ where
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
         };
-        leadership.with_heartbeat(|heartbeat| heartbeat.progress());
+        leadership.set_service_running();
 
         leadership.wait_until_ended();
         leadership.stop_job("the service's stop", || stop(service)).into_work_result(&leadership)
@@ -66,7 +69,7 @@ impl ServiceError<NotSendable> for Box<dyn StdError> {
 
 /// What a service's stop returns.
 #[diagnostic::on_unimplemented(
-    message = "the stop of a service must return `()` or `Result<(), E>`, not `{Self}`",
+    message = "the stop of a service must return `()`, a `Result<(), E>` or the result of joining a thread, not `{Self}`",
     note = "the service must have stopped when the function returns, so block on a future"
 )]
 pub trait StopResult<Kind> {
@@ -82,6 +85,19 @@ impl StopResult<()> for () {
 impl<E: ServiceError<Kind>, Kind> StopResult<Kind> for Result<(), E> {
     fn into_work_result(self, leadership: &Leadership) -> WorkResult {
         self.or_else(|error| error.into_work_result(leadership))
+    }
+}
+
+#[derive(Debug)]
+pub struct Joined<Kind>(Kind);
+
+/// For a stop that joins a thread, as in `|handle| handle.join()`.
+impl<R: StopResult<Kind>, Kind> StopResult<Joined<Kind>> for thread::Result<R> {
+    fn into_work_result(self, leadership: &Leadership) -> WorkResult {
+        match self {
+            Ok(result) => result.into_work_result(leadership),
+            Err(panic) => Err(format!("the service's thread panicked: {}", message_of(&*panic)).into()),
+        }
     }
 }
 

@@ -131,8 +131,9 @@ impl Stopper {
         }
         let (elections, until) = (Vec::from_iter(runtime.elections().values().cloned()), soon());
         for election in elections {
-            election.leader_work.ended().into_iter().for_each(|ended| wait("the leader work", ended, until));
-            election.leader_work.join_ended();
+            let threads = &election.leader_work.threads;
+            threads.ended().into_iter().for_each(|ended| wait("the leader work", ended, until));
+            threads.join_ended();
         }
         locked(&self.threads).extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
         let lookups = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();

@@ -31,7 +31,7 @@ pub(crate) struct ElectorId {
 pub(crate) enum ThreadRole {
     /// The driver, and the threads that talk to the store. They must not wait for the election to go on.
     Engine,
-    /// Runs leader work. It must not wait for the work to return.
+    /// Runs leader work or a spawned job. It must not wait for the work to return.
     LeaderWork,
     /// Calls callbacks. It must not wait for a callback to return.
     Callback,
@@ -94,10 +94,7 @@ impl Thread {
             let _end = end;
             owner.run_as(role, body);
         });
-        let handle = spawned.map_err(|error| {
-            let message = format!("could not spawn the thread {name}; the system's limits may be reached");
-            Error::system(message, error)
-        })?;
+        let handle = spawned.map_err(|error| Error::thread_refused(name, error))?;
         Ok(Self { role, handle, ended })
     }
 

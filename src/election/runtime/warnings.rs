@@ -1,5 +1,6 @@
 //! Keeps recurring errors from flooding the log.
 
+use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,9 +9,15 @@ use crate::clock::Instant;
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::log::{self, WarningLimit};
 use crate::panics::locked;
+use crate::redis::shortened;
 
 /// Errors that come closer together belong to one outage.
 const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
+
+/// How many different errors of jobs are logged side by side. Further ones are only counted.
+const MOST_CAUSES: usize = 10;
+/// An error that has not come for this long makes room for another.
+const CAUSE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// What a warning is about. Each topic is counted by itself, over all shards of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,7 +28,7 @@ pub(super) enum Topic {
     },
     TokenFarAhead,
     FailedJob(ErrorKind),
-    /// Leader work waits for `on_promote`.
+    /// Leader work waits for `on_promote`, or for its record.
     WorkHeldUp,
     /// The clean-up of leader work or a guard has outlasted its lease.
     LateWork,
@@ -35,12 +42,17 @@ pub(super) enum Topic {
 
 /// Logs each topic at once, and then once a minute with the count. The shards of an instance share one.
 #[derive(Clone)]
-pub(crate) struct Warnings(Arc<Mutex<WarningLimit<Topic>>>);
+pub(crate) struct Warnings {
+    topics: Arc<Mutex<WarningLimit<Topic>>>,
+    /// The recent errors of jobs, and when each came last.
+    causes: Arc<Mutex<HashMap<String, Instant>>>,
+}
 
 impl Warnings {
     /// While the store is unreachable, errors come at most `wait` apart.
     pub(crate) fn new(wait: Duration) -> Self {
-        Self(Arc::new(Mutex::new(WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * wait)))))
+        let topics = WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * wait));
+        Self { topics: Arc::new(Mutex::new(topics)), causes: Arc::default() }
     }
 
     /// Logs an error of the store.
@@ -49,12 +61,27 @@ impl Warnings {
     }
 
     pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
-        let warning = locked(&self.0).count(topic, Instant::now());
+        let warning = locked(&self.topics).count(topic, Instant::now());
         log::repeated!(warning, message);
+    }
+
+    /// Logs a job's error. One with a new text is logged at once, so that a shard that keeps failing hides no other.
+    pub(super) fn log_failed_job(&self, group: &str, error: &Error) {
+        let now = Instant::now();
+        let is_new = self.is_new_cause(shortened(&error.to_string()).into_owned(), now);
+        let warning = locked(&self.topics).count(Topic::FailedJob(error.kind()), now);
+        log::repeated!(warning.or(is_new.then_some(0)), format_args!("group {group:?}: {error}"));
+    }
+
+    fn is_new_cause(&self, cause: String, now: Instant) -> bool {
+        let mut causes = locked(&self.causes);
+        causes.retain(|_, last_at| now < *last_at + CAUSE_LIFETIME);
+        let has_room = causes.len() < MOST_CAUSES || causes.contains_key(&cause);
+        has_room && causes.insert(cause, now).is_none()
     }
 
     /// Makes the next error count as new.
     pub(super) fn reset(&self) {
-        locked(&self.0).reset();
+        locked(&self.topics).reset();
     }
 }

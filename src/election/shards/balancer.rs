@@ -41,6 +41,8 @@ struct LocalShard {
     is_removed: bool,
     /// Whether this instance holds it only while no other member will.
     is_last_resort: bool,
+    /// Whether its service is starting here. A start cannot be interrupted, so the shard stays until it is done.
+    is_starting: bool,
     /// Since when no member has held it.
     free_since: Option<Instant>,
     /// Since when this instance has held it, as of the last request.
@@ -178,6 +180,14 @@ impl Balancer {
         shard.has_failed_only_here = activity == ElectionActivity::Failed && shard.has_run_elsewhere;
         if activity == ElectionActivity::Holding {
             self.lease_probation = LeaseProbation::default();
+        }
+    }
+
+    /// Says which shards' services are starting.
+    pub(crate) fn set_starting(&mut self, is_starting: impl Fn(&str) -> bool) {
+        for (name, shard) in &mut self.shards {
+            let is_starting = shard.is_candidate && is_starting(name);
+            self.has_changed |= mem::replace(&mut shard.is_starting, is_starting) && !is_starting;
         }
     }
 
@@ -390,6 +400,7 @@ impl Balancer {
                 true => placement.holder.is_none_or(|holder| holder == me),
                 false => now >= opens_at && can_hold && take_one(&mut spare),
             };
+            let is_wanted = is_wanted || shard.is_candidate && shard.is_starting;
             if is_wanted != shard.is_candidate && (shard.is_active() || take_one(&mut room)) {
                 (shard.is_candidate, self.has_changed) = (is_wanted, true);
                 self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(is_wanted)));

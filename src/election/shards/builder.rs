@@ -13,9 +13,9 @@ use super::handle::{Shards, check_name};
 use super::state::SharedShards;
 use crate::clock::Instant;
 use crate::election::leadership::Leadership;
-use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict};
+use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict, WorkResult};
 use crate::election::runtime::{
-    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, WorkResult, service_work,
+    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, WorkKind, service_work,
 };
 use crate::election::store::LeaseStore;
 
@@ -43,14 +43,15 @@ impl ShardsBuilder {
     ///
     /// Defaults to no work.
     pub fn lead(mut self, work: impl Fn(&str, Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.lead = Some(Arc::new(work));
+        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(work)));
         self
     }
 
     /// Sets a service that runs once for each held shard. `start` gets the shard's name.
     ///
     /// The rules are those of [`Builder::service`](crate::election::Builder::service). Each shard has its own thread, so
-    /// shards start and stop in parallel, and a failure moves only its own shard.
+    /// shards start and stop in parallel, and a failure moves only its own shard. A shard is not rebalanced while it
+    /// starts, unless that takes over five minutes.
     ///
     /// Defaults to no service.
     ///
@@ -79,7 +80,7 @@ impl ShardsBuilder {
         E: ServiceError<StartKind>,
         R: StopResult<StopKind>,
     {
-        self.settings.services.push(service_work(start, stop));
+        self.settings.add_work(WorkKind::Service, Ok(service_work(start, stop)));
         self
     }
 
@@ -101,6 +102,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no callback.
     pub fn on_promote(mut self, callback: impl FnMut(&str, Leadership) + Send + 'static) -> Self {
+        self.settings.note_setter("on_promote");
         self.settings.callbacks.on_promote = Some(Box::new(callback));
         self
     }
@@ -113,6 +115,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, callback: impl FnMut(&str, Demotion) + Send + 'static) -> Self {
+        self.settings.note_setter("on_demote");
         self.settings.callbacks.on_demote = Some(Box::new(callback));
         self
     }
@@ -134,6 +137,7 @@ impl ShardsBuilder {
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, callback: impl FnMut(Option<&str>, Error) + Send + 'static) -> Self {
+        self.settings.note_setter("on_error");
         self.settings.report_callbacks.on_error = Some(Box::new(callback));
         self
     }
@@ -248,6 +252,7 @@ impl ShardsBuilder {
         }
         self.names.iter().try_for_each(|name| check_name(name))?;
         let is_candidate = self.settings.is_candidate;
+        let has_service = self.settings.work_kind() == Some(WorkKind::Service);
         let Started { runtime, mut stopper, store, reports_open } = Runtime::start(self.settings)?;
         let (state, started_at) = (SharedShards::default(), Instant::now());
         let mut balancer = Balancer::new(&runtime.id, runtime.timing, self.max, started_at);
@@ -256,6 +261,7 @@ impl ShardsBuilder {
         let coordinator = Coordinator {
             runtime: Arc::clone(&runtime),
             started_at,
+            has_service,
             balancer,
             session: store.open_membership().map_err(Error::session)?,
             state: state.clone(),

@@ -18,6 +18,9 @@ use crate::election::runtime::{Command, EventSenders, Runtime};
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
 
+/// A start that takes longer may never return, and no longer keeps its shard from being rebalanced.
+const LONGEST_START: Duration = Duration::from_secs(5 * 60);
+
 /// What the user asks for.
 pub(super) enum ShardsCommand {
     ChangeNames {
@@ -45,6 +48,7 @@ pub(super) enum ShardReport {
 pub(super) struct Coordinator {
     pub(super) runtime: Arc<Runtime>,
     pub(super) started_at: Instant,
+    pub(super) has_service: bool,
     pub(super) balancer: Balancer,
     pub(super) session: Box<dyn MembershipSession>,
     pub(super) state: SharedShards,
@@ -155,6 +159,9 @@ impl Coordinator {
         }
         let reports = self.reports.1.clone();
         reports.try_iter().take(reports.len()).for_each(|report| self.note(report));
+        if self.has_service {
+            self.note_starting_services();
+        }
         let request = self.balancer.request(Instant::now());
         let reply = self.exchange(&request);
         let refusal = reply.as_ref().err().filter(|error| error.kind() == ErrorKind::Permanent).cloned();
@@ -165,6 +172,13 @@ impl Coordinator {
         if !self.draining.is_empty() && self.balancer.is_idle() {
             self.answer_draining();
         }
+    }
+
+    fn note_starting_services(&mut self) {
+        self.balancer.set_starting(|name| {
+            let term = self.runtime.elections().get(name).and_then(|election| election.shared.leadership());
+            term.is_some_and(|term| !term.service_runs() && term.since().elapsed() < LONGEST_START)
+        });
     }
 
     /// Shows the result of a round to the user's threads.

@@ -44,12 +44,17 @@ static USAGE: Usage = Usage {
 };
 
 pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
-    Ok(Box::new(RedisRecords { connection: endpoint.connection(&USAGE)?, is_cluster: endpoint.is_cluster() }))
+    Ok(Box::new(RedisRecords {
+        connection: endpoint.connection(&USAGE)?,
+        is_cluster: endpoint.is_cluster(),
+        deadline: Instant::NEVER,
+    }))
 }
 
 struct RedisRecords {
     connection: Connection,
     is_cluster: bool,
+    deadline: Instant,
 }
 
 /// What to read of each group.
@@ -86,6 +91,10 @@ impl RecordSession for RedisRecords {
         let unread = Vec::from_iter(unread.map(|(lease, _)| lease.clone()));
         let mut others = self.read_each(&unread, query).into_iter();
         records.into_iter().filter_map(|record| record.map(Ok).or_else(|| others.next())).collect()
+    }
+
+    fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
     }
 
     fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
@@ -289,7 +298,8 @@ impl RedisRecords {
     }
 
     fn send(&mut self, request: &Request) -> Vec<Reply> {
-        let deadline = Deadline::new(Instant::now() + CALL_LIMIT, &self.connection.waker());
+        let deadline =
+            Deadline::new(self.deadline.min(Instant::now() + CALL_LIMIT), &self.connection.waker());
         self.connection.call(request, &deadline)
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use crate::clock::Instant;
 use crate::redis::CallError;
 
 /// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
@@ -14,6 +15,9 @@ pub(crate) trait RecordSession: Send {
         fields: &[String],
         for_update: bool,
     ) -> Vec<Result<RawRecord, CallError>>;
+
+    /// Ends later requests by this time, even if they have had less than their 2 s.
+    fn set_deadline(&mut self, _deadline: Instant) {}
 
     /// Reads a single group.
     fn read_one(&mut self, lease: &str, fields: &[String], for_update: bool) -> Result<RawRecord, CallError> {

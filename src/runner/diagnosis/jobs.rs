@@ -52,10 +52,12 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         _ if status.last_success.is_none() => " It has never succeeded.",
         _ => "",
     };
-    let place = if run.output.is_empty() { " on that machine" } else { "" };
-    let advice = format!(
-        "Read its output{place}, and fix the cause. The next success clears this. See its last runs:"
-    );
+    let remedy = match run.output.is_empty() {
+        _ if status.job.is_embedded() => "Fix the cause",
+        true => "Read its output on that machine, and fix the cause",
+        false => "Read its output, and fix the cause",
+    };
+    let advice = format!("{remedy}. The next success clears this. See its last runs:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
@@ -84,6 +86,9 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
         let advice = match status.schedule {
+            _ if status.job.is_embedded() => {
+                "If it hangs, restart that instance, and give its elector a heartbeat."
+            }
             Some(_) => "If it hangs, stop this run with taskrunner job abort, and give the job a timeout.",
             None => {
                 "If it hangs, start it again with taskrunner resign, and add --timeout to its taskrunner run."
@@ -148,9 +153,12 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice("Read that instance's log, or let another one take over:")
             .command(GroupAction::Resign.command(group.name())),
-        None => problem
-            .cause(format!("It has no leader to start it. {success}"))
-            .advice("Start its taskrunner run or taskrunner cron on at least one machine."),
+        None => problem.cause(format!("It has no leader to start it. {success}")).advice(
+            match status.job.is_embedded() {
+                true => "Start its program on at least one machine.",
+                false => "Start its taskrunner run or taskrunner cron on at least one machine.",
+            },
+        ),
     })
 }
 
@@ -160,7 +168,7 @@ pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
         Some(leader) => {
             Problem::warning(ProblemKind::Paused, format!("The pause of job {name} is not in force"))
                 .cause(format!(
-                    "Its leader, {}, is of an older release or has no schedule, and runs it.",
+                    "Its leader, {}, is of an older release or runs no scheduled command, and ignores it.",
                     instance_name(&leader.id)
                 ))
                 .advice("Upgrade or stop that instance, or end the pause:")

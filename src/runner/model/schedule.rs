@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 use super::message::TaskMessage;
 use super::task::AnyTask;
 use super::time::{from_unix_ms, millis, unix_ms};
+use crate::interval::{UNITS, schedule_text};
 use crate::runner::error::{Error, ErrorKind};
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -221,9 +222,6 @@ enum Rule {
     Every(u64),
 }
 
-/// The units of intervals, in milliseconds.
-const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
 impl ScheduleTiming {
     fn cron(expression: &str, zone: &str) -> Result<Self, String> {
         let expression = cron::normalize(expression, zone)?;
@@ -249,9 +247,7 @@ impl ScheduleTiming {
             ));
         }
         let ms = millis(interval);
-        let (unit, length) =
-            UNITS.into_iter().find(|(_, length)| ms.is_multiple_of(*length)).unwrap_or(("ms", 1));
-        Ok(Self { text: format!("every {}{unit}", ms / length), rule: Rule::Every(ms), warning: None })
+        Ok(Self { text: schedule_text(ms), rule: Rule::Every(ms), warning: None })
     }
 
     /// Reads what is stored in Redis.

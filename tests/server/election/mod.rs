@@ -2,6 +2,7 @@
 
 mod callbacks;
 mod deadlines;
+mod every;
 mod failing_jobs;
 pub(crate) mod fencing;
 mod following;

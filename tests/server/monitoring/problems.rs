@@ -1,5 +1,6 @@
 //! Wherever work stands still, `taskrunner problems` names the cause, and its advice makes the problem go away.
 
+mod every;
 mod failing;
 mod gone;
 mod groups;

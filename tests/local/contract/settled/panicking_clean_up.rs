@@ -92,6 +92,14 @@ fn a_job_that_held_a_guard_has_ended_so_the_instance_is_healthy_again() {
 }
 
 #[test]
+fn a_spawned_job_has_ended_so_the_instance_is_healthy_again() {
+    for_each_clean_up(|program, clean_up| {
+        let start = Arc::new(|leadership: &Leadership| leadership.spawn(|it| Ok(it.sleep(HOUR)?)));
+        assert_eq!(health_after_a_panic(program, clean_up, start, panics()), Ok(()), "{clean_up:?}");
+    });
+}
+
+#[test]
 fn a_guard_that_the_clean_up_held_says_nothing_about_the_job() {
     for_each_clean_up(|program, clean_up| {
         let kept = Arc::<Mutex<Option<ReleaseGuard>>>::default();

@@ -1,9 +1,13 @@
 //! The page of a scheduled command.
 
+use std::time::Duration;
+
+use taskrunner::election::Elector;
 use taskrunner::election::RunOutcome::{Failed, Running};
 
 use super::*;
 use crate::commands::cron::{JobFixture, Mode, in_both_modes};
+use crate::support::Server;
 
 #[test]
 fn a_job_can_be_paused_run_aborted_and_resumed() {
@@ -68,4 +72,15 @@ fn a_confirmation_aborts_only_its_own_run() {
     let answer = dashboard.send(&request, &[], &page.form());
     dashboard.shows(answer.between("Location: .", '\r'), &["That run has already ended"]);
     assert!(!job.status().job.is_abort_requested);
+}
+
+#[test]
+fn the_job_of_a_program_shows_its_schedule_and_no_button_that_it_would_ignore() {
+    let server = Server::start();
+    let builder = Elector::builder(server.url(), "report");
+    let _elector =
+        builder.every(Duration::from_secs(3600), |it| Ok(it.sleep(CAP)?)).start().expect("good options");
+    let dashboard = Dashboard::start(&server.url(), None, &["--allow-changes"]);
+    let page = dashboard.shows("/election?group=report", &["every 1h", "Next run", "Running", "resign"]);
+    assert!(!page.text.contains("-job"), "{page:?}");
 }

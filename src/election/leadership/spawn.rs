@@ -1,0 +1,77 @@
+//! Runs a job of a term on a thread of its own.
+
+use std::thread;
+
+use super::Leadership;
+use crate::election::model::{Error, WorkResult};
+use crate::panics::caught;
+
+const THREAD_NAME: &str = "tr-spawn";
+
+impl Leadership {
+    /// Runs a job on a new thread, with the protection of [leader work](crate::election::Builder::lead). Call it from
+    /// `on_promote`, from a service's start or from any other code that has the term, as often as you like.
+    ///
+    /// - The job must return when its term ends: use [`sleep`](Self::sleep), [`check`](Self::check) or [`lost`](Self::lost).
+    ///   The release waits for it as for a [guard](Self::hold_release), up to the
+    ///   [`grace_period`](crate::election::Builder::grace_period).
+    /// - If it returns an error or panics, the term [fails](Self::fail), and another instance takes over. So it does if the
+    ///   system refuses the thread. An error after the end of the term is still reported.
+    /// - If it returns `Ok(())`, the instance goes on leading.
+    ///
+    /// Does nothing if the term has ended, or the elector is stopping.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, Leadership, MemoryStore, WorkResult};
+    ///
+    /// fn send_invoices(leadership: Leadership) -> WorkResult {
+    ///     loop {
+    ///         println!("sending the invoices that are due");
+    ///         leadership.sleep(Duration::from_secs(2))?;
+    ///     }
+    /// }
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .on_promote(|leadership| leadership.spawn(send_invoices))
+    ///     .start()?;
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?; // Waits for the job.
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
+        let Ok(guard) = self.hold_release() else { return };
+        let leadership = self.clone();
+        let body = move || {
+            if let Some(error) = leadership.failure_of(job) {
+                leadership.report_failure(error);
+            }
+            // Last, so that the failure is recorded before the release.
+            drop(guard);
+        };
+
+        let spawned = match &self.shared().link {
+            Some(link) => (link.spawn)(THREAD_NAME, Box::new(body)),
+            None => spawn_detached(body),
+        };
+        if let Err(error) = spawned {
+            self.report_failure(error);
+        }
+    }
+
+    /// Runs leader work on the calling thread, and returns its error or its panic.
+    pub(crate) fn failure_of(&self, work: impl FnOnce(Self) -> WorkResult) -> Option<Error> {
+        caught(|| self.as_failure(work(self.clone()).err()?))
+            .unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)))
+    }
+}
+
+/// For a term that was made for a test, and so has no elector to own the thread.
+fn spawn_detached(body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    match thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(body) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::thread_refused(THREAD_NAME, error)),
+    }
+}

@@ -1,0 +1,110 @@
+//! What both builders collect.
+
+use super::callbacks::Callbacks;
+use super::leader_work::WorkFunction;
+use super::reports::ReportCallbacks;
+use crate::election::model::{Error, Identity, Options};
+use crate::election::store::LeaseStore;
+use crate::log;
+
+pub(crate) struct Settings {
+    pub(crate) store: Result<Box<dyn LeaseStore>, Error>,
+    pub(crate) group: String,
+    pub(crate) identity: Identity,
+    pub(crate) options: Options,
+    pub(crate) is_candidate: bool,
+    pub(crate) callbacks: Callbacks,
+    pub(crate) report_callbacks: ReportCallbacks,
+    /// See [`ElectionHandle::ignores_late_work`](super::ElectionHandle::ignores_late_work).
+    pub(crate) ignores_late_work: bool,
+    /// The leader work. More than one is an error.
+    works: Vec<(WorkKind, Result<WorkFunction, Error>)>,
+    /// The name of each setter that was given a function which replaces an earlier one, once for each call.
+    setters: Vec<&'static str>,
+}
+
+/// The ways to set leader work.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WorkKind {
+    Lead,
+    Service,
+    Every,
+}
+
+impl Settings {
+    pub(crate) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
+        Self {
+            store,
+            group,
+            identity: Identity::default(),
+            options: Options::default(),
+            is_candidate: true,
+            callbacks: Callbacks::default(),
+            report_callbacks: ReportCallbacks::default(),
+            ignores_late_work: false,
+            works: Vec::new(),
+            setters: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add_work(&mut self, kind: WorkKind, work: Result<WorkFunction, Error>) {
+        // Programs rely on a second `lead` replacing the first.
+        if kind == WorkKind::Lead {
+            self.works.retain(|(earlier, _)| *earlier != kind);
+            self.note_setter(kind.setter());
+        }
+        self.works.push((kind, work));
+        self.works.sort_by_key(|(kind, _)| *kind);
+    }
+
+    /// Notes a call of a setter whose function replaces any earlier one.
+    pub(crate) fn note_setter(&mut self, setter: &'static str) {
+        self.setters.push(setter);
+    }
+
+    /// The kind of the leader work, if there is any.
+    pub(crate) fn work_kind(&self) -> Option<WorkKind> {
+        self.works.first().map(|(kind, _)| *kind)
+    }
+
+    /// The leader work, if there is any.
+    pub(crate) fn work(&self) -> Result<Option<WorkFunction>, Error> {
+        let (first, second) = match self.works.as_slice() {
+            [] => return Ok(None),
+            [(_, work)] => return work.clone().map(Some),
+            [(first, _), (second, _), ..] => (*first, *second),
+        };
+        let conflict = match first == second {
+            true => format!("{}() is set more than once", first.setter()),
+            false => format!("{}() and {}() are both set", first.setter(), second.setter()),
+        };
+        let remedy = match second {
+            WorkKind::Every => "give each job an elector and a group of its own",
+            _ if first == second => "let one call start and stop all services",
+            _ => "start the work of one from the other",
+        };
+        Err(Error::options(format!("{conflict}, but a term has only one job; {remedy}")))
+    }
+
+    /// Warns of functions that will never be called.
+    pub(super) fn log_replaced_functions(&mut self) {
+        self.setters.sort_unstable();
+        for calls in self.setters.chunk_by(PartialEq::eq).filter(|calls| calls.len() > 1) {
+            log::warn!(
+                "group {:?}: {}() is set more than once, and only the last function is called; combine them into one",
+                self.group,
+                calls[0]
+            );
+        }
+    }
+}
+
+impl WorkKind {
+    fn setter(self) -> &'static str {
+        match self {
+            Self::Lead => "lead",
+            Self::Service => "service",
+            Self::Every => "every",
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The threads that run the leader work and the spawned jobs of one election.
+
+use std::sync::{Arc, Mutex};
+
+use crossbeam_channel::Receiver;
+
+use super::thread::{ElectorId, Thread, ThreadRole};
+use crate::election::model::Error;
+use crate::panics::locked;
+
+/// The threads that are not joined yet. Clones share them.
+#[derive(Clone)]
+pub(crate) struct WorkThreads {
+    owner: ElectorId,
+    threads: Arc<Mutex<Vec<Thread>>>,
+}
+
+impl WorkThreads {
+    pub(super) fn new(owner: ElectorId) -> Self {
+        Self { owner, threads: Arc::default() }
+    }
+
+    pub(super) fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+        let all = self.clone();
+        // Locked first, so that a stop finds the thread however soon it ends.
+        let mut threads = locked(&self.threads);
+        let thread = Thread::spawn(self.owner, ThreadRole::LeaderWork, name, move || {
+            body();
+            // A thread keeps its stack until it is joined, so each one joins those that have ended before it.
+            all.join_ended();
+        })?;
+        threads.push(thread);
+        Ok(())
+    }
+
+    /// For each thread, a channel that disconnects when it has ended.
+    pub(super) fn ended(&self) -> Vec<Receiver<()>> {
+        locked(&self.threads).iter().map(Thread::ended).collect()
+    }
+
+    pub(super) fn join_ended(&self) {
+        let ended = Vec::from_iter(locked(&self.threads).extract_if(.., |thread| thread.has_ended()));
+        ended.into_iter().for_each(Thread::join);
+    }
+}

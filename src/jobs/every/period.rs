@@ -1,0 +1,84 @@
+//! When the job of `every` is due. No I/O or clock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::election::Error;
+use crate::interval::schedule_text;
+
+const SHORTEST: Duration = Duration::from_millis(1);
+const LONGEST: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
+
+/// A length of time, of which the first begins at the epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Period {
+    millis: u64,
+}
+
+impl Period {
+    pub(super) fn new(length: Duration) -> Result<Self, Error> {
+        if !(SHORTEST..=LONGEST).contains(&length) {
+            let message =
+                format!("the period of every() is {length:?}, but must be from {SHORTEST:?} to ten years");
+            return Err(Error::options(message));
+        }
+        Ok(Self { millis: length.as_millis() as u64 })
+    }
+
+    /// Such as `every 1h`.
+    pub(super) fn text(self) -> String {
+        schedule_text(self.millis)
+    }
+
+    /// When the period that contains this time began.
+    pub(super) fn start_of(self, time: SystemTime) -> SystemTime {
+        let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        UNIX_EPOCH + Duration::from_millis(millis - millis % self.millis)
+    }
+
+    /// When the period that contains this time ends.
+    pub(super) fn end_of(self, time: SystemTime) -> SystemTime {
+        self.start_of(time) + self.length()
+    }
+
+    /// When the next run is due, given the start of the last successful one. It is never before `now`.
+    pub(super) fn next_run(self, last: Option<SystemTime>, now: SystemTime) -> SystemTime {
+        last.filter(|last| self.counts(*last, now)).map_or(now, |last| self.end_of(last).max(now))
+    }
+
+    /// Whether a run that started at this time counts. After the clock was set back, that time can be in the future. It is
+    /// trusted for one period, so that a small correction repeats no run, and a large one does not stop the job.
+    pub(super) fn counts(self, started_at: SystemTime, now: SystemTime) -> bool {
+        started_at < now + self.length()
+    }
+
+    fn length(self) -> Duration {
+        Duration::from_millis(self.millis)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn minute(minute: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(60 * minute)
+    }
+
+    #[test]
+    fn a_run_is_due_once_a_period_has_begun_without_a_success() {
+        for (case, period, last, now, due) in [
+            ("a new group", 60, None, 630, 630),
+            ("a success in this period", 60, Some(600), 659, 660),
+            ("a late success moves no later run", 60, Some(659), 659, 660),
+            ("the next period has begun", 60, Some(659), 660, 660),
+            ("missed periods", 60, Some(60), 630, 630),
+            ("a longer period than before", 1440, Some(600), 700, 1440),
+            ("a shorter period than before", 10, Some(600), 615, 615),
+            ("a clock that was set back a little", 60, Some(600), 599, 660),
+            ("a clock that was set back far", 60, Some(6000), 599, 599),
+        ] {
+            let period = Period::new(Duration::from_secs(60 * period)).expect("a valid period");
+            assert_eq!(period.next_run(last.map(minute), minute(now)), minute(due), "{case}");
+        }
+    }
+}

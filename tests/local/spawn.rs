@@ -1,0 +1,75 @@
+//! The threads of `Leadership::spawn`. `contract/spawn.rs` has what it promises about terms.
+
+use std::fs;
+
+use crossbeam_channel::unbounded;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use taskrunner::election::{ErrorKind, Leadership, MemoryStore, Reason};
+
+use crate::support::electors::{LONG, leads, slow};
+use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
+use crate::support::{CAP, in_own_process, wait_until};
+
+/// The size of the process's address space, in bytes.
+fn address_space() -> u64 {
+    let used = fs::read_to_string("/proc/self/statm").expect("Linux has it");
+    4096 * used.split(' ').next().and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
+}
+
+#[test]
+fn a_term_that_was_made_for_a_test_runs_a_job_and_ends_if_that_fails() {
+    let (leadership, (sender, names)) = (Leadership::for_test(7), unbounded());
+    leadership
+        .spawn(move |it| Ok(sender.send((it.token(), std::thread::current().name().map(str::to_owned)))?));
+    assert_eq!(names.recv_timeout(CAP), Ok((7, Some("tr-spawn".to_owned()))));
+    assert!(leadership.is_valid());
+
+    leadership.spawn(|_| Err("as planned".into()));
+    leadership.sleep(CAP).expect_err("the term ends");
+}
+
+#[test]
+fn finished_jobs_keep_no_stacks_and_a_stop_leaves_no_thread() {
+    in_own_process(|| {
+        let elector = slow(&MemoryStore::new()).start().expect("valid options");
+        let leadership = leads(&elector);
+        let run = |jobs: usize| {
+            for _ in 0..jobs {
+                let (done, job) = unbounded();
+                leadership.spawn(move |_| Ok(done.send(())?));
+                job.recv_timeout(CAP).expect("it runs");
+            }
+            wait_until(|| !our_threads().contains(&"tr-spawn".to_owned()));
+            fs::read_to_string("/proc/self/maps").expect("Linux has it").lines().count()
+        };
+        let (before, after) = (run(100), run(1000));
+        assert!(after < before + 500, "{before} mappings have become {after}");
+
+        leadership.spawn(|it| Ok(it.sleep(LONG)?));
+        elector.stop().expect("a clean stop");
+        expect_no_threads_of_ours();
+    });
+}
+
+#[test]
+fn a_thread_that_the_system_refuses_hands_over() {
+    in_own_process(|| {
+        let elector = slow(&MemoryStore::new()).start().expect("valid options");
+        let leadership = leads(&elector);
+        let limit = getrlimit(Resource::As);
+        // Room for the stacks of some jobs, but not of all.
+        let room = Rlimit { current: Some(address_space() + (256 << 20)), ..limit };
+        setrlimit(Resource::As, room).expect("a limit can be lowered");
+        let (unblock, blocked) = unbounded::<()>();
+        for _ in 0..1000 {
+            let blocked = blocked.clone();
+            leadership.spawn(move |_| Ok(blocked.recv().unwrap_or_default()));
+        }
+        setrlimit(Resource::As, limit).expect("and raised again");
+        drop(unblock);
+
+        assert_eq!(elector.on_error().recv_timeout(CAP).expect("an error").kind(), ErrorKind::System);
+        assert_eq!(elector.on_demote().recv_timeout(CAP).expect("a demotion").reason, Reason::WorkFailed);
+        elector.stop().expect("a clean stop");
+    });
+}
