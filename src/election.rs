@@ -37,9 +37,8 @@ pub use leadership::{Event, Fence, Leadership, ReleaseGuard};
 pub(crate) use model::InstanceId;
 pub use model::{
     Counters, Demotion, Error, ErrorKind, GroupKind, Inspection, Leader, Operation, Reason, RenewErrorPolicy,
-    Role, Status, Strict,
+    Role, Status, Strict, WorkResult,
 };
-pub use runtime::WorkResult;
 pub use shards::{
     ShardInspection, ShardMember, Shards, ShardsBuilder, ShardsInspection, ShardsStatus, inspect_shards,
 };
@@ -48,6 +47,7 @@ pub use store::Tls;
 pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
+pub(crate) use leadership::Setback;
 pub(crate) use model::{Group, UNUSED, parse_token};
 
 // These build on this folder, and only this file may name them.

@@ -16,7 +16,6 @@ use taskrunner::election::Elector;
 use taskrunner::runner::Client;
 
 use crate::database::Database;
-use crate::report::ReportServer;
 use crate::settings::Settings;
 use crate::tasks::Shop;
 use crate::webhook::Webhook;
@@ -85,6 +84,6 @@ fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<E
 /// One instance serves the sales report.
 fn start_report(settings: &Settings, shop: Arc<Shop>) -> Result<Elector> {
     let address = settings.report_address.clone();
-    let start = move |leadership| ReportServer::start(&address, Arc::clone(&shop), leadership);
-    Ok(Elector::builder(&settings.redis_url, "shop-report").service(start, ReportServer::shutdown).start()?)
+    let start = move |leadership| report::start(&address, Arc::clone(&shop), &leadership);
+    Ok(Elector::builder(&settings.redis_url, "shop-report").service(start, drop).start()?)
 }

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use taskrunner::election::Leadership;
@@ -14,30 +13,14 @@ use crate::tasks::Shop;
 /// How often an idle server checks for a client.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-pub struct ReportServer(JoinHandle<()>);
+/// Returns once the port is open. It is closed again before the next leader starts.
+pub fn start(address: &str, shop: Arc<Shop>, leadership: &Leadership) -> Result<()> {
+    let listener = TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    log::info!("reporting sales on {}", listener.local_addr()?);
 
-impl ReportServer {
-    /// Returns once the port is open.
-    pub fn start(address: &str, shop: Arc<Shop>, leadership: Leadership) -> Result<Self> {
-        let listener = TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
-        log::info!("reporting sales on {}", listener.local_addr()?);
-
-        // If the thread panics, this guard makes another instance take over.
-        let guard = leadership.hold_release()?;
-        let thread = thread::Builder::new().spawn(move || {
-            let _guard = guard;
-            if let Err(error) = serve(&listener, &shop, &leadership) {
-                leadership.fail(error);
-            }
-        })?;
-        Ok(Self(thread))
-    }
-
-    /// Returns once the port is closed, so that the next leader can open it.
-    pub fn shutdown(self) -> Result<()> {
-        self.0.join().or(Err("the report server has panicked".into()))
-    }
+    leadership.spawn(move |leadership| serve(&listener, &shop, &leadership));
+    Ok(())
 }
 
 /// Answers clients until the term ends.
