@@ -2,4 +2,5 @@
 //! `tests/local/contract/settled` has the cases that need no server.
 
 mod outage;
+mod progress;
 mod step_downs;

@@ -197,7 +197,7 @@ impl Context {
         Ok(())
     }
 
-    fn run(&self) -> &TaskRun {
+    pub(super) fn run(&self) -> &TaskRun {
         self.entry.run().expect("a context belongs to a task that has begun")
     }
 }

@@ -8,7 +8,7 @@ use super::action::QueueAction;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::{Holder, Line};
-use crate::runner::model::{DEFAULT_HUNG_AFTER, LimitInfo, LongRun};
+use crate::runner::model::{DEFAULT_HUNG_AFTER, LimitInfo, LongRun, millis};
 use crate::runner::text::{counted, duration, relative, span, task_name};
 
 /// A run may take this many times as long as its task's longest recent success.
@@ -64,9 +64,13 @@ fn usual_limit(run: &LongRun) -> Option<Duration> {
     run.usual.as_ref().map(|usual| usual.longest.saturating_mul(SLOW_FACTOR))
 }
 
+/// Any recent report counts until the run is hung. From then on, its reports have to change.
 fn is_progressing(queue: &QueueView<'_>, run: &LongRun) -> bool {
     let allowed = queue.stuck_after.max(SHORTEST_STALL).max(usual_limit(run).unwrap_or_default());
-    run.progressed_at.is_some_and(|at| queue.age(at) < allowed)
+    let report = &run.report;
+    let is_reporting = run.progressed_at.is_some_and(|at| queue.age(at) < allowed);
+    let repeats_itself = report.unchanged_ms.is_some_and(|ms| ms >= millis(allowed).min(report.age_ms));
+    is_reporting && !(report.is_hung && repeats_itself)
 }
 
 /// Whether it runs on after its timeout or its cancellation.

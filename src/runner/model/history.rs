@@ -66,6 +66,10 @@ pub(crate) struct RunReport {
     pub(crate) is_cancelled: bool,
     /// It ignores its timeout or cancellation, or has no timeout and has outlasted `hung_after`.
     pub(crate) is_hung: bool,
+    /// For how long its progress and checkpoint have stayed the same, which is its age if they never changed. `None` until it
+    /// repeats a report, and from instances before 0.1.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unchanged_ms: Option<u64>,
 }
 
 /// A [`RunReport`] that was read back.

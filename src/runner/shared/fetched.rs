@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
+use super::progress::ProgressTracker;
 use crate::clock::Instant;
 use crate::panics::locked;
 use crate::redis::Generation;
@@ -64,6 +65,8 @@ pub(crate) struct TaskRun {
     pub(crate) could_expire: bool,
     /// Wakes the task when it should end. Most tasks never wait for that.
     end: OnceLock<Box<StopSignal>>,
+    /// Most tasks report no progress.
+    progress: OnceLock<Box<Mutex<ProgressTracker>>>,
     /// The task has returned.
     has_ended: AtomicBool,
     /// It was reported that the task runs on although it should end.
@@ -78,6 +81,7 @@ impl TaskRun {
             timeout,
             could_expire: false,
             end: OnceLock::new(),
+            progress: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
         }
@@ -91,6 +95,10 @@ impl TaskRun {
     /// Set soon after the task should end.
     pub(crate) fn end(&self) -> &StopSignal {
         self.end.get_or_init(Box::default)
+    }
+
+    pub(crate) fn progress(&self) -> MutexGuard<'_, ProgressTracker> {
+        locked(self.progress.get_or_init(Box::default))
     }
 
     /// The task has returned.

@@ -39,13 +39,16 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
 fn long_runs(instance: &Instance, queue: &QueueState) -> Vec<RunReport> {
     let mut runs = Vec::from_iter(queue.fetched.running().into_iter().filter_map(|fetched| {
         let run = fetched.run().filter(|run| run.began.elapsed() >= LONG_RUN)?;
+        let age = run.began.elapsed();
+        let unchanged = run.progress().unchanged_for(age);
         Some(RunReport {
             id: fetched.entry().task_id().to_owned(),
             task: run.task.to_string(),
-            age_ms: millis(run.began.elapsed()),
+            age_ms: millis(age),
             has_timeout: run.timeout.is_some(),
             is_cancelled: fetched.cancelled_at().is_some(),
             is_hung: run.is_hung(instance.settings.hung_after),
+            unchanged_ms: unchanged.map(millis),
         })
     }));
     runs.sort_by_key(|run| Reverse(run.age_ms));

@@ -15,6 +15,9 @@ impl Context {
     /// Reports how far the task has got, for [`Inspector::task`](crate::runner::Inspector::task), `queue show` and the
     /// dashboard. A `total` of 0 means unknown. Each call is a round trip to the server.
     ///
+    /// Beyond [`hung_after`](crate::runner::Builder::hung_after), only progress or a checkpoint that changes shows that
+    /// the run is not [stuck](crate::guide::problems#long-tasks).
+    ///
     /// # Errors
     ///
     /// [`Cancelled`](ErrorKind::Cancelled) if another instance has taken the task over; nothing was written.
@@ -74,6 +77,14 @@ impl Context {
             return Ok(());
         }
         self.workflow().effects.has_saved = true;
+
+        let run = self.run();
+        match &update {
+            RunUpdate::Start => {}
+            RunUpdate::Progress(progress) => run.progress().note_progress(*progress, run.began.elapsed()),
+            RunUpdate::Checkpoint(json) => run.progress().note_checkpoint(json, run.began.elapsed()),
+        }
+
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
         if !fetched.is_foreign()
             && client.with_store(|store, connection| {

@@ -102,6 +102,7 @@ fn run(seconds: u64, usual: Option<u32>) -> LongRun {
         has_timeout: false,
         is_cancelled: false,
         is_hung: seconds > 600,
+        unchanged_ms: None,
     };
     let usual = usual.map(|longest| TaskHistory { longest: longest * SECOND, ..TaskHistory::default() });
     LongRun { report, host: "web-1".to_owned(), started: ago(seconds), progressed_at: None, usual }
@@ -190,6 +191,20 @@ fn progress_is_no_stall() {
     assert_eq!(both(None), stuck);
     assert_eq!(both(Some(ago(60))), stuck);
     assert_eq!(both(Some(ago(1))), NOTHING);
+}
+
+#[test]
+fn repeated_progress_excuses_a_run_until_it_is_hung_and_then_for_a_minute_after_a_change() {
+    let is_critical = |seconds, is_hung, unchanged: Option<u64>| {
+        let mut run = LongRun { progressed_at: Some(ago(1)), ..run(seconds, Some(2)) };
+        (run.report.is_hung, run.report.unchanged_ms) = (is_hung, unchanged.map(|seconds| seconds * 1000));
+        judge(behind_limit(run)).iter().any(|verdict| verdict.starts_with("critical"))
+    };
+    assert!(!is_critical(300, false, Some(300)));
+    assert!(!is_critical(700, true, Some(59)));
+    assert!(is_critical(700, true, Some(60)));
+    assert!(is_critical(13, true, Some(13)), "it has never changed");
+    assert!(!is_critical(700, true, None), "an older instance does not say whether it changes");
 }
 
 #[test]

@@ -197,26 +197,6 @@ fn tasks_that_wait_for_a_deploy_are_still_there_for_it() {
 }
 
 #[test]
-fn runs_that_report_progress_block_nothing() {
-    let (shop, vendor) = (Shop::new(), Vendor::default());
-    let export = Task::new("export").concurrency(1);
-    let _runner = shop.start_with(&export, &vendor, |context| {
-        context.report_progress(1, 0)?;
-        hang(context)
-    });
-    vendor.set_up(true);
-    shop.dispatch(&export, 1);
-    vendor.accepts([0]);
-    vendor.set_up(false);
-    let id = export.dispatch_many(&shop.client, [1, 2]).remove(0).expect("an id");
-    // From then on, its instance has reported both runs.
-    eventually(CAP, || {
-        shop.client.inspector().task("queue", &id).expect("a reply").and_then(|it| it.started).ok_or(())
-    });
-    assert_eq!(shop.problems("--stuck-after 1s").first(), None);
-}
-
-#[test]
 fn the_letters_of_a_long_outage_all_run_and_no_others() {
     let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
     shop.add_letter(7 * HOUR, "shop", "mail", UNRELATED);
