@@ -3,4 +3,5 @@
 
 mod outage;
 mod progress;
+mod purge;
 mod step_downs;

@@ -163,6 +163,9 @@ impl Inspector {
     /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Then it also waits for
     /// the instances to hand back their prefetched tasks, and logs a warning with the number that they still hold.
     ///
+    /// It never deletes a task that an instance holds, even a dead one; see
+    /// [Retiring a group](crate::guide::problems#retiring-a-group).
+    ///
     /// Other groups that share the stream still run its tasks, unless this group's runners have
     /// [`Queue::delete_on_ack`] on.
     ///
@@ -180,29 +183,6 @@ impl Inspector {
             return Err(Error::options("running tasks cannot be purged; cancel them instead"));
         }
         self.with_queue(queue, |queue, connection| queue.purge(connection, states, &mut progress))
-    }
-
-    /// For the command line: like [`purge`](Self::purge), but if the group has no live instance, the tasks that dead ones
-    /// have held for 5 s count as waiting.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`purge`](Self::purge).
-    #[doc(hidden)]
-    pub fn purge_with_orphans(
-        &self,
-        queue: &str,
-        states: &[TaskState],
-        progress: impl FnMut(u64),
-    ) -> Result<u64, Error> {
-        if states.contains(&TaskState::Waiting)
-            && !states.contains(&TaskState::Running)
-            && let Err(error) =
-                self.with_queue(queue, |queue, connection| queue.store.return_orphans(connection))
-        {
-            crate::log::warn!("the purge may miss tasks that dead instances have left: {error}");
-        }
-        self.purge(queue, states, progress)
     }
 
     /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it after a rollback to a
@@ -234,7 +214,7 @@ impl Inspector {
         self.with_queue(queue, InspectedQueue::hand_over)
     }
 
-    fn with_queue<T>(
+    pub(super) fn with_queue<T>(
         &self,
         name: &str,
         body: impl FnOnce(&InspectedQueue, &mut BoundedConnection) -> Result<T, Error>,

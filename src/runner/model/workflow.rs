@@ -53,7 +53,7 @@ pub struct BatchInfo {
     pub cancelled: u64,
     /// Whether the batch as a whole was cancelled.
     pub is_cancelled: bool,
-    /// Whether it was dropped without being sealed. Then its final task never runs.
+    /// Whether it was dropped without being sealed, or its group was forgotten. Then its final task never runs.
     pub is_abandoned: bool,
     /// Whether it is sealed and all its tasks have ended.
     pub is_finished: bool,

@@ -99,6 +99,11 @@ impl QueueKeys {
         format!("{}:suspects", self.group)
     }
 
+    /// The consumer whose idle time says when a purge last left tasks with instances. It never has entries.
+    pub(super) fn purged(&self) -> String {
+        format!("{}:purged", self.group)
+    }
+
     /// The key that names the consumer which searches for entries to reclaim. It is in the stream's slot.
     pub(super) fn search(&self) -> String {
         self.beside_stream("reclaim")

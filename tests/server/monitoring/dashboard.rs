@@ -58,6 +58,14 @@ impl Dashboard {
         self.send(&format!("GET {path}"), &[], "")
     }
 
+    /// Submits a confirmation page. Returns the page that follows.
+    #[track_caller]
+    pub(crate) fn confirm(&self, page: &Answer) -> String {
+        let target = page.between("action=\".", '"').replace("&#38;", "&");
+        let answer = self.send(&format!("POST {target}"), &[], &page.form());
+        self.get(answer.between("Location: .", '\r')).text
+    }
+
     /// Waits until a page has all these texts.
     #[track_caller]
     pub(crate) fn shows(&self, path: &str, texts: &[&str]) -> Answer {

@@ -1,7 +1,7 @@
 //! What an operator sees.
 
 mod check;
-mod dashboard;
+pub(crate) mod dashboard;
 mod http;
 mod log_targets;
 mod problems;

@@ -5,11 +5,12 @@ Deletes the group's history, schedules and pauses, and with them its problems.
 Its fencing tokens keep increasing if it returns. One job of a crontab is
 GROUP/JOB. Scans the database, so the Redis user needs +scan.
 
-Stop the group's instances and purge its tasks and dead letters first. An
-instance can count as live for up to two ttls, or 15 s, after its end, and for
-two minutes after its leader work has failed.
+Stop the group's instances and purge its tasks and dead letters first. A purge
+keeps the tasks that dead instances hold; this command then deletes them, and
+says how many. An instance can count as live for up to two ttls, or 15 s, after
+its end, and for two minutes after its leader work has failed.
 
 Exit status:
   0  the group was forgotten
-  1  it has a live instance or a task, or does not exist; Redis error
+  1  it has a live instance, needs a purge, or does not exist; Redis error
   2  invalid option or URL";

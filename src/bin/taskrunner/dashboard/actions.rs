@@ -184,7 +184,7 @@ fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageErr
             "Nothing was deleted: the count has grown to {now}. Confirm again."
         )));
     }
-    let deleted = queue.client.inspector().purge_with_orphans(&queue.stats.queue, &[state], drop)?;
+    let deleted = queue.client.inspector().purge(&queue.stats.queue, &[state], drop)?;
     let deleted = counted(deleted, "task");
     Ok(Notice::done(match queue.client.stats().map(|stats| stats.running) {
         Ok(running @ 1..) if state == TaskState::Waiting => {

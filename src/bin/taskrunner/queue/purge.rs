@@ -48,10 +48,18 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
         }
     }
     console.begin("deleting tasks");
-    let purged =
-        target.inspector.purge_with_orphans(target.queue(), &options.states, |count| console.advance(count));
+    let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
     let count = purged.map_err(unfinished_error)?;
-    let running = target.client.stats().ok().map(|stats| stats.running);
+    let left = target.client.stats().ok();
+    let running = left.as_ref().map(|stats| stats.running);
+    if let Some(Stats { running: held @ 1.., instances: 0, leader: None, .. }) = left
+        && options.states.contains(&TaskState::Waiting)
+    {
+        console.note(&format!(
+            "kept {} of dead or cut-off instances for the next instance; to retire the group instead, run taskrunner forget",
+            counted(held, "task")
+        ));
+    }
     console.print([match format {
         Format::Json => {
             JsonObject::new("deleted", count).field("queue", target.queue()).field("running", running).end()
@@ -71,10 +79,6 @@ impl Preview {
         let mut counts = Vec::new();
         for &state in TaskState::ALL.iter().filter(|state| states.contains(state)) {
             let count = match state {
-                // Without a live instance, the purge also deletes the tasks that count as running.
-                TaskState::Waiting if stats.instances == 0 && stats.leader.is_none() => {
-                    stats.waiting + stats.running
-                }
                 TaskState::Waiting => stats.waiting,
                 TaskState::Limited => stats.limited,
                 TaskState::Unhandled => stats.unhandled,

@@ -111,7 +111,7 @@ impl TestQueue {
             (_, Some(batch)) if batch.info.is_finished => return Some(false),
             (BatchChange::Seal(_), Some(batch)) => batch.is_sealed = true,
             (BatchChange::Cancel, Some(batch)) => batch.info.is_cancelled = true,
-            (BatchChange::Abandon(_), Some(batch)) => {
+            (BatchChange::Abandon(_) | BatchChange::Retire, Some(batch)) => {
                 (batch.is_sealed, batch.info.is_cancelled, batch.final_task) = (true, true, None);
                 batch.info.is_abandoned = true;
                 self.tasks().iter_mut().filter(|task| task.is_in(id)).for_each(|task| task.lock = None);

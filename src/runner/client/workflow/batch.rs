@@ -341,7 +341,11 @@ impl Client {
     }
 
     /// Returns whether the batch was unfinished, or `None` if there is no such batch.
-    fn change_batch(&self, id: &str, change: BatchChange) -> Result<Option<bool>, Error> {
+    pub(in crate::runner::client) fn change_batch(
+        &self,
+        id: &str,
+        change: BatchChange,
+    ) -> Result<Option<bool>, Error> {
         let Some(client) = self.for_batch(id) else { return Ok(None) };
         if let Backend::Test(queue) = client.backend() {
             return Ok(queue.change_batch(id, change));
@@ -357,7 +361,7 @@ impl Client {
     }
 
     /// The client of the queue that counts a batch. `None` for an invalid id.
-    fn for_batch(&self, id: &str) -> Option<Self> {
+    pub(in crate::runner::client) fn for_batch(&self, id: &str) -> Option<Self> {
         self.for_queue(&queue_of_batch(id)?).ok()
     }
 }

@@ -5,7 +5,7 @@ mod forget;
 pub(super) mod group;
 pub(super) mod index;
 pub(super) mod list;
-pub(super) mod orphans;
+mod orphans;
 mod purge;
 pub(super) mod queue;
 pub(super) mod row;

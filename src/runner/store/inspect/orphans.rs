@@ -1,46 +1,69 @@
-//! The tasks that a group's last instances held when they died.
+//! Orphans: the tasks that a purge has left with an instance, which has sent no heartbeat for them since.
+//!
+//! A purge only notes its time, so the next instance still runs them. Forgetting their group deletes them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use redis::cmd;
+use redis::Value;
 
+use super::queue::InspectedQueue;
 use crate::runner::error::Error;
-use crate::runner::model::{NextInstance, millis};
-use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore};
+use crate::runner::model::millis;
+use crate::runner::store::reply::bytes;
+use crate::runner::store::{BoundedConnection, Script, script};
+
+const NOTE_PURGE: Script = script!("inspect/note_purge");
+const ORPHANS: Script = script!("settle/orphans");
 
 /// Longer than a live instance leaves an entry without a heartbeat.
 const ORPHANED_AFTER: Duration = Duration::from_secs(5);
 
-impl QueueStore {
-    /// Hands back the entries of dead instances, so that a purge reaches them, unless the group has a live one.
-    pub(crate) fn return_orphans(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        if self.read_backlog(connection)?.running() == 0
-            || !read_instances(connection, &self.keys)?.is_empty()
-            || self.leader()?.is_some()
-        {
-            return Ok(());
-        }
-        let (keys, mut from) = (&self.keys, "-".to_owned());
-        let failed =
-            |error| Error::call(format!("hand back the tasks of dead instances in {:?}", keys.stream), error);
-        loop {
-            let list =
-                cmd("XPENDING").arg(&keys.stream).arg(&keys.group).arg(&from).arg("+").arg(MAX_IDS).take();
-            let mut rows: Vec<(String, String, u64, u32)> =
-                connection.query(&keys.stream, &list).map_err(failed)?;
-            let Some((last, ..)) = rows.last() else { return Ok(()) };
-            from = format!("({last}");
-            rows.retain(|(_, consumer, idle, _)| {
-                *idle >= millis(ORPHANED_AFTER) && !consumer.starts_with(&keys.waiting_for(""))
-            });
-            for same in rows.chunk_by(|one, other| one.1 == other.1) {
-                let entries = Vec::from_iter(
-                    same.iter().map(|(id, _, _, deliveries)| (id.as_str().into(), *deliveries)),
-                );
-                self.return_entries(connection, &same[0].1, &NextInstance::AnyAtOnce, &entries)
-                    .map_err(failed)?;
+#[derive(Default)]
+pub(crate) struct Orphans {
+    pub(crate) count: u64,
+    /// How many of them each batch has, by its id.
+    pub(crate) batches: BTreeMap<String, u64>,
+}
+
+impl InspectedQueue {
+    pub(super) fn note_purge(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let keys = &self.store.keys;
+        let eval = NOTE_PURGE.eval_with(&[&keys.stream], &[&keys.group, &keys.purged()]);
+        let failed = |error| Error::call(format!("note the purge of queue {:?}", self.store.name), error);
+        connection.send(&keys.stream, &eval).map(drop).map_err(failed)
+    }
+
+    pub(crate) fn count_orphans(&self, connection: &mut BoundedConnection) -> Result<Orphans, Error> {
+        self.walk_orphans(connection, "count")
+    }
+
+    /// Only for a group without a live instance. Returns how many it has deleted.
+    pub(crate) fn delete_orphans(&self, connection: &mut BoundedConnection) -> Result<u64, Error> {
+        let orphans = self.walk_orphans(connection, "end")?;
+        self.store.clean_up_for_client(connection)?;
+        Ok(orphans.count)
+    }
+
+    fn walk_orphans(&self, connection: &mut BoundedConnection, action: &str) -> Result<Orphans, Error> {
+        let (store, keys) = (&self.store, &self.store.keys);
+        let failed = |error| {
+            Error::call(format!("{action} the tasks of dead instances in queue {:?}", store.name), error)
+        };
+
+        let mut orphans = Orphans::default();
+        let mut cursor = Some(Vec::new());
+        while let Some(from) = cursor {
+            let mut eval = store.eval_ending(ORPHANS, &[]);
+            eval.arg(action).arg(keys.purged()).arg(millis(ORPHANED_AFTER)).arg(from);
+            let (next, count, batches): (Value, u64, Vec<String>) =
+                connection.query(&keys.stream, &eval).map_err(failed)?;
+            orphans.count += count;
+            for batch in batches {
+                *orphans.batches.entry(batch).or_default() += 1;
             }
+            cursor = bytes(next);
         }
+        Ok(orphans)
     }
 }

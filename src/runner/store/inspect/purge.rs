@@ -109,6 +109,11 @@ impl InspectedQueue {
             // If this fails, the leader sweeps them up.
             store.forget_missing_letters(connection).ok();
         }
+        if states.contains(&TaskState::Waiting)
+            && let Err(error) = self.note_purge(connection)
+        {
+            log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
+        }
         if is_paused && let Ok(held @ 1..) = store.read_backlog(connection).map(|backlog| backlog.running()) {
             log::warn!(
                 "the purge of queue {:?} has left {} that instances are running or have fetched",

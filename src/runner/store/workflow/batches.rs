@@ -20,6 +20,8 @@ pub(crate) enum BatchChange {
     Cancel,
     /// Unless it is sealed, cancels and seals it, and drops its final task. With its number of members, if known.
     Abandon(Option<u64>),
+    /// Cancels it and drops its final task, even if it is sealed.
+    Retire,
 }
 
 impl QueueStore {
@@ -39,11 +41,12 @@ impl QueueStore {
             }
             BatchChange::Seal(members) => ("seal", members.to_string().into()),
             BatchChange::Cancel => ("cancel", Vec::new()),
+            BatchChange::Retire => ("retire", Vec::new()),
             BatchChange::Abandon(members) => {
                 ("abandon", members.map(|count| count.to_string()).unwrap_or_default().into())
             }
         };
-        let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_));
+        let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_) | BatchChange::Retire);
         let mut others = if cancels { self.queue_names(connection)? } else { Vec::new() };
         others.retain(|name| *name != *self.name);
         let mut eval = self.eval_ending(CHANGE_BATCH, &[]);

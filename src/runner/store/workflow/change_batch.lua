@@ -1,4 +1,4 @@
--- Opens, seals, cancels or abandons a batch. Each is safe to repeat.
+-- Opens, seals, cancels, abandons or retires a batch. Each is safe to repeat.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then the action; the batch's id; its final task to open it, or its number of members to seal or
 -- abandon it (empty if unknown); the channel for cancellations; the group's other queues.
@@ -32,6 +32,7 @@ if (action == 'seal' or action == 'abandon') and not batch.members then
   -- Members may have been added since it was swept.
   batch.is_uncounted, batch.swept = detail == '' or nil, nil
 end
+if action == 'retire' then batch.is_abandoned = true end
 if action == 'cancel' or batch.is_abandoned then
   batch.is_cancelled, batch.marked, batch.swept = true, other_queues, {}
   batches.mark_cancelled(id, channel)

@@ -189,12 +189,6 @@ fn every_page_works_for_the_guides_redis_user_who_cannot_write() {
 fn a_deletion_takes_no_more_than_its_confirmation_showed() {
     let server = Server::start();
     let (runner, dashboard) = (shop(&server), Dashboard::start(&server.url(), None, &["--allow-changes"]));
-    let confirm = |page: super::Answer| {
-        let target = page.between("action=\".", '"').replace("&#38;", "&");
-        dashboard
-            .get(dashboard.send(&format!("POST {target}"), &[], &page.form()).between("Location: .", '\r'))
-            .text
-    };
     let message = r#"{"task_name":"mail","payload":"for-ada"}"#;
     let [letter, ..] = [("1-0", "shop"), ("2-0", "audit"), ("3-0", "shop")].map(|(id, group)| {
         let fields = ["payload", message, "id", id, "attempts", "1", "group", group, "error", "bounced"];
@@ -203,13 +197,13 @@ fn a_deletion_takes_no_more_than_its_confirmation_showed() {
     let page = dashboard.shows("/delete?group=shop&queue=queue", &["Delete 2 dead letters?"]);
     dashboard.shows(&format!("/task?group=shop&queue=queue&id=9-9&letter={letter}"), &["bounced", "for-ada"]);
     assert_eq!(dashboard.get("/delete?group=shop&queue=queue&id=1-0").status, 400);
-    assert!(confirm(page).contains("Deleted 2 dead letters"));
+    assert!(dashboard.confirm(&page).contains("Deleted 2 dead letters"));
     assert_eq!(server.command(&["XLEN", "shop:queue:dead"]).int(), 1);
 
     let send = || runner.client().prepare("mail").queue("bulk").send(&()).expect("it is sent");
     send();
     let page = dashboard.shows("/purge?group=shop&queue=bulk&state=waiting", &["(1 now)"]);
     send();
-    assert!(confirm(page).contains("has grown to 2 tasks"));
+    assert!(dashboard.confirm(&page).contains("has grown to 2 tasks"));
     assert_eq!(server.command(&["XLEN", "shop:bulk"]).int(), 2);
 }

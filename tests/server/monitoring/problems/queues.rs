@@ -392,24 +392,6 @@ fn a_suspect_is_blamed_once_four_crashes_in_a_row_have_pointed_to_it() {
 }
 
 #[test]
-fn forget_names_the_commands_that_delete_what_a_killed_instance_has_left() {
-    let shop = Shop::new();
-    orphans(&shop, 2, "1");
-    shop.server.command(&["XADD", "shop:queue:dead", "*", "payload", "{}"]);
-    shop.server.command(&["SADD", "{taskrunner:shop:metrics}:taken", "7"]);
-    for name in ["last", "7"] {
-        shop.server.command(&["HSET", &format!("{{taskrunner:shop:metrics}}:{name}"), "count", "1"]);
-    }
-    let (status, _, refusal) = shop.shell("taskrunner forget --group shop");
-    assert_eq!(status, 1);
-    for command in refusal.split('`').skip(1).step_by(2) {
-        assert_eq!(shop.shell(&format!("{command} --yes")).0, 0, "{command}");
-    }
-    assert_eq!(shop.shell("taskrunner forget --group shop").0, 0, "{refusal}");
-    assert_eq!(shop.server.command(&["KEYS", "*metrics*"]).list(), []);
-}
-
-#[test]
 fn replacements_hide_neither_a_missing_handler_nor_an_unreadable_payload() {
     let shop = Shop::new();
     let task = |name| Task::<String>::new(name).coalesce_by(String::clone);
@@ -509,20 +491,6 @@ fn a_suspect_is_shown_with_its_crashes_and_their_hosts() {
     assert!(shop.shell(problem["command"].as_str().expect("a command")).1.contains(crashes));
     let dashboard = Dashboard::start(&shop.server.url(), None, &[]);
     dashboard.shows(&format!("/task?group=shop&queue=queue&id={id}"), &[crashes]);
-}
-
-#[test]
-fn a_purge_reaches_the_task_of_a_killed_instance_only_if_no_other_is_alive() {
-    let shop = Shop::new();
-    let other = shop.instance().queue(Queue::named("other")).start().expect("it starts");
-    orphans(&shop, 2, "1");
-    shop.wait_until(|stats| stats.instances == 1);
-    let purge = |option| shop.shell(&format!("taskrunner queue purge --group shop --queue queue {option}")).1;
-    assert!(purge("--yes").starts_with("deleted 0 tasks"));
-    other.stop(CAP).expect("it stops");
-    assert!(purge("--dry-run").starts_with("would delete 2 tasks"));
-    assert!(purge("--yes").starts_with("deleted 2 tasks"));
-    assert_eq!(shop.client.stats().expect("stats").length, 0);
 }
 
 #[test]

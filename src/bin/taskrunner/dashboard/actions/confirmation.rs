@@ -46,8 +46,7 @@ impl Action {
                 target = link.to(&link.page).with("state", state).with("count", count);
                 (
                     format!("Delete all {state} tasks ({} now)", number(count)),
-                    "This cannot be undone, and includes tasks that arrive in the meantime. If all instances have died, the \
-                     tasks that they held count as waiting.",
+                    "This cannot be undone, and includes tasks that arrive in the meantime.",
                 )
             }
             Self::Cancel => (
