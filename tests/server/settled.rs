@@ -1,6 +1,7 @@
 //! Pairs of programs that make the same calls and need different things. Each file has both programs of one case.
 //! `tests/local/contract/settled` has the cases that need no server.
 
+mod background;
 mod outage;
 mod progress;
 mod purge;

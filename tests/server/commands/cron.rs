@@ -1,6 +1,6 @@
 //! `taskrunner cron`, and what its jobs share with a scheduled `taskrunner run`.
 
-mod background;
+pub(crate) mod background;
 mod deploys;
 mod edits;
 mod failures;
@@ -10,7 +10,7 @@ mod jobs;
 mod operating;
 mod outages;
 mod probes;
-mod stale;
+pub(crate) mod stale;
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -31,7 +31,7 @@ const WAIT_FOR_GO: &str = "until [ -e go ]; do sleep 0.05; done";
 /// A server, and the working directory of all machines. Their group is `shop`, and their jobs write to the file `out`.
 pub(crate) struct Fleet {
     pub(crate) server: Server,
-    dir: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl Fleet {
@@ -39,11 +39,11 @@ impl Fleet {
         Self { server: Server::start(), dir: tempfile::tempdir().expect("a temporary directory") }
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub(crate) fn write(&self, file: &str, text: &str) {
         fs::write(self.dir.path().join(file), text).expect("a writable directory");
     }
 
-    fn read(&self, file: &str) -> String {
+    pub(crate) fn read(&self, file: &str) -> String {
         fs::read_to_string(self.dir.path().join(file)).unwrap_or_default()
     }
 
@@ -64,13 +64,13 @@ impl Fleet {
 
     /// Runs `taskrunner` to its end, checks its exit status, and returns what it has printed.
     #[track_caller]
-    fn exits(&self, args: &[&str], code: i32) -> String {
+    pub(crate) fn exits(&self, args: &[&str], code: i32) -> String {
         let mut process = Process::capture(&mut self.command(args));
         assert_eq!(process.exit_code(), code, "{args:?}");
         process.printed()
     }
 
-    fn store(&self) -> RedisStore {
+    pub(crate) fn store(&self) -> RedisStore {
         RedisStore::open(&self.server.url()).expect("a good URL")
     }
 
@@ -86,7 +86,7 @@ impl Fleet {
 
     /// Waits until this machine leads the job and has declared its schedule.
     #[track_caller]
-    fn wait_for_leader(&self, group: &str, name: &str) {
+    pub(crate) fn wait_for_leader(&self, group: &str, name: &str) {
         eventually(CAP, || {
             let status = self.status(group);
             let leader = status.lease.leader.as_ref().map(|it| &it.id).filter(|id| id.starts_with(name));
@@ -97,7 +97,7 @@ impl Fleet {
 
     /// Waits until a file has at least this many lines, and returns all of them.
     #[track_caller]
-    fn wait_for_lines(&self, file: &str, count: usize) -> Vec<String> {
+    pub(crate) fn wait_for_lines(&self, file: &str, count: usize) -> Vec<String> {
         eventually(CAP, || {
             let lines = Vec::from_iter(self.read(file).lines().map(str::to_owned));
             if lines.len() >= count { Ok(lines) } else { Err(lines) }
@@ -162,7 +162,7 @@ impl JobFixture {
     }
 
     /// Leaves the job as if its last machine had stopped some due times ago. Returns those times.
-    fn miss(&self, count: u32) -> Vec<SystemTime> {
+    pub(crate) fn miss(&self, count: u32) -> Vec<SystemTime> {
         let mut machine = self.lead(&[]);
         machine.signal(Signal::TERM);
         machine.wait();
@@ -235,7 +235,7 @@ fn time(text: &str) -> SystemTime {
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(crate) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "no {part:?} in {text}");
     }

@@ -14,7 +14,7 @@ mod lint;
 mod local_zone;
 mod open_files;
 mod shell;
-mod syntax;
+pub(super) mod syntax;
 
 use std::process::ExitCode;
 use std::sync::Arc;

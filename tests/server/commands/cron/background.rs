@@ -4,7 +4,8 @@ use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use super::*;
 
-const NOTIFY: [&str; 2] = ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
+pub(crate) const NOTIFY: [&str; 2] =
+    ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
 
 #[test]
 fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
@@ -16,20 +17,8 @@ fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
 }
 
 #[test]
-fn a_failure_before_the_final_ampersand_is_notified_and_not_retried() {
-    for shell in ["sh", "bash"] {
-        let job = detaching(shell, "retries=2", "echo ran >> out; exit 7");
-        let _machine = job.start("first", &NOTIFY);
-        let notified = job.fleet.wait_for_lines("notified", 1);
-        assert_eq!(notified, ["failed: exit status 7 from the command before the final &"], "{shell}");
-        job.wait_for_runs(&[Failed]);
-        assert_eq!(job.fleet.read("out"), "ran\n", "{shell}");
-    }
-}
-
-#[test]
 fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
-    let job = detaching("sh", "", "until [ -e fail ]; do sleep 0.1; done; exit 7");
+    let job = detaching("until [ -e fail ]; do sleep 0.1; done; exit 7");
     let _machine = job.start("first", &NOTIFY);
     job.wait_for_runs(&[Succeeded]);
     job.fleet.write("fail", "");
@@ -41,7 +30,7 @@ fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
 
 #[test]
 fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_other_processes() {
-    let job = detaching("sh", "", "sleep 600 & exit 7");
+    let job = detaching("sleep 600 & exit 7");
     let _machine = job.start("first", &NOTIFY);
     job.fleet.wait_for_lines("notified", 1);
     job.fleet.write("job.sh", "true");
@@ -53,7 +42,7 @@ fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_oth
 #[test]
 fn the_command_before_the_final_ampersand_may_succeed_or_be_stopped_without_a_failure() {
     for script in ["true", "exec sleep 600", "exec setsid sleep 600"] {
-        let job = detaching("sh", "", script);
+        let job = detaching(script);
         let machine = job.start("first", &NOTIFY);
         job.wait_for_runs(&[Succeeded]);
         job.fleet.write("job.sh", "true");
@@ -160,10 +149,10 @@ fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
 }
 
 /// A job that is due, and whose line ends with the script in the background.
-fn detaching(shell: &str, options: &'static str, script: &str) -> JobFixture {
-    let job = JobFixture::new(Mode::Cron, options, script);
+fn detaching(script: &str) -> JobFixture {
+    let job = JobFixture::new(Mode::Cron, "", script);
     let crontab = job.fleet.read("crontab").replace("sh job.sh", "mkdir -p logs; sh job.sh &");
-    job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));
+    job.fleet.write("crontab", &crontab);
     job.miss(1);
     job
 }

@@ -1,0 +1,93 @@
+//! A crontab's line ends in `&`. One program relies on its shell's trap, and the other on an alert if that command fails.
+
+use std::process::Command;
+
+use rustix::process::Signal;
+use taskrunner::election::RunOutcome::{Failed, Succeeded};
+
+use crate::commands::cron::background::NOTIFY;
+use crate::commands::cron::{JobFixture, Mode};
+use crate::support::process::run;
+use crate::support::wait_until;
+
+const LOCKING: &str = "mkdir lock || exit 0; trap 'rmdir lock' EXIT; echo worked >> out; sh job.sh &";
+const SHELLS: [&str; 2] = ["sh", "bash"];
+
+#[test]
+fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() {
+    for shell in SHELLS {
+        let job = due(shell, "", LOCKING, "exec sleep 600");
+        let machine = job.start("first", &NOTIFY);
+        job.wait_for_runs(&[Succeeded]);
+        assert!(!is_locked(&job), "{shell}: the trap does not wait for the helper");
+
+        job.control("run");
+        job.fleet.wait_for_lines("out", 2);
+        machine.prints("terminating \"sleep\"");
+        assert_eq!(job.fleet.read("notified"), "", "{shell}");
+    }
+}
+
+#[test]
+fn a_failure_before_the_final_ampersand_is_notified_and_not_retried() {
+    for shell in SHELLS {
+        let job = due(shell, "retries=2", LOCKING, "exit 7");
+        let _machine = job.start("first", &NOTIFY);
+        let notified = job.fleet.wait_for_lines("notified", 1);
+        assert_eq!(notified, ["failed: exit status 7 from the command before the final &"], "{shell}");
+        job.wait_for_runs(&[Failed]);
+        assert_eq!(job.fleet.read("out"), "worked\n", "{shell}");
+        assert!(!is_locked(&job), "{shell}");
+    }
+}
+
+#[test]
+fn the_lock_is_free_however_the_helper_is_stopped() {
+    for ending in ["stop", "abort", "timeout", "lost lease", "crash"] {
+        let options = if ending == "timeout" { "timeout=4s" } else { "" };
+        let job = due("sh", options, LOCKING, "trap '' TERM; echo $$ > helper; exec sleep 600");
+        let machine = job.start("first", &["--ttl", "4s", "--grace", "0", "--finish", "0"]);
+        let helper = format!("/proc/{}", job.fleet.wait_for_lines("helper", 1)[0]);
+        job.wait_for_runs(&[Succeeded]);
+
+        match ending {
+            "stop" => machine.signal(Signal::TERM),
+            "abort" => _ = job.control("abort"),
+            "lost lease" => _ = job.fleet.server.command(&["DEL", &job.status().lease.key]),
+            "crash" => machine.signal(Signal::KILL),
+            _ => {}
+        }
+        wait_until(|| !std::fs::exists(&helper).expect("a readable directory"));
+        assert!(!is_locked(&job), "{ending}");
+    }
+}
+
+#[test]
+fn a_lock_on_a_file_ends_with_the_shell_if_the_helper_closes_that_file() {
+    let job = due("sh", "", "exec 9> file; flock 9; sh job.sh 9>&- &", "exec sleep 600");
+    let _machine = job.start("first", &[]);
+    job.wait_for_runs(&[Succeeded]);
+    let mut flock = Command::new("flock");
+    flock.args(["--nonblock", "file", "true"]).current_dir(&job.fleet.dir);
+    wait_until(|| run(&mut flock).status.success());
+}
+
+#[test]
+fn a_failure_of_the_trap_takes_precedence_over_that_of_the_helper() {
+    let job = due("sh", "", "trap 'wait; exit 3' EXIT; sh job.sh &", "exit 7");
+    let _machine = job.start("first", &[]);
+    assert_eq!(job.wait_for_runs(&[Failed])[0].detail, "exit status 3");
+}
+
+/// A job that is due. `script` is the text of `job.sh`.
+fn due(shell: &str, options: &'static str, line: &str, script: &str) -> JobFixture {
+    let job = JobFixture::new(Mode::Cron, options, script);
+    let crontab = job.fleet.read("crontab").replace("sh job.sh", line);
+    job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));
+    job.miss(1);
+    job
+}
+
+fn is_locked(job: &JobFixture) -> bool {
+    job.fleet.dir.path().join("lock").exists()
+}
