@@ -33,7 +33,7 @@ pub struct Listed {
     pub timing: String,
 }
 
-/// Stored as a line `NAME JOB COMMAND TIMING SINCE REMOVED`, with times in Unix ms.
+/// Stored as a line `NAME JOB COMMAND TIMING SINCE REMOVED [missing]`, with times in Unix ms.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct CatalogEntry {
@@ -42,6 +42,8 @@ pub struct CatalogEntry {
     pub job: u64,
     pub since: Option<SystemTime>,
     pub removed_at: Option<SystemTime>,
+    /// Whether only a guessed rollback has removed the job, so that somebody may still want it. Older releases ignore this.
+    pub is_missing: bool,
 }
 
 /// Stored as a line `SEEN LOADED FILE STATE ID`.
@@ -181,9 +183,11 @@ impl Encode for MachineFailure {
 impl Parse for CatalogEntry {
     fn parse(text: &str) -> Option<Self> {
         let time = |word: &str| UNIX_EPOCH.checked_add(Duration::from_millis(word.parse().ok()?));
-        let [name, job, command, timing, since, removed] = *Vec::from_iter(text.split(' ')).first_chunk()?;
+        let columns = Vec::from_iter(text.split(' '));
+        let (&[name, job, command, timing, since, removed], rest) = columns.split_first_chunk()?;
+        let is_missing = rest.first() == Some(&"missing");
         let line = Listed { name: name.to_owned(), command: command.to_owned(), timing: timing.to_owned() };
-        Some(Self { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed) })
+        Some(Self { line, job: job.parse().ok()?, since: time(since), removed_at: time(removed), is_missing })
     }
 }
 
@@ -193,7 +197,8 @@ impl Encode for CatalogEntry {
         let millis = |time: SystemTime| Some(time.duration_since(UNIX_EPOCH).ok()?.as_millis().to_string());
         let [since, removed] = [self.since, self.removed_at].map(|time| time.and_then(millis).encode());
         let Listed { name, command, timing } = &self.line;
-        format!("{name} {} {command} {timing} {since} {removed}", self.job)
+        let missing = if self.is_missing { " missing" } else { "" };
+        format!("{name} {} {command} {timing} {since} {removed}{missing}", self.job)
     }
 }
 

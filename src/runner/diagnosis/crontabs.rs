@@ -11,8 +11,8 @@ use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
 use crate::runner::text::{counted, excerpt, instance_name};
 
-/// A crontab may be empty on purpose, so its warning ends by itself.
-const EMPTIED_LASTS: Duration = Duration::from_secs(24 * 60 * 60);
+/// A crontab may be emptied or rolled back on purpose, so those warnings end by themselves.
+const WARNING_LASTS: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) fn problems(
     group: &GroupSnapshot,
@@ -46,9 +46,8 @@ pub(super) fn problems(
     if outdated > 0 && outdated == found.members.len() && !is_rollback {
         problems.extend(missing_jobs(group, crontab, &mismatch.missing, check));
     }
-    if names.is_empty() {
-        problems.extend(emptied(group, crontab, check));
-    }
+    let emptied = if names.is_empty() { emptied(group, crontab, check) } else { None };
+    problems.extend(emptied.or_else(|| rolled_back(group, crontab, &mismatch.removed, check)));
     problems.extend(different_files(group));
     problems
 }
@@ -109,7 +108,7 @@ fn missing_jobs(
 fn emptied(group: &GroupSnapshot, crontab: &CrontabRecord, check: Check) -> Option<Problem> {
     let catalog = crontab.catalog.as_ref().filter(|all| all.iter().all(|job| job.removed_at.is_some()))?;
     let since =
-        catalog.iter().filter_map(|job| job.removed_at).max().filter(|at| check.age(*at) < EMPTIED_LASTS)?;
+        catalog.iter().filter_map(|job| job.removed_at).max().filter(|at| check.age(*at) < WARNING_LASTS)?;
     let last = Vec::from_iter(catalog.iter().filter(|job| job.removed_at == Some(since)));
     let summary = format!("The crontab of group {} was emptied", group.name());
     Some(
@@ -117,6 +116,35 @@ fn emptied(group: &GroupSnapshot, crontab: &CrontabRecord, check: Check) -> Opti
             .since(since)
             .cause(format!("These jobs no longer run, and their problems are not reported: {}.", names(&last)))
             .advice("If that was an accident, restore the file and reload. Otherwise this warning ends after a day."),
+    )
+}
+
+/// `loaded` are the removed jobs that a machine still has.
+fn rolled_back(
+    group: &GroupSnapshot,
+    crontab: &CrontabRecord,
+    loaded: &[&CatalogEntry],
+    check: Check,
+) -> Option<Problem> {
+    let is_recent = |job: &&CatalogEntry| job.removed_at.is_some_and(|at| check.age(at) < WARNING_LASTS);
+    let mut missing =
+        Vec::from_iter(crontab.catalog.iter().flatten().filter(|job| job.is_missing).filter(is_recent));
+    missing.retain(|job| loaded.iter().all(|other| other.job != job.job));
+    let since = missing.iter().filter_map(|job| job.removed_at).min()?;
+
+    let summary = format!(
+        "Group {} has no machine for {} since a rollback",
+        group.name(),
+        counted(missing.len(), "job")
+    );
+    Some(
+        Problem::warning(ProblemKind::UnheldShards, summary)
+            .since(since)
+            .cause(format!(
+                "The machines with a newer crontab died, and one started with an older file, which lacks {}.",
+                names(&missing)
+            ))
+            .advice("If those jobs should run, copy the newer file to every machine, and reload. Otherwise this warning ends after a day."),
     )
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::support::electors::key_of;
 
 const STALE: &str = "Group shop still runs 1 removed job on old";
-const MISSING: &str = "Group shop has no machine for 1 job";
+pub(crate) const MISSING: &str = "Group shop has no machine for 1 job";
 
 #[test]
 fn a_machine_that_was_down_during_an_edit_is_stale_even_after_the_others_have_died() {
@@ -121,31 +121,6 @@ fn a_restart_that_swaps_the_newest_file_for_an_older_one_is_a_rollback() {
 }
 
 #[test]
-fn a_killed_canary_is_missed_until_the_old_file_is_deployed_again() {
-    let fleet = two_files();
-    let old = start(&fleet, "old");
-    start(&fleet, "new").kill();
-    expire_entry(&fleet, "new");
-    wait_for_critical(&fleet, &[MISSING]);
-    stop(old);
-    let _again = start_with(&fleet, "again", "old", "old");
-    wait_for_critical(&fleet, &[]);
-    fleet.exits(&["problems", "--critical"], 0);
-}
-
-#[test]
-fn the_newest_file_wins_again_if_its_machine_was_only_cut_off() {
-    let fleet = two_files();
-    let new = start(&fleet, "new");
-    new.signal(Signal::STOP);
-    expire_entry(&fleet, "new");
-    let _old = start(&fleet, "old");
-    wait_until(|| newest_jobs(&fleet) == ["old"]);
-    new.signal(Signal::CONT);
-    wait_until(|| newest_jobs(&fleet) == ["new"]);
-}
-
-#[test]
 fn a_rollback_right_after_the_kill_of_a_canary_counts_under_any_name() {
     for name in ["again", "new"] {
         let (fleet, mut canary) = if name == "new" {
@@ -179,7 +154,7 @@ fn the_jobs_of_a_crontab_may_be_without_machines_for_a_handover() {
 }
 
 /// The files `old` and `new`, each with a job of that name.
-fn two_files() -> Fleet {
+pub(crate) fn two_files() -> Fleet {
     let fleet = Fleet::new();
     for (name, hours) in [("old", 2), ("new", 1)] {
         fleet.write(name, &format!("# taskrunner: name={name}\n0 3 29 2 * echo runs {name}\n"));
@@ -190,7 +165,7 @@ fn two_files() -> Fleet {
 }
 
 /// The machine `new` has gone from the old file to the new one.
-fn edited() -> (Fleet, Process) {
+pub(crate) fn edited() -> (Fleet, Process) {
     let fleet = two_files();
     stop(start_with(&fleet, "new", "old", "old"));
     let new = start(&fleet, "new");
@@ -198,11 +173,11 @@ fn edited() -> (Fleet, Process) {
 }
 
 /// A machine has the same name as its file and its job.
-fn start(fleet: &Fleet, name: &str) -> Process {
+pub(crate) fn start(fleet: &Fleet, name: &str) -> Process {
     start_with(fleet, name, name, name)
 }
 
-fn start_with(fleet: &Fleet, name: &str, file: &str, job: &str) -> Process {
+pub(crate) fn start_with(fleet: &Fleet, name: &str, file: &str, job: &str) -> Process {
     let machine = Process::capture(
         &mut fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", name, file]),
     );
@@ -210,13 +185,13 @@ fn start_with(fleet: &Fleet, name: &str, file: &str, job: &str) -> Process {
     machine
 }
 
-fn stop(mut machine: Process) {
+pub(crate) fn stop(mut machine: Process) {
     machine.signal(Signal::TERM);
     machine.wait();
 }
 
 /// The entry of a machine that is gone would stay for 30 s.
-fn expire_entry(fleet: &Fleet, name: &str) {
+pub(crate) fn expire_entry(fleet: &Fleet, name: &str) {
     let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
     eventually(CAP, || {
         let mut record = log.read_crontab(false)?;
@@ -225,14 +200,14 @@ fn expire_entry(fleet: &Fleet, name: &str) {
     });
 }
 
-fn newest_jobs(fleet: &Fleet) -> Vec<String> {
+pub(crate) fn newest_jobs(fleet: &Fleet) -> Vec<String> {
     let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
     let catalog = log.read_crontab(true).expect("the server answers").catalog.expect("a catalog");
     catalog.into_iter().filter(|it| it.removed_at.is_none()).map(|it| it.line.name).collect()
 }
 
 #[track_caller]
-fn wait_for_critical(fleet: &Fleet, expected: &[&str]) {
+pub(crate) fn wait_for_critical(fleet: &Fleet, expected: &[&str]) {
     let monitor = Monitor::new(fleet.store());
     eventually(CAP, || {
         let snapshot = monitor.snapshot_of("shop").expect("the server answers");

@@ -34,6 +34,8 @@ pub(super) struct CatalogSync<'a> {
     had_newest: bool,
     /// Whether any machine has had the newest file since this one started.
     has_run_beside_newest: bool,
+    /// Whether this machine has rolled back a dead machine's file, and has not reloaded since.
+    has_guessed_rollback: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
 }
@@ -58,6 +60,7 @@ impl<'a> CatalogSync<'a> {
             is_replaced: false,
             had_newest: false,
             has_run_beside_newest: false,
+            has_guessed_rollback: false,
             is_stale: false,
         }
     }
@@ -78,6 +81,7 @@ impl<'a> CatalogSync<'a> {
             load: Some(load),
         };
         (self.loaded_at, self.is_catalog_new) = (None, true);
+        self.has_guessed_rollback = false;
     }
 
     /// What the catalog says about each name, if it or the file has changed since the last call.
@@ -151,13 +155,18 @@ impl<'a> CatalogSync<'a> {
             self.had_newest = last_file.is_some_and(|last| record.is_newest(last));
             file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
         }
+        // An operator's reload leaves no doubt about which file is meant.
+        let is_guess = file.load != Some(Load::Reload) && has_newer_file_died(record, &file);
         if self.has_swapped_file(record) {
             file.load = Some(Load::Reload);
         } else if file.load != Some(Load::Reload) {
             file.load = self.succession(record).or(file.load);
         }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
-        let change = file.compare(record.edition.as_ref(), known, record.now);
+        let mut change = file.compare(record.edition.as_ref(), known, record.now);
+        if is_guess && let Some(((_, catalog), known)) = change.as_mut().zip(known) {
+            catalog.mark_missing(known);
+        }
         if let Some((edition, catalog)) = &change {
             (record.edition, record.catalog) = (Some(edition.clone()), Some(catalog.0.clone()));
         }
@@ -173,7 +182,10 @@ impl<'a> CatalogSync<'a> {
         if let Some((_, catalog)) = change {
             self.note(record, catalog);
         }
-        self.is_stale = is_outdated && (self.is_stale || self.loaded_at.is_none());
+        // If the newer file returns, the start was no rollback after all.
+        self.has_guessed_rollback |= is_guess && record.is_newest(&file.digest);
+        self.is_stale =
+            is_outdated && (self.is_stale || self.loaded_at.is_none() || self.has_guessed_rollback);
         if self.is_stale && self.loaded_at.is_none() {
             report(
                 "this crontab is stale: copy the group's newer file here and reload; to roll back, reload this one",
@@ -192,7 +204,10 @@ impl<'a> CatalogSync<'a> {
             return Some(Load::Reload);
         }
         // They have died. Somebody who starts this file after that has probably rolled back a canary.
-        let is_rollback = !self.has_run_beside_newest && (self.had_newest || !self.is_replaced);
+        // A machine that is running already may have started before or after their death. If it is stale, it stays so.
+        let is_starting = self.loaded_at.is_none();
+        let is_rollback =
+            !self.has_run_beside_newest && (is_starting || self.had_newest || !self.is_replaced);
         is_rollback.then_some(Load::Rollback)
     }
 
@@ -238,4 +253,10 @@ impl<'a> CatalogSync<'a> {
             }
         }
     }
+}
+
+/// Whether the group's file is newer than this one, and has lost its last machine without a clean stop.
+fn has_newer_file_died(record: &CrontabRecord, file: &LoadedFile) -> bool {
+    let is_newer = record.edition.as_ref().is_some_and(|edition| edition.changed_at > Some(file.changed_at));
+    is_newer && !record.machines.iter().any(|machine| record.is_newest(&machine.file))
 }

@@ -30,14 +30,20 @@ impl Catalog {
         Self(
             (0..)
                 .zip(file)
-                .map(|(job, line)| Entry { line: line.clone(), job, since: None, removed_at: None })
+                .map(|(job, line)| Entry {
+                    line: line.clone(),
+                    job,
+                    since: None,
+                    removed_at: None,
+                    is_missing: false,
+                })
                 .collect(),
         )
     }
 
     /// Whether the newest file has exactly these lines.
     pub(crate) fn has_file(&self, file: &[Listed]) -> bool {
-        self.0.iter().filter(|entry| entry.removed_at.is_none()).map(|entry| &entry.line).eq(file)
+        self.listed().map(|entry| &entry.line).eq(file)
     }
 
     /// Adds the unknown names of a file that is not the newest, as removed. `None` if there are none.
@@ -57,13 +63,33 @@ impl Catalog {
                 job: old.map_or(unused, |old| old.job),
                 since: old.filter(|old| old.removed_at.is_none()).map_or(Some(now), |old| old.since),
                 removed_at: None,
+                is_missing: false,
             });
+        let listed = Vec::from_iter(listed);
+        let jobs: HashSet<_> = listed.iter().map(|entry| entry.job).collect();
         let names: HashSet<_> = file.iter().map(|line| &line.name).collect();
         let removed = self.0.iter().filter(|entry| !names.contains(&entry.line.name));
-        let mut removed =
-            Vec::from_iter(removed.map(|it| Entry { removed_at: it.removed_at.or(Some(now)), ..it.clone() }));
+        let mut removed = Vec::from_iter(removed.map(|it| Entry {
+            removed_at: it.removed_at.or(Some(now)),
+            is_missing: it.is_missing && !jobs.contains(&it.job),
+            ..it.clone()
+        }));
         removed.sort_by_key(|entry| Reverse(entry.removed_at));
-        Self(listed.chain(removed.into_iter().take(MAX_REMOVED)).collect())
+        Self(listed.into_iter().chain(removed.into_iter().take(MAX_REMOVED)).collect())
+    }
+
+    /// Marks the jobs that `earlier` has in its file, and this catalog under no name.
+    pub(crate) fn mark_missing(&mut self, earlier: &Self) {
+        let names: HashSet<_> = earlier.listed().map(|entry| &entry.line.name).collect();
+        let jobs: HashSet<_> = self.listed().map(|entry| entry.job).collect();
+        for entry in &mut self.0 {
+            entry.is_missing |= names.contains(&entry.line.name) && !jobs.contains(&entry.job);
+        }
+    }
+
+    /// The entries of the newest file.
+    fn listed(&self) -> impl Iterator<Item = &Entry> {
+        self.0.iter().filter(|entry| entry.removed_at.is_none())
     }
 
     /// The entry that each line continues: one with its name, or else with its command. No job is continued twice.
@@ -125,5 +151,35 @@ impl Catalog {
         let mut jobs = BTreeMap::<_, Vec<_>>::new();
         self.0.iter().for_each(|entry| jobs.entry(entry.job).or_default().push(entry));
         jobs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_is_missing_from_a_rollback_until_it_is_back_under_any_name() {
+        let line = |name: &str, command: &str| Listed {
+            name: name.into(),
+            command: command.into(),
+            timing: "t".into(),
+        };
+        let missing = |catalog: &Catalog| {
+            Vec::from_iter(catalog.0.iter().filter(|it| it.is_missing).map(|it| it.line.name.clone()))
+        };
+        let (now, old_file) = (SystemTime::UNIX_EPOCH, [line("old-name", "a")]);
+        let newer = Catalog::first(&[line("removed", "c")])
+            .with_file(&[line("new-name", "a"), line("added", "b")], now);
+
+        let mut rolled_back = newer.with_file(&old_file, now);
+        rolled_back.mark_missing(&newer);
+        assert_eq!(missing(&rolled_back), ["added"]);
+        assert_eq!(missing(&rolled_back.with_file(&[line("other", "d")], now)), ["added"]);
+
+        for name in ["added", "renamed"] {
+            let restored = rolled_back.with_file(&[line(name, "b")], now);
+            assert!(missing(&restored).is_empty() && missing(&restored.with_file(&old_file, now)).is_empty());
+        }
     }
 }
