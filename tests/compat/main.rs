@@ -29,3 +29,6 @@ mod release_aed8c8dc;
 #[rustfmt::skip]
 #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
 mod release_0_1_1;
+#[rustfmt::skip]
+#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+mod release_0_1_2;
