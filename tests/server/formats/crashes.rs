@@ -5,9 +5,10 @@ use std::time::SystemTime;
 use taskrunner::runner::{Monitor, ProblemKind, Task, TaskQuery, TaskState};
 
 use super::instance::Instance;
-use super::tasks::SUSPECTS;
+use super::tasks::{SUSPECT_HOSTS, SUSPECTS};
 use super::{CAP, Fixture, sorted};
-use crate::support::eventually;
+use crate::support::command_line::taskrunner;
+use crate::support::{eventually, run};
 
 pub(super) fn suspects_run_once_and_leave_no_record(fixture: Fixture) {
     let redis = fixture.load();
@@ -21,6 +22,23 @@ pub(super) fn suspects_run_once_and_leave_no_record(fixture: Fixture) {
     // The two that were running have had a fourth crash.
     assert_eq!(sorted(runs.iter().map(|run| run.attempt)), [4, 5, 5]);
     redis.expect_no_keys("*:records:videos");
+}
+
+pub(super) fn a_suspect_is_shown_with_its_hosts_and_runs_once(fixture: Fixture) {
+    let redis = fixture.load();
+    let id = redis.id("suspect");
+    // The last crash counts only once another instance has noticed it.
+    let expected = format!("5 crashes, the latest on {}", SUSPECT_HOSTS[..2].join(" and then "));
+    eventually(CAP, || {
+        let shown =
+            run(&mut taskrunner(&["queue", "show", &id, "--group", "exports", "--redis", &redis.url]));
+        String::from_utf8_lossy(&shown.stdout).contains(&expected).then_some(()).ok_or(shown)
+    });
+
+    let export = Task::new("export").retries(10);
+    let runs = Instance::start(&redis, "exports", [export], |builder, _| builder).drain(&redis);
+    assert_eq!(Vec::from_iter(runs.iter().map(|run| (&run.id, run.attempt))), [(&id, 7)]);
+    redis.expect_no_keys("*:records:exports");
 }
 
 pub(super) fn a_restart_loop_is_still_a_problem(fixture: Fixture) {

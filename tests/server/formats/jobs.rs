@@ -18,7 +18,11 @@ const UNNAMED: &str = "cron/sh-8913bf";
 
 pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
     // A disagreement lasts 30 s, and the writer has spent some of them before its dump.
-    let spent = Duration::from_secs(if fixture.format >= 6 { 20 } else { 12 });
+    let spent = Duration::from_secs(match fixture.format {
+        ..=5 => 12,
+        6 => 20,
+        _ => 28,
+    });
     let redis = fixture.load_as_written_at(SystemTime::now() + spent);
     let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
     assert!(text.contains("standby has another command than writer"), "{text}");
@@ -138,6 +142,13 @@ pub(super) fn a_failing_machine_and_leftover_processes_are_still_problems(fixtur
     assert_eq!(machine.error.as_deref(), Some("exit status 1"));
     let leftovers = find("daemons/starter", ProblemKind::LeftoverProcesses);
     assert!(leftovers.cause.contains("sleep"), "{leftovers:?}");
+}
+
+pub(super) fn a_run_that_failed_after_its_shell_had_succeeded_is_no_success(fixture: Fixture) {
+    let History { runs, status, .. } = read(&fixture.load(), "uploads/upload");
+    let [run] = &runs[..] else { panic!("{runs:?}") };
+    assert_eq!((run.outcome, status.last_success), (RunOutcome::Failed, None));
+    assert_eq!(run.detail, "exit status 7 from the command before the final &");
 }
 
 fn read(redis: &Loaded, group: &str) -> History {
