@@ -17,7 +17,7 @@ fail() {
 [ "$#" -ge 1 ] || fail "expected a release; see the head of this file"
 release=$1 filters=("${@:2}")
 commit=$(tests/released/commit.sh "$release")
-exceptions=tests/released/exceptions.txt adaptations=tests/released/digests.sed
+exceptions=tests/released/exceptions.txt
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
 
@@ -47,9 +47,6 @@ unpack_release() {
     mkdir -p "$package/release"
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
-    if grep -qx 'version = "0.1.0"' "$package/release/Cargo.toml"; then
-        find "$package"/release/tests/{support,server} -name '*.rs' -exec sed -i -f "$adaptations" {} +
-    fi
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }
@@ -88,7 +85,7 @@ complain() {
 
 awk '/^(skip|fails) / { print $2 }' "$exceptions" | tr , '\n' | grep -xF "$release" >/dev/null ||
     fail "$exceptions has no entry for $release; name a release as it does"
-[ "$adaptations" -ot "$package/left-out" ] && cmp -s <(listed skip) "$package/left-out" || unpack_release
+cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers

@@ -3,7 +3,7 @@
 use taskrunner::runner::{Client, DeadLetterFilter, TaskResult, TaskState};
 
 use super::fleet::Fleet;
-use super::instance::correction;
+use super::instance::bulk::correction;
 use super::ledger::Build;
 use super::{GROUP, create_users};
 use crate::support::{CAP, Server};

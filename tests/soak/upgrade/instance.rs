@@ -1,55 +1,54 @@
-//! The instance with priorities, plus bulk dispatches of maps and dead letters that a success supersedes.
+//! The instance with bulk dispatches, plus a service and a task that becomes a suspect.
 //!
 //! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
 //! only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
-#[path = "priorities.rs"]
-pub(crate) mod priorities;
+#[path = "bulk.rs"]
+pub(crate) mod bulk;
 
-use std::collections::HashMap;
 use std::error::Error as StdError;
 use std::time::Duration;
+use std::{env, io, process, thread};
 
-use basic::{log_task, now};
-pub(crate) use priorities::{basic, dispatch};
-use taskrunner::runner::{Builder, Client, Context, Error, Retry, Task, TaskResult};
+use basic::{Payload, log, log_task, now};
+pub(crate) use bulk::basic;
+use taskrunner::election::Elector;
+use taskrunner::runner::{Builder, Context, Task, TaskResult};
 
-pub(crate) const BULK: &str = "bulk";
-
-/// Every value is the start of the period. The order of the entries differs from one map to the next.
-type Periods = HashMap<char, Duration>;
+/// This task runs until its instance is killed.
+pub(crate) const ENDLESS: &str = "endless";
 
 pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
-    priorities::main_with(register, produce)
+    // A runner's election takes no service. The long ttl lets a stop finish in time on a busy machine.
+    let gateway = Elector::builder(env::var("REDIS_URL")?, "gateway")
+        .ttl(Duration::from_secs(10))
+        .service(
+            |leadership| io::Result::Ok(leadership.token()).inspect(|token| log_service(*token)),
+            log_service,
+        )
+        .start()?;
+    bulk::main_with(register)?;
+    Ok(gateway.stop()?)
 }
 
-/// Its payload is its key, and whether it succeeds.
-pub(crate) fn correction() -> Task<(String, bool)> {
-    Task::new("correction").coalesce_by(|(key, _): &(String, bool)| key.clone())
+/// The host name of the instance in this process.
+pub(crate) fn host(pid: u32) -> String {
+    format!("host-{pid}")
 }
 
 fn register(builder: Builder) -> Builder {
-    builder.task(Task::new(BULK), run_bulk).task(correction(), run_correction)
+    builder.host(host(process::id())).task(Task::new(ENDLESS).retries(10), run_endless)
 }
 
-/// Every producer sends this same task, which must finish once.
-fn produce(client: &Client) -> Result<(), Error> {
-    let period = dispatch::period_start(now());
-    let payload = Periods::from_iter(('a'..='f').map(|name| (name, period)));
-    let task = Task::<Periods>::new(BULK);
-    for sent in task.prepare(client).idempotency_key(BULK, Duration::from_secs(3600)).send_many([payload]) {
-        sent?;
+/// Logs a moment at which this term's service runs.
+fn log_service(token: u64) {
+    log(format!("serves {token} {}", now().as_micros()));
+}
+
+fn run_endless(_: &Context, payload: Payload) -> TaskResult {
+    log_task("began", ENDLESS, payload);
+    loop {
+        thread::park();
     }
-    log_task("dispatched", BULK, (0, period));
-    Ok(())
-}
-
-fn run_bulk(_: &Context, periods: Periods) -> TaskResult {
-    log_task("finished", BULK, (0, periods[&'a']));
-    Ok(())
-}
-
-fn run_correction(_: &Context, (_, succeeds): (String, bool)) -> TaskResult {
-    if succeeds { Ok(()) } else { Err(Retry::never("planned failure").into()) }
 }

@@ -24,11 +24,15 @@ pub(super) type TaskId = (String, String);
 pub(super) struct Ledger {
     dispatched: BTreeMap<TaskId, InstanceId>,
     finished: BTreeMap<TaskId, Vec<InstanceId>>,
-    /// By fencing token and process.
-    terms: BTreeMap<(u64, u32), Term>,
+    terms: Terms,
+    /// The terms of the group that runs a service, from its start to its stop.
+    services: Terms,
     pub(super) killed: Vec<InstanceId>,
     pub(super) timeline: Timeline,
 }
+
+/// By fencing token and process.
+type Terms = BTreeMap<(u64, u32), Term>;
 
 /// The first and the last moment at which a leader was seen, in µs.
 #[derive(Debug)]
@@ -53,10 +57,11 @@ impl Ledger {
                 }
             }
             ["page", page, id, at] => self.timeline.record_page(by, id, number(page), number(at)),
-            ["leads", token, at] => {
+            [event @ ("leads" | "serves"), token, at] => {
+                let terms = if event == "leads" { &mut self.terms } else { &mut self.services };
                 let at = number(at);
                 let term = Term { leader: by, first: at, last: at };
-                self.terms.entry((number(token), by.pid)).or_insert(term).last = at;
+                terms.entry((number(token), by.pid)).or_insert(term).last = at;
             }
             ["error", "Permanent" | "Payload" | "Panicked", ..] | ["wrong", ..] => {
                 panic!("{by:?}: {line}")
@@ -70,6 +75,11 @@ impl Ledger {
     /// The token and the leader of the latest term.
     pub(super) fn leader(&self) -> Option<(u64, InstanceId)> {
         self.terms.last_key_value().map(|((token, _), term)| (*token, term.leader))
+    }
+
+    /// Whether this build has started the latest service.
+    pub(super) fn is_serving(&self, build: Build) -> bool {
+        self.services.last_key_value().is_some_and(|(_, term)| term.leader.build == build)
     }
 
     pub(super) fn has_worked(&self, instance: InstanceId) -> bool {
@@ -92,7 +102,8 @@ impl Ledger {
 
     /// Each term ended before the one with the next token began.
     pub(super) fn check_terms(&self) {
-        for (earlier, later) in self.terms.iter().zip(self.terms.iter().skip(1)) {
+        let pairs = [&self.terms, &self.services].map(|terms| terms.iter().zip(terms.iter().skip(1)));
+        for (earlier, later) in pairs.into_iter().flatten() {
             let (((token, _), term), ((next_token, _), next)) = (earlier, later);
             assert!(token < next_token && term.last < next.first, "two leaders: {earlier:?} and {later:?}");
         }

@@ -11,6 +11,7 @@ mod delays;
 mod fleet;
 mod instance;
 mod ledger;
+mod suspects;
 mod timeline;
 
 use std::env;
@@ -21,8 +22,8 @@ use std::time::Duration;
 
 use fleet::Fleet;
 use instance::basic::{self, GROUP};
-use instance::dispatch::{self, workflows};
-use instance::priorities;
+use instance::bulk::dispatch::{self, workflows};
+use instance::bulk::{self, priorities};
 use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, Standby, group_status, resign_to};
 use taskrunner::runner::{Client, Task};
@@ -92,6 +93,7 @@ fn run_instance() -> Result<(), Box<dyn Error>> {
         3 => workflows::main(),
         4 => dispatch::main(),
         5 => priorities::main(),
+        6 => bulk::main(),
         _ => instance::main(),
     })
 }
@@ -146,6 +148,9 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
             }
             // The remaining build has to finish what the other one left, before that one returns.
             wait_for_backlog(&mut fleet);
+            if format() >= 7 {
+                fleet.wait(|ledger| ledger.is_serving(to).then_some(()).ok_or("the service has not moved"));
+            }
         }
     }
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
@@ -213,7 +218,7 @@ fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
         fleet.wait(|ledger| ledger.has_shared_tasks(build, &[priorities::AUDIT]));
     }
     if format() >= 6 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[instance::BULK]));
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[bulk::BULK]));
     }
 }
 

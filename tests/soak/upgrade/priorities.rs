@@ -23,7 +23,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
 
 /// `extend` registers more tasks, and `produce_more` dispatches some once in each period.
 pub(crate) fn main_with(
-    extend: fn(Builder) -> Builder,
+    extend: impl FnOnce(Builder) -> Builder,
     produce_more: fn(&Client) -> Result<(), Error>,
 ) -> Result<(), Box<dyn StdError>> {
     dispatch::main_with(

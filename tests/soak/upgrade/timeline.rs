@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::instance::dispatch::workflows::{CONCURRENCY, key};
-use super::instance::dispatch::{COALESCING, QUIET, period_start};
+use super::instance::bulk::dispatch::workflows::{CONCURRENCY, key};
+use super::instance::bulk::dispatch::{COALESCING, QUIET, period_start};
 use super::ledger::{Build, InstanceId, TaskId};
 
 #[derive(Default)]
