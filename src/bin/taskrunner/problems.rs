@@ -56,7 +56,11 @@ fn read(monitor: &Monitor, options: &ProblemsOptions) -> Result<Snapshot, Error>
         let problems = snapshot.problems();
         let is_reported = |group: &GroupSnapshot| {
             let mut own = problems.iter().filter(|it| it.group == group.status.name);
-            own.any(|it| matches!(it.kind, ProblemKind::UnheldShards | ProblemKind::FailingShards))
+            // A warning about jobs that a rollback has dropped says nothing about the shard that is unheld now.
+            own.any(|it| match it.kind {
+                ProblemKind::UnheldShards => it.severity == Severity::Critical,
+                kind => kind == ProblemKind::FailingShards,
+            })
         };
         if snapshot.groups.iter().filter(|it| has_unheld_shard(it)).all(is_reported)
             || Instant::now() >= deadline
