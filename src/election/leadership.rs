@@ -179,8 +179,9 @@ impl Leadership {
     /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
     /// one `wait`. The start of the error's text is stored in Redis, so keep secrets out of it.
     ///
-    /// The term is invalid on every thread when this returns, which it does at once. If it has ended already, this does
-    /// nothing, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too.
+    /// The term is invalid on every thread when this returns, which it does at once. If it has ended already, nothing is
+    /// reported, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too. Either way, a run of
+    /// [`every`](super::Builder::every) that is in progress does not count as a success.
     ///
     /// # Examples
     ///

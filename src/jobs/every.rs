@@ -35,8 +35,9 @@ impl Builder {
     ///
     /// - A run succeeds if the job returns `Ok(())`, even after its term has ended. A long job must therefore return the
     ///   *error* of [`Leadership::check`] or [`Leadership::sleep`] when it stops early. The next leader then repeats the run.
-    /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run.
-    ///   The start of the error's text is stored in Redis.
+    /// - After any other error or a panic, another instance takes over and repeats the run. So it does if any thread calls
+    ///   [`Leadership::fail`] or a [spawned](Leadership::spawn) job fails during the run. The start of the error's text is stored in Redis.
+    /// - A run ends when the job returns, so the job must wait for the threads that do its work, as with [`std::thread::scope`].
     /// - Under a [`heartbeat`](Self::heartbeat), only the runs are watched.
     ///
     /// A successful run is repeated only if its result does not reach the store before another instance leads: its process
@@ -160,7 +161,7 @@ fn outcome_of(result: &thread::Result<WorkResult>, leadership: &Leadership) -> (
         Ok(result) => match leadership.setback() {
             Some(Setback::Failed(error)) => (RunOutcome::Failed, error),
             None if result.is_ok() => (RunOutcome::Succeeded, String::new()),
-            _ => (RunOutcome::Interrupted, String::new()),
+            _ => (RunOutcome::Interrupted, "its term ended".to_owned()),
         },
     }
 }

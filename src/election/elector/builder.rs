@@ -270,8 +270,8 @@ impl Builder {
     /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
     /// contends again one `wait` after the clean-up.
     ///
-    /// A [`service`](Self::service) and work that is given to [`lead`](Self::lead) or [`run`](Elector::run) are watched
-    /// while they run. Any other job is watched from
+    /// A [`service`](Self::service), the runs of [`every`](Self::every) and work that is given to [`lead`](Self::lead) or
+    /// [`run`](Elector::run) are watched while they or their [spawned](Leadership::spawn) jobs run. Any other job is watched from
     /// its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
     ///

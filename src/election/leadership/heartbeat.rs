@@ -4,6 +4,7 @@
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
 use std::cell::Cell;
+use std::mem;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -15,6 +16,10 @@ thread_local! {
 
 pub(crate) struct Heartbeat {
     is_watched: bool,
+    /// How many are running of the leader work and the spawned jobs.
+    jobs: usize,
+    /// Whether the last of those has returned, and nothing has called `alive()` since.
+    is_done: bool,
     /// Until the job has started: when silence begins to count anyway.
     starts_by: Option<Instant>,
     /// The latest sign of life. It is in the future while a thread that calls `alive()` sleeps.
@@ -38,6 +43,8 @@ impl Heartbeat {
     pub(super) fn new(now: Instant, is_watched: bool) -> Self {
         Self {
             is_watched,
+            jobs: 0,
+            is_done: false,
             starts_by: None,
             last_sign: now,
             others_sleep_until: None,
@@ -48,13 +55,13 @@ impl Heartbeat {
 
     /// The last sign of life, if the job is watched. It is in the future while the job sleeps or has yet to start.
     pub(super) fn alive_at(&self) -> Option<Instant> {
-        self.is_watched.then(|| self.latest_sign())
+        (self.is_watched && !self.is_done).then(|| self.latest_sign())
     }
 
     /// Whether the job would count as hanging, but for the sleep of a thread that may be a bystander.
     pub(super) fn is_covered_by_sleep(&self, max_silence: Duration) -> bool {
         let is_recent = |at: Instant| at.elapsed() < max_silence;
-        self.is_watched
+        self.alive_at().is_some()
             && self.threads == JobThreads::Several
             && self.others_sleep_until.is_some_and(is_recent)
             && !self.starts_by.is_some_and(is_recent)
@@ -67,12 +74,12 @@ impl Heartbeat {
 
     /// Notes a call of `alive()`. Returns whether the job was not watched before.
     pub(super) fn alive(&mut self) -> bool {
-        let begins_watch = !self.is_watched;
-        if begins_watch {
+        let begins_watch = !self.is_watched || self.is_done;
+        if !self.is_watched {
             self.unwatched_silence = self.latest_sign().elapsed();
         }
 
-        self.is_watched = true;
+        (self.is_watched, self.is_done) = (true, false);
         self.starts_by = None;
         self.progress();
         self.note_thread();
@@ -96,10 +103,28 @@ impl Heartbeat {
 
     /// Notes that the leader work begins on the calling thread, or has ended.
     pub(super) fn set_working(&mut self, works: bool) {
-        self.is_watched = works;
+        if works {
+            self.is_watched = true;
+            self.job_began();
+        } else {
+            self.job_returned();
+        }
         self.starts_by = None;
         self.progress();
         self.note_thread();
+    }
+
+    pub(super) fn job_began(&mut self) {
+        self.jobs += 1;
+        if mem::take(&mut self.is_done) {
+            self.progress();
+        }
+    }
+
+    pub(super) fn job_returned(&mut self) {
+        // Leader work that never began is reported as returned, too.
+        self.jobs = self.jobs.saturating_sub(1);
+        self.is_done = self.jobs == 0;
     }
 
     /// Notes that the leader work only starts and stops the job, which runs on other threads.

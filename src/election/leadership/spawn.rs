@@ -3,6 +3,7 @@
 use std::thread;
 
 use super::Leadership;
+use super::heartbeat::Heartbeat;
 use crate::election::model::{Error, WorkResult};
 use crate::panics::caught;
 
@@ -18,6 +19,7 @@ impl Leadership {
     /// - If it returns an error or panics, the term [fails](Self::fail), and another instance takes over. So it does if the
     ///   system refuses the thread. An error after the end of the term is still reported.
     /// - If it returns `Ok(())`, the instance goes on leading.
+    /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), until the last has returned.
     ///
     /// Does nothing if the term has ended, or the elector is stopping.
     ///
@@ -43,11 +45,13 @@ impl Leadership {
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
         let Ok(guard) = self.hold_release() else { return };
+        self.with_heartbeat(Heartbeat::job_began);
         let leadership = self.clone();
         let body = move || {
             if let Some(error) = leadership.failure_of(job) {
                 leadership.report_failure(error);
             }
+            leadership.with_heartbeat(Heartbeat::job_returned);
             // Last, so that the failure is recorded before the release.
             drop(guard);
         };

@@ -14,6 +14,8 @@ use crate::runner::text::{instance_name, relative};
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
+/// A deploy rarely interrupts one run this often.
+const MANY_INTERRUPTIONS: usize = 5;
 /// Tools start these by themselves, and leave them idle for the next call.
 const AGENTS: [&str; 7] =
     ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
@@ -24,7 +26,10 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let earlier =
         group.runs.iter().filter(|run| run.number < last.number && run.outcome != RunOutcome::Skipped);
     let runs = Vec::from_iter([last].into_iter().chain(earlier));
-    let failed = check.failed_runs(&runs, status.schedule.is_some() || last.due.is_some());
+    let mut failed = check.failed_runs(&runs, status.schedule.is_some() || last.due.is_some());
+    if failed.is_empty() && status.job.is_embedded() {
+        failed = repeated_interruptions(&runs);
+    }
     let (run, first) = (*failed.first()?, *failed.last()?);
     let end = |run: &RunRecord| run.ended_at.unwrap_or(run.started_at);
     let streak = Streak {
@@ -39,6 +44,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let verb = match run.outcome {
         RunOutcome::TimedOut => "timed out",
         RunOutcome::Abandoned => "was abandoned",
+        RunOutcome::Interrupted => "was interrupted again",
         _ => "failed",
     };
     let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
@@ -61,6 +67,14 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
+/// The runs that were interrupted since the last success, if there are many. A job that steps down or loses its lease in every
+/// run never fails, and never succeeds.
+fn repeated_interruptions<'a>(runs: &[&'a RunRecord]) -> Vec<&'a RunRecord> {
+    let unsuccessful = runs.iter().copied().take_while(|run| run.outcome != RunOutcome::Succeeded);
+    let interrupted = Vec::from_iter(unsuccessful.filter(|run| run.outcome == RunOutcome::Interrupted));
+    if interrupted.len() < MANY_INTERRUPTIONS { Vec::new() } else { interrupted }
+}
+
 /// Whether a takeover or a retry is dealing with these failed runs, of which the newest comes first.
 fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool {
     let [latest, ..] = failed else { return true };
@@ -79,8 +93,13 @@ fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
 pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
-    // A run by hand has no due time of its own.
-    let interval = run.due.or(status.job.announced).and_then(|due| due.duration_since(status.last_due?).ok());
+    let (from, to) = match status.job.is_embedded() {
+        // Its run announces the end of its period.
+        true => (run.due, status.next_due),
+        // A run by hand has no due time of its own.
+        false => (status.last_due, run.due.or(status.job.announced)),
+    };
+    let interval = to.and_then(|to| to.duration_since(from?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
     let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
     (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
@@ -151,7 +170,13 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
     Some(match &status.lease.leader {
         Some(leader) => problem
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
-            .advice("Read that instance's log, or let another one take over:")
+            .advice(match status.job.is_embedded() {
+                true => {
+                    "If the program no longer calls every(), stop its instances or rename their group, and run taskrunner forget. \
+                     Otherwise read that instance's log, or let another one take over:"
+                }
+                false => "Read that instance's log, or let another one take over:",
+            })
             .command(GroupAction::Resign.command(group.name())),
         None => problem.cause(format!("It has no leader to start it. {success}")).advice(
             match status.job.is_embedded() {

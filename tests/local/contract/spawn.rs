@@ -109,6 +109,42 @@ fn a_job_that_is_done_keeps_the_term_and_one_that_fails_ends_the_others() {
 
         leadership.spawn(|_| Err("as planned".into()));
         assert_eq!(endings.recv_timeout(CAP), Ok("stopped"));
+        assert!(instance.next_error(ErrorKind::Failed).contains("as planned"));
+        assert_eq!(instance.next_call(), Call::Demote(leadership.token(), Reason::WorkFailed));
+    });
+}
+
+#[test]
+fn a_heartbeat_notices_a_spawned_job_that_hangs() {
+    side_by_side(PLACES, |place| {
+        for_both(&[None], |program| {
+            let instance = spawning(Program { heartbeat: 200 * MS, ..program }, place, move |leadership| {
+                // Leader work is watched from its start, and so is what it spawns.
+                if !matches!(place, "lead" | "service") {
+                    leadership.alive();
+                }
+                heartbeat::hang(&leadership);
+                Ok(())
+            });
+            instance.next_call();
+            assert!(matches!(instance.next_call(), Call::Demote(_, Reason::Silent)), "{place}");
+        });
+    });
+}
+
+#[test]
+fn a_heartbeat_spares_a_spawned_job_that_is_done() {
+    side_by_side(["on_promote", "lead", "polling"], |place| {
+        for_both(&[None], |program| {
+            let program = Program { heartbeat: heartbeat::HEARTBEAT, ..program };
+            let instance = spawning(program, place, |leadership| {
+                leadership.alive();
+                Ok(())
+            });
+            let leadership = instance.promoted();
+            thread::sleep(heartbeat::HEARTBEAT + 500 * MS);
+            assert!(instance.handle.health().is_ok() && leadership.is_valid(), "{place}");
+        });
     });
 }
 

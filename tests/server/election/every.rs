@@ -76,6 +76,23 @@ fn while_the_record_cannot_be_read_the_job_waits_and_that_is_reported() {
 }
 
 #[test]
+fn a_slow_record_does_not_count_against_the_heartbeat() {
+    let (server, gate) = (Server::start(), Gate::new());
+    let (proxy, passing) = (Proxy::to(&server), gate.clone());
+    let builder =
+        long_lease(&proxy.url(), "report").heartbeat(1500 * MS).on_promote(move |_| drop(passing.pass()));
+    let (elector, runs) = start(builder, DECADE);
+    // A call to the record times out after 2 s.
+    gate.hold(|| proxy.hold());
+    let leadership = leads(&elector);
+    assert_eq!(elector.on_error().recv_timeout(CAP).expect("an error").operation(), Some(Operation::Record));
+
+    proxy.pass();
+    runs.recv_timeout(CAP).expect("the job runs");
+    assert!(leadership.is_valid());
+}
+
+#[test]
 fn a_result_is_recorded_during_a_stop_once_redis_is_back() {
     let (server, gate) = (Server::start(), Gate::new());
     let (proxy, passing) = (Proxy::to(&server), gate.clone());

@@ -64,12 +64,15 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
 
 #[test]
 fn a_lock_on_a_file_ends_with_the_shell_if_the_helper_closes_that_file() {
-    let job = due("sh", "", "exec 9> file; flock 9; sh job.sh 9>&- &", "exec sleep 600");
-    let _machine = job.start("first", &[]);
-    job.wait_for_runs(&[Succeeded]);
-    let mut flock = Command::new("flock");
-    flock.args(["--nonblock", "file", "true"]).current_dir(&job.fleet.dir);
-    wait_until(|| run(&mut flock).status.success());
+    for (shell, fd) in [("sh", 9), ("bash", 200)] {
+        let job =
+            due(shell, "", &format!("exec {fd}> file; flock {fd}; sh job.sh {fd}>&- &"), "exec sleep 600");
+        let _machine = job.start("first", &[]);
+        job.wait_for_runs(&[Succeeded]);
+        let mut flock = Command::new("flock");
+        flock.args(["--nonblock", "file", "true"]).current_dir(&job.fleet.dir);
+        wait_until(|| run(&mut flock).status.success());
+    }
 }
 
 #[test]

@@ -4,12 +4,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use taskrunner::election::{Elector, LeaseStore, MemoryStore, RedisStore, group_status};
+use taskrunner::election::{Elector, Leadership, LeaseStore, MemoryStore, RedisStore, group_status, history};
 use taskrunner::runner::Monitor;
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::LONG;
-use crate::support::{CAP, Server, eventually, unique_group, wait_until};
+use crate::support::electors::{LONG, leads};
+use crate::support::{CAP, Gate, Server, eventually, unique_group, wait_until};
 
 /// How long a better standby has to answer. A machine that stalls for longer can give a term to anybody.
 const RESERVATION: Duration = Duration::from_millis(250);
@@ -83,8 +83,10 @@ fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem
     case(&store_on(&server));
     case(&MemoryStore::new());
 
-    let fleet = Fleet::start(&store_on(&server), &[1, 1, 0]);
-    fleet.play(|leaders| leaders.len() == 12);
+    let fleet = eventually(4 * CAP, || {
+        let fleet = Fleet::start(&store_on(&server), &[1, 1, 0]);
+        fleet.play(|leaders| leaders.len() == 12).map(|_| fleet).ok_or("it has stalled")
+    });
     let monitor = Monitor::new(RedisStore::open(&server.url()).expect("a good URL"));
     let problems = monitor.snapshot_of(&fleet.group).expect("it answers").problems();
     assert!(problems.iter().all(|problem| problem.group.is_none()), "{problems:?}");
@@ -104,4 +106,34 @@ fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_w
     let server = Server::start();
     case(&store_on(&server));
     case(&MemoryStore::new());
+}
+
+/// The same with real leader work, whose `step_down()` pauses its instance for one `wait`.
+#[test]
+fn a_healthy_standby_leads_while_preferred_instances_wait_for_their_database_and_step_down() {
+    let server = Server::start();
+    let builder = || Elector::builder(server.url(), "invoices").ttl(LONG).wait(Duration::from_millis(50));
+    let (gate, url) = (Gate::new(), server.url());
+    let preferred = [(); 2].map(|()| {
+        let gate = gate.clone();
+        let work = move |leadership: Leadership| {
+            gate.pass()?;
+            leadership.step_down();
+            Ok(())
+        };
+        builder().priority(1).lead(work).start().expect("good options")
+    });
+    wait_until(|| preferred.iter().any(Elector::is_leader));
+    let healthy = builder().start().expect("good options");
+
+    for term in 1..=5 {
+        // Only a machine that stalls lets it lead sooner.
+        if healthy.is_leader() {
+            break;
+        }
+        gate.hold(|| wait_until(|| group_status(&url, "invoices").expect("it answers").standbys.len() == 2));
+        wait_until(|| history(&url, "invoices").expect("it answers").terms.len() > term);
+        wait_until(|| preferred.iter().chain([&healthy]).any(Elector::is_leader));
+    }
+    leads(&healthy);
 }

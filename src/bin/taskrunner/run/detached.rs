@@ -14,6 +14,10 @@ use rustix::process::Pid;
 
 use super::cron::syntax::before_final_ampersand;
 
+/// Scripts for bash also use descriptors above 9, as in `exec 200>lock`.
+const CLOSE_HIGH_DESCRIPTORS: &str =
+    r#"set +f; for fd in /proc/self/fd/*; do [ "${fd##*/}" -le 9 ] || eval "exec ${fd##*/}>&-" || :; done; "#;
+
 /// The keeper's view of a detached command.
 pub(super) struct Detached {
     /// Replaces the keeper's command.
@@ -65,8 +69,9 @@ impl Detached {
 /// turn off `set -e` inside it.
 fn with_waiter(shell: &OsStr, code: &str, pipe: &str) -> io::Result<Option<String>> {
     // The waiter closes its files, so that it holds none of the shell's locks.
+    let close_others = if Path::new(shell).ends_with("bash") { CLOSE_HIGH_DESCRIPTORS } else { "" };
     let wait = format!(
-        "exec >>{pipe} <&- 2>&- 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&-; \
+        "exec >>{pipe} <&- 2>&- 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&-; {close_others}\
          wait $! || {{ set -- $?; echo failed $1; exit $1; }}"
     );
 
@@ -116,24 +121,20 @@ fn can_parse(shell: &OsStr, code: &str) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wait::wait_until;
 
     /// Runs a line with a waiter. Returns its sorted output, and the exit code that the waiter has reported.
     fn run(shell: &str, line: &str) -> (String, Option<i32>) {
         let prepared = Detached::prepare(&[shell, "-c", line].map(OsString::from)).expect("the shell starts");
         let mut detached = prepared.expect(line);
-        // The waiter inherits this pipe as a file that it does not close, so the pipe ends with the waiter.
-        let (mut alive, inherited) = io::pipe().expect("a pipe");
-        let mut command = Command::new("bash");
-        command
-            .args(["-c", r#"exec "$@" 20<&0 </dev/null"#, "bash"])
-            .args(&detached.command)
-            .stdin(inherited);
-        let output = command.output().expect("it starts");
-        drop(command);
-        alive.read_to_end(&mut Vec::new()).expect("it ends");
-
+        let output = Command::new(shell).args(&detached.command[1..]).output().expect("it starts");
         detached.read_reports();
-        assert!(output.status.success() && detached.waiter.is_some(), "{shell}: {line}: {output:?}");
+        assert!(output.status.success(), "{shell}: {line}: {output:?}");
+
+        // A process that has ended has no files, even before it is reaped.
+        let files = format!("/proc/{}/fd", detached.waiter.expect(line).as_raw_pid());
+        wait_until(|| std::fs::read_dir(&files).map_or(true, |mut files| files.next().is_none()));
+        detached.read_reports();
         let printed = String::from_utf8_lossy(&output.stdout);
         let mut words = Vec::from_iter(printed.split_whitespace());
         words.sort_unstable();

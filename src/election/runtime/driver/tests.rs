@@ -140,7 +140,8 @@ impl Session for RiggedSession {
 }
 
 fn start_runtime(store: &(impl LeaseStore + Clone), options: Options) -> Started {
-    let settings = Settings { options, ..Settings::new(Ok(Box::new(store.clone())), "group".into()) };
+    let mut settings = Settings::new(Ok(Box::new(store.clone())), "group".into());
+    settings.options = options;
     Runtime::start(settings).expect("good options")
 }
 

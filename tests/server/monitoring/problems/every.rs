@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use taskrunner::election::{Elector, group_status};
+use crossbeam_channel::unbounded;
+use taskrunner::election::{Elector, Leadership, group_status};
 
 use super::{HOUR, Shop};
-use crate::support::electors::{LONG, MS, leads};
-use crate::support::wait_until;
+use crate::support::electors::{LONG, MS, leads, term_of};
+use crate::support::{CAP, wait_until};
 
 /// Starts an instance whose runs fail as often as the counter says.
 fn start(shop: &Shop, wait: Duration, failures: &Arc<AtomicU32>) -> Elector {
@@ -58,4 +59,46 @@ fn one_failure_is_a_warning_and_a_job_that_keeps_failing_is_critical_until_it_su
     failures.store(0, Ordering::Relaxed);
     leads(&eager);
     shop.has_no_problem();
+}
+
+#[test]
+fn a_job_that_is_interrupted_in_every_run_is_reported_and_one_that_a_deploy_interrupts_is_not() {
+    let shop = Shop::new();
+    let (began, runs) = unbounded();
+    let builder = Elector::builder(shop.server.url(), "report").ttl(LONG).wait(10 * MS);
+    let job = move |leadership: Leadership| {
+        began.send(leadership.clone())?;
+        Ok(leadership.sleep(LONG)?)
+    };
+    let _elector = builder.every(24 * HOUR, job).start().expect("good options");
+    let mut run = runs.recv_timeout(CAP).expect("a run");
+    let mut interrupt = |times| {
+        for _ in 0..times {
+            run.step_down();
+            run = runs.recv_timeout(CAP).expect("it is repeated");
+        }
+    };
+
+    interrupt(3);
+    assert_eq!(shop.problems("").first(), None);
+    interrupt(8);
+    shop.reports("job_failed", &["was interrupted again", "critical"]);
+}
+
+#[test]
+fn a_first_run_that_outlasts_two_periods_is_reported() {
+    let shop = Shop::new();
+    let builder = Elector::builder(shop.server.url(), "report").ttl(LONG);
+    let elector = builder.every(HOUR, |it| Ok(it.sleep(LONG)?)).start().expect("good options");
+    wait_until(|| group_status(&shop.server.url(), "report").expect("it answers").last_run.is_some());
+
+    let term = term_of(elector.key());
+    let stored = shop.server.command(&["HGET", &term, "last_run"]);
+    for (minutes, is_reported) in [(110, false), (130, true)] {
+        let mut words = Vec::from_iter(stored.text().split(' ').map(str::to_owned));
+        words[3] = (words[3].parse::<u64>().expect("its start") - minutes * 60_000_000).to_string();
+        shop.server.command(&["HSET", &term, "last_run", &words.join(" ")]);
+        let problems = shop.problems("");
+        assert_eq!(problems.iter().any(|it| it["kind"] == "long_run"), is_reported, "{problems:?}");
+    }
 }
