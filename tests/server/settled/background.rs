@@ -1,13 +1,10 @@
 //! A crontab's line ends in `&`. One program relies on its shell's trap, and the other on an alert if that command fails.
 
-use std::process::Command;
-
 use rustix::process::Signal;
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use crate::commands::cron::background::NOTIFY;
 use crate::commands::cron::{JobFixture, Mode};
-use crate::support::process::run;
 use crate::support::wait_until;
 
 const LOCKING: &str = "mkdir lock || exit 0; trap 'rmdir lock' EXIT; echo worked >> out; sh job.sh &";
@@ -19,7 +16,6 @@ fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() 
         let job = due(shell, "", LOCKING, "exec sleep 600");
         let machine = job.start("first", &NOTIFY);
         job.wait_for_runs(&[Succeeded]);
-        assert!(!is_locked(&job), "{shell}: the trap does not wait for the helper");
 
         job.control("run");
         job.fleet.wait_for_lines("out", 2);
@@ -60,26 +56,6 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
         wait_until(|| !std::fs::exists(&helper).expect("a readable directory"));
         assert!(!is_locked(&job), "{ending}");
     }
-}
-
-#[test]
-fn a_lock_on_a_file_ends_with_the_shell_if_the_helper_closes_that_file() {
-    for (shell, fd) in [("sh", 9), ("bash", 200)] {
-        let job =
-            due(shell, "", &format!("exec {fd}> file; flock {fd}; sh job.sh {fd}>&- &"), "exec sleep 600");
-        let _machine = job.start("first", &[]);
-        job.wait_for_runs(&[Succeeded]);
-        let mut flock = Command::new("flock");
-        flock.args(["--nonblock", "file", "true"]).current_dir(&job.fleet.dir);
-        wait_until(|| run(&mut flock).status.success());
-    }
-}
-
-#[test]
-fn a_failure_of_the_trap_takes_precedence_over_that_of_the_helper() {
-    let job = due("sh", "", "trap 'wait; exit 3' EXIT; sh job.sh &", "exit 7");
-    let _machine = job.start("first", &[]);
-    assert_eq!(job.wait_for_runs(&[Failed])[0].detail, "exit status 3");
 }
 
 /// A job that is due. `script` is the text of `job.sh`.

@@ -14,7 +14,7 @@ mod lint;
 mod local_zone;
 mod open_files;
 mod shell;
-pub(super) mod syntax;
+mod syntax;
 
 use std::process::ExitCode;
 use std::sync::Arc;

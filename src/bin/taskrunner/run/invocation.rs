@@ -33,7 +33,7 @@ pub(crate) struct Invocation {
     pub(crate) linger: Duration,
     /// With it, `linger` limits only daemons, and the command's exit status counts however its other processes end.
     pub(crate) background: Option<Arc<Background>>,
-    /// Whether the command ends in `SHELL -c LINE`, and the result of the line's last command counts, as `detached` describes.
+    /// Whether the command is a shell that reports the result of its last command, as `detached` describes.
     pub(crate) detaches_last_command: bool,
     pub(crate) ttl: Duration,
 }

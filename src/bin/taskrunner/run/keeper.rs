@@ -11,11 +11,11 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
     Pid, Signal, getpgid, getpgrp, kill_current_process_group, kill_process, kill_process_group,
 };
-use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU};
+use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
 use super::clock::now;
-use super::detached::Detached;
+use super::detached::{DetachSignal, SHORTEST_TRAP_TIME};
 use super::link::SupervisorLink;
 use super::processes::{self, Children, KILL_INTERVAL};
 use super::protocol::{Cause, Message, Order, Report};
@@ -44,17 +44,17 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
 /// Runs the command, and returns when it and everything below it have ended.
 fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
     processes::adopt_orphans()?;
+    // Registered before the handlers below, so that its flag is set by the time SIGURG wakes this process.
+    let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
 
     // This process shares the command's group, so it must survive the signals sent there. They only wake it.
     let (signals, wake) = UnixStream::pair()?;
     signals.set_nonblocking(true)?;
-    // `forwarded` omits signals that were ignored from the start, but these three always need a handler.
-    for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP]) {
+    // `forwarded` omits signals that were ignored from the start, but these four always need a handler.
+    for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP, SIGURG]) {
         pipe::register(signal, wake.try_clone()?)?;
     }
     let timer = Timer::new()?;
-    let detached = prepare_detached(options, supervisor);
-    let command = detached.as_ref().map_or(&options.command, |detached| &detached.command);
 
     let deadline = Duration::from_nanos(options.until);
     // The command would get SIGTERM at once.
@@ -68,9 +68,10 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         signals,
         timer,
         has_terminal: terminal::exists(),
-        command: launch::start(command, input)?,
+        command: launch::start(&options.command, input)?,
         status: None,
-        detached,
+        detach_signal,
+        waiting_shell: None,
         deadline,
         stage: Stage::Running,
         cause: Cause::Exit,
@@ -82,17 +83,6 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
     Ok(Report::Ended { status: keeper.status.unwrap_or_default(), cause: keeper.cause })
 }
 
-/// If this fails, the line runs as it was written. A shell that is missing then fails like any other command.
-fn prepare_detached(options: &KeeperOptions, supervisor: &SupervisorLink) -> Option<Detached> {
-    if !options.detaches_last_command {
-        return None;
-    }
-    Detached::prepare(&options.command).unwrap_or_else(|error| {
-        supervisor.print(&format!("cannot watch the command before the final &: {error}"));
-        None
-    })
-}
-
 struct Keeper<'a> {
     options: &'a KeeperOptions,
     supervisor: &'a mut SupervisorLink,
@@ -101,10 +91,12 @@ struct Keeper<'a> {
     timer: Timer,
     has_terminal: bool,
     command: Pid,
-    /// Set once the command is reaped. From then on, its id may belong to another process.
+    /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
     status: Option<ExitStatus>,
-    /// The command before a crontab line's final `&`.
-    detached: Option<Detached>,
+    detach_signal: Option<DetachSignal>,
+    /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
+    /// `&`. It does not count as a leftover process.
+    waiting_shell: Option<Pid>,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Duration,
     stage: Stage,
@@ -199,7 +191,7 @@ impl Keeper<'_> {
         }
 
         // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
-        if self.options.waits_for_background && processes::has_background(self.waiter()) {
+        if self.options.waits_for_background && processes::has_background(self.waiting_shell) {
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else {
             self.stop_once(Cause::Linger);
@@ -212,7 +204,7 @@ impl Keeper<'_> {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
             let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-            let names = processes::describe_all(self.waiter());
+            let names = processes::describe_all(self.waiting_shell);
             self.supervisor.print(&format!("killing {names}, still running {when}"));
             self.stage = Stage::Killing;
             return Next::NewStage;
@@ -235,12 +227,20 @@ impl Keeper<'_> {
         let was_running = matches!(self.stage, Stage::Running);
         loop {
             let children = processes::reap()?;
-            // This follows the reap, since a process that has ended has written its report before.
-            self.check_detached();
+
+            // For a line that ends in `&`, the shell signals us and then waits for that background command. The signal
+            // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
+            if self.status.is_none() && self.detach_signal.as_ref().is_some_and(DetachSignal::has_arrived) {
+                self.waiting_shell = Some(self.command);
+                self.command_ended(ExitStatus::default());
+            }
 
             match children {
                 Children::Ended(pid, status) if pid == self.command && self.status.is_none() => {
                     self.command_ended(ExitStatus::from_raw(status.as_raw()));
+                }
+                Children::Ended(pid, status) if Some(pid) == self.waiting_shell => {
+                    self.detached_command_ended(ExitStatus::from_raw(status.as_raw()));
                 }
                 Children::Ended(..) => {}
                 Children::Suspended(_, signal) if self.has_terminal && is_from_terminal(signal) => {
@@ -275,19 +275,12 @@ impl Keeper<'_> {
 
     /// Reports a failure of the command before the final `&`, unless the keeper's own stop may have caused it.
     ///
-    /// It waits for the shell's success, since the shell's own failure takes precedence and can be retried.
-    fn check_detached(&mut self) {
-        let may_fail_run = !self.is_stopping() && self.status.is_some_and(|status| status.success());
-        let Some(detached) = &mut self.detached else { return };
-        detached.read_reports();
-        if may_fail_run && let Some(status) = detached.failure.take() {
+    /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
+    fn detached_command_ended(&mut self, status: ExitStatus) {
+        self.waiting_shell = None;
+        if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
             self.supervisor.send(&Message::DetachedFailed(status));
         }
-    }
-
-    /// The subshell that waits for the [detached](super::detached) command. It does not count as a leftover process.
-    fn waiter(&self) -> Option<Pid> {
-        self.detached.as_ref()?.waiter
     }
 
     fn obey(&mut self, order: Order) {
@@ -325,12 +318,13 @@ impl Keeper<'_> {
         if let Stage::Lingering { .. } = self.stage {
             let advice =
                 if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
-            let names = processes::describe_all(self.waiter());
+            let names = processes::describe_all(self.waiting_shell);
             self.supervisor.print(&format!("terminating {names}, which the command left running{advice}"));
             self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
-            self.stage = Stage::Stopping { until: now() + self.options.grace };
+            let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            self.stage = Stage::Stopping { until: now() + self.options.grace.max(shortest) };
             self.cause = cause;
         }
 

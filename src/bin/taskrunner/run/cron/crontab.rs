@@ -22,6 +22,7 @@ use super::syntax::{ends_in_background, in_foreground, mask_quoted};
 use crate::args::CronOptions;
 use crate::args::values::{duration, retries, retry_delay, timeout};
 use crate::output::{CliError, report, usage};
+use crate::run::detached::REPORT_DETACHED;
 use crate::run::invocation::{is_program, short_digest};
 use crate::timetable::{Timetable, zone_warning};
 
@@ -68,14 +69,18 @@ pub(super) struct Setting<'a> {
 impl CronJob {
     /// The program and the arguments that run it.
     pub(super) fn words(&self) -> Vec<String> {
-        let line = in_foreground(&self.command);
+        let mut line = in_foreground(&self.command).to_owned();
+        if self.detaches_last_command() {
+            line += REPORT_DETACHED;
+        }
+
         let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
-        in_home.into_iter().flatten().chain([self.shell(), "-c", line]).map(str::to_owned).collect()
+        in_home.into_iter().flatten().chain([self.shell(), "-c", &line]).map(str::to_owned).collect()
     }
 
-    /// Whether the line ends with a command in the background, in a shell that can report its result. That needs `/proc`.
+    /// Whether the line ends with a command in the background, in a shell that can report its result.
     pub(super) fn detaches_last_command(&self) -> bool {
-        cfg!(target_os = "linux") && ends_in_background(&self.command) && is_known_shell(self.shell())
+        ends_in_background(&self.command) && is_known_shell(self.shell())
     }
 
     /// What an unnamed job is known by.

@@ -25,16 +25,8 @@ pub(super) fn split_comment(command: &str) -> (String, String) {
 
 /// Whether the command has a final `&` that [`in_foreground`] keeps.
 pub(super) fn ends_in_background(command: &str) -> bool {
-    before_final_ampersand(in_foreground(command)).is_some()
-}
-
-/// The command without its final `&` and its comment. `None` if it has no such `&`.
-pub(crate) fn before_final_ampersand(command: &str) -> Option<&str> {
-    let (code, _) = split_comment(command);
-    let masked = code.trim_end().strip_suffix('&').filter(|rest| !rest.ends_with('&'))?;
-    // A mask keeps the number of characters, but not that of bytes.
-    let (end, _) = command.char_indices().nth(masked.chars().count())?;
-    Some(&command[..end])
+    let (code, _) = split_comment(in_foreground(command));
+    code.trim_end().strip_suffix('&').is_some_and(|rest| !rest.ends_with('&'))
 }
 
 /// Drops a final `&` that puts all of the work in the background, so that the command's own exit status counts.

@@ -12,6 +12,7 @@ use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::output::report;
 use crate::run::background::BackgroundLimit;
 use crate::run::clock::now;
+use crate::run::detached::SHORTEST_TRAP_TIME;
 use crate::run::exit::Ending;
 use crate::run::link::KeeperLink;
 use crate::run::protocol::Order;
@@ -214,7 +215,9 @@ impl<'a> Relay<'a> {
             && now() >= limit.stop_at
         {
             self.link.send(Order::Stop);
-            self.kill_at = Some(now() + limit.grace);
+            let has_trap_time = self.supervisor.invocation.detaches_last_command;
+            let shortest = if has_trap_time { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            self.kill_at = Some(now() + limit.grace.max(shortest));
         }
     }
 
