@@ -17,9 +17,10 @@
 //! - The group records runs, which say whether they have succeeded.
 //! - A rolling deploy explains them: they are no more than the group's instances, or the last leader outranks those before it.
 //!
-//! A leader may step down because its round is done, or because it cannot work. So when a step-down ends the last of
+//! A leader may step down because its round is done, or because it cannot work. So when a step-down ends the last of at least
 //! [`UNSTABLE_TERMS`] short or failed terms, a standby with a lower priority than all of them gets a *turn*: the release names it
-//! as its successor. That happens at most once in [`TERMS_PER_TURN`] terms. The token picks the standby, which is as good as chance.
+//! as its successor. The token picks the standby, which is as good as chance. There is at most one turn in [`TERMS_PER_TURN`]
+//! terms, and none while a deploy that drains its leaders explains them: no instance has led twice, and they are no more than the instances.
 
 use std::time::Duration;
 

@@ -95,12 +95,15 @@ fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem
 #[test]
 fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_work() {
     fn case(store: &(impl LeaseStore + Clone)) {
-        for priorities in [&[1, 1, 0][..], &[2, 1, 0], &[1, 1, 1, 1, 1, 1, 1, 0]] {
+        // Until one of many has led twice, they look like a deploy.
+        for (priorities, terms) in
+            [(&[1, 1, 0][..], 5..=5), (&[2, 1, 0], 5..=5), (&[1, 1, 1, 1, 1, 1, 1, 0], 5..=8)]
+        {
             let healthy = priorities.len() - 1;
-            let is_last = |leaders: &[usize]| leaders.contains(&healthy) || leaders.len() > 6;
+            let is_last = |leaders: &[usize]| leaders.contains(&healthy) || leaders.len() > 9;
             let leaders =
                 eventually(4 * CAP, || Fleet::start(store, priorities).play(is_last).ok_or("it has stalled"));
-            assert_eq!(leaders.iter().position(|leader| *leader == healthy), Some(5), "{priorities:?}");
+            assert!(terms.contains(&(leaders.len() - 1)), "{priorities:?}: {leaders:?}");
         }
     }
     let server = Server::start();
@@ -108,7 +111,29 @@ fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_w
     case(&MemoryStore::new());
 }
 
-/// The same with real leader work, whose `step_down()` pauses its instance for one `wait`.
+#[test]
+fn a_deploy_that_drains_each_leader_gives_no_term_to_a_lower_priority() {
+    fn case(store: &(impl LeaseStore + Clone)) -> bool {
+        let mut fleet = Fleet::start(store, &[1, 1, 1, 1, 1, 1, 0]);
+        let backup = fleet.instances.pop().expect("the last one");
+        let from = Instant::now();
+        for _ in 1..fleet.instances.len() {
+            let leader = fleet.instances.iter().position(Elector::is_leader).expect("a leader");
+            fleet.instances.swap_remove(leader).set_candidate(false).expect("it is drained");
+            wait_until(|| fleet.instances.iter().chain([&backup]).any(Elector::is_leader));
+            if backup.is_leader() {
+                assert!(from.elapsed() >= RESERVATION, "the backup leads");
+                return false;
+            }
+        }
+        true
+    }
+    let server = Server::start();
+    wait_until(|| case(&store_on(&server)));
+    wait_until(|| case(&MemoryStore::new()));
+}
+
+/// Real leader work, whose `step_down()` pauses its instance for one `wait`.
 #[test]
 fn a_healthy_standby_leads_while_preferred_instances_wait_for_their_database_and_step_down() {
     let server = Server::start();

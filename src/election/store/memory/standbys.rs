@@ -66,7 +66,7 @@ impl StoredStandbys {
 
     /// Names a standby with a lower priority, if it is due a turn after the term with this token.
     pub(super) fn give_turn(&mut self, token: u64, now: Duration) {
-        let Some(lowest) = self.terms.turn_below() else { return };
+        let Some(lowest) = self.terms.turn_below(now) else { return };
         let lower = self.entries.iter().filter(|it| it.is_alive(now) && it.rank.priority < lowest);
         let mut lower = Vec::from_iter(lower.map(|it| it.id.clone()));
         lower.sort_by(|a, b| a.as_str().cmp(b.as_str()));

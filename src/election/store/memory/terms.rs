@@ -53,12 +53,13 @@ impl PastTerms {
     }
 
     /// If a turn is due, the priority that a standby must be below to get it.
-    pub(super) fn turn_below(&self) -> Option<i64> {
-        let latest = self.terms.get(..UNSTABLE_TERMS)?;
-        let is_due = latest[0].ending == "stepped_down"
-            && self.since_named.is_none()
-            && latest.iter().all(|term| term.has_failed() || term.is_short());
-        latest.iter().map(|term| term.rank.priority).min().filter(|_| is_due)
+    pub(super) fn turn_below(&self, now: Duration) -> Option<i64> {
+        self.terms.first().filter(|term| term.ending == "stepped_down" && self.since_named.is_none())?;
+        let counts = |term: &&PastTerm| term.is_recent(now) && (term.has_failed() || term.is_short());
+        let in_a_row = self.terms.iter().take_while(counts).count();
+        let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
+        let terms = latest.find(|terms| has_repeated_leader(terms) || outnumber_instances(terms))?;
+        terms.iter().map(|term| term.rank.priority).min()
     }
 
     pub(super) fn is_unstable(&self, now: Duration, only_failures: bool) -> bool {
@@ -68,8 +69,7 @@ impl PastTerms {
                 && !matches!(term.ending, "stepped_down" | "resigned")
                 && term.is_short()
         };
-        let counts =
-            |term: &&PastTerm| now < term.since + UNSTABLE_PERIOD && (term.has_failed() || is_short(term));
+        let counts = |term: &&PastTerm| term.is_recent(now) && (term.has_failed() || is_short(term));
         let in_a_row = self.terms.iter().take_while(counts).count();
         let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
         latest.any(|terms| terms.iter().all(PastTerm::has_failed) || !may_be_deploy(terms))
@@ -81,13 +81,25 @@ impl PastTerm {
         matches!(self.ending, "open" | "lead_ended" | "silent")
     }
 
+    fn is_recent(&self, now: Duration) -> bool {
+        now < self.since + UNSTABLE_PERIOD
+    }
+
     fn is_short(&self) -> bool {
         self.released_at.is_some_and(|at| at < self.since + SHORT_TERM)
     }
 }
 
-/// A deploy may raise the priority. It stops each instance once: the standbys, the leader, and one that is restarting.
+/// A deploy may raise the priority.
 fn may_be_deploy(terms: &[PastTerm]) -> bool {
-    terms[1..].iter().all(|term| term.rank < terms[0].rank)
-        || terms.iter().any(|term| terms.len() <= term.standbys + 2)
+    terms[1..].iter().all(|term| term.rank < terms[0].rank) || !outnumber_instances(terms)
+}
+
+/// A deploy stops each instance once: the standbys, the leader, and one that is restarting.
+fn outnumber_instances(terms: &[PastTerm]) -> bool {
+    terms.iter().all(|term| terms.len() > term.standbys + 2)
+}
+
+fn has_repeated_leader(terms: &[PastTerm]) -> bool {
+    (1..terms.len()).any(|at| terms[..at].iter().any(|later| later.leader == terms[at].leader))
 }

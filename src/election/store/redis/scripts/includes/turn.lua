@@ -6,15 +6,18 @@
 -- A rank's priority follows its five digits for failures.
 local function priority(rank) return rank:sub(6) end
 
--- The lowest priority among the last five terms, if each of them was short or has failed.
-local function lowest_of_short_terms(term_key, last)
-  local lowest
-  for number = last - 4, last do
-    local term = read_term(term_key, number)
-    if not term or term.lasted >= 60e6 and not term.has_failed then return end
+-- If the latest terms were short or have failed, and no deploy explains that, returns the lowest priority among them.
+local function lowest_of_short_terms(term_key, last, now)
+  local lowest, has_led, has_repeated, instances = nil, {}, false, 0
+  for count = 1, 50 do
+    local term = read_term(term_key, last + 1 - count)
+    if not term or now - term.since >= 3600e6 or term.lasted >= 60e6 and not term.has_failed then return end
     if not lowest or priority(term.rank) < lowest then lowest = priority(term.rank) end
+    -- A deploy stops each instance once: the standbys, the leader, and one that is restarting.
+    has_repeated, has_led[term.id] = has_repeated or has_led[term.id], true
+    instances = math.max(instances, term.standbys + 2)
+    if count >= 5 and (has_repeated or count > instances) then return lowest end
   end
-  return lowest
 end
 
 -- If a turn is due after the term with this token, names its standby as a resignation would.
@@ -24,7 +27,7 @@ local function give_turn(term_key, token)
   local named_in, twentieth = (successor or ''):match('^(%d+) .'), read_term(term_key, last - 19)
   if named_in and (not twentieth or tonumber(named_in) >= tonumber(twentieth.token)) then return end
 
-  local lowest, lower = lowest_of_short_terms(term_key, last), {}
+  local lowest, lower = lowest_of_short_terms(term_key, last, server_micros()), {}
   for _, standby in ipairs(lowest and ranked(term_key, server_millis()) or {}) do
     if priority(standby.rank) < lowest then lower[#lower + 1] = standby.id end
   end
