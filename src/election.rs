@@ -47,7 +47,7 @@ pub use store::Tls;
 pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
-pub(crate) use leadership::Setback;
+pub(crate) use leadership::{RunScope, Setback};
 pub(crate) use model::{Group, UNUSED, parse_token};
 
 // These build on this folder, and only this file may name them.

@@ -8,6 +8,8 @@ mod event;
 mod fence;
 mod guard;
 mod heartbeat;
+mod run_scope;
+mod service_start;
 mod spawn;
 mod state;
 
@@ -24,8 +26,9 @@ pub use event::Event;
 pub use fence::Fence;
 pub use guard::ReleaseGuard;
 use heartbeat::Heartbeat;
+pub(crate) use run_scope::{RunScope, Setback};
 use state::ProvenTerm;
-pub(crate) use state::{DriverLink, IfEnded, Setback, SharedState};
+pub(crate) use state::{DriverLink, IfEnded, SharedState};
 
 /// The longest wait for the driver's answer to a look: two call limits, and some slack.
 const LOOK_LIMIT: Duration = Duration::from_millis(4500);
@@ -43,6 +46,8 @@ pub struct Leadership {
     token: u64,
     since: Instant,
     lost: Receiver<()>,
+    /// Set if this was given to a run of `every`.
+    run: Option<Arc<RunScope>>,
 }
 
 impl Leadership {
@@ -122,6 +127,7 @@ impl Leadership {
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
         self.with_heartbeat(|it| it.sleep_until(end));
+        self.note_waiting();
         self.wait_until(end)
     }
 
@@ -162,6 +168,7 @@ impl Leadership {
     /// ```
     #[must_use]
     pub fn lost(&self) -> &Receiver<()> {
+        self.note_waiting();
         &self.lost
     }
 
@@ -181,7 +188,7 @@ impl Leadership {
     ///
     /// The term is invalid on every thread when this returns, which it does at once. If it has ended already, nothing is
     /// reported, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too. Either way, a run of
-    /// [`every`](super::Builder::every) that is in progress does not count as a success.
+    /// [`every`](super::Builder::every) that calls this has not succeeded.
     ///
     /// # Examples
     ///
@@ -293,19 +300,6 @@ impl Leadership {
             None => self.step_down(),
         }
         self.shared.give_up(self.token);
-    }
-
-    fn note_setback(&self, setback: Setback) {
-        let mut state = self.shared.lock();
-        if state.last_token == Some(self.token) {
-            state.setback.get_or_insert(setback);
-        }
-    }
-
-    /// The first setback that the job has reported from any thread, during this term or its clean-up.
-    pub(crate) fn setback(&self) -> Option<Setback> {
-        let state = self.shared.lock();
-        state.setback.clone().filter(|_| state.last_token == Some(self.token))
     }
 
     /// Reports an error that keeps the job waiting, and does not end the term.

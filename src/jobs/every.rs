@@ -6,6 +6,7 @@ mod ledger;
 mod period;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ use super::run_log::RunLog;
 use crate::causes::with_causes;
 use crate::clock::Instant;
 use crate::election::store::{Backend, LeaseStore};
-use crate::election::{Builder, Error, Leadership, Setback, WorkResult};
+use crate::election::{Builder, Error, Leadership, RunScope, Setback, WorkResult};
 use crate::log;
-use crate::panics::message_of;
+use crate::panics::{locked, message_of};
 use crate::records::{RunOutcome, RunRecord};
 
 /// The pause after a call that has failed. During a term, it doubles with each further failure.
@@ -35,9 +36,10 @@ impl Builder {
     ///
     /// - A run succeeds if the job returns `Ok(())`, even after its term has ended. A long job must therefore return the
     ///   *error* of [`Leadership::check`] or [`Leadership::sleep`] when it stops early. The next leader then repeats the run.
-    /// - After any other error or a panic, another instance takes over and repeats the run. So it does if any thread calls
-    ///   [`Leadership::fail`] or a [spawned](Leadership::spawn) job fails during the run. The start of the error's text is stored in Redis.
-    /// - A run ends when the job returns, so the job must wait for the threads that do its work, as with [`std::thread::scope`].
+    /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run at
+    ///   once. Each instance tries at most once in each [`wait`](Self::wait), until a run succeeds. The start of the error's text
+    ///   is stored in Redis.
+    /// - A run includes the jobs that it [spawns](Leadership::spawn): it waits for them, and succeeds only if they do.
     /// - Under a [`heartbeat`](Self::heartbeat), only the runs are watched.
     ///
     /// A successful run is repeated only if its result does not reach the store before another instance leads: its process
@@ -72,18 +74,16 @@ impl Builder {
     /// elector.stop()?;
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
-    pub fn every(
-        self,
-        period: Duration,
-        job: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static,
-    ) -> Self {
+    pub fn every(self, period: Duration, job: impl FnMut(Leadership) -> WorkResult + Send + 'static) -> Self {
         self.every_with(|store, group| {
             let period = Period::new(period)?;
             let open_log = log_opener(store, group);
             let last_success = LastSuccess::default();
+            // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
+            let job = Mutex::new(job);
             Ok(move |leadership: Leadership| {
                 let ledger = Ledger::new(open_log()?, period, &leadership, &last_success);
-                run_each_period(&ledger, &leadership, &job)
+                run_each_period(&ledger, &leadership, |leadership| locked(&job)(leadership))
             })
         })
     }
@@ -111,12 +111,22 @@ fn run_each_period(
     job: impl Fn(Leadership) -> WorkResult,
 ) -> WorkResult {
     leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
+    let next_step = || retry_during_term(leadership, || ledger.start_if_due());
+    let mut next = next_step()?;
+    if let Next::Wait(pause) = next {
+        log::info!(
+            "group {:?}: this period's run is done, and the next is due in {pause:.0?}",
+            ledger.group()
+        );
+    }
+
     loop {
-        let pause = match retry_during_term(leadership, || ledger.start_if_due())? {
+        let pause = match next {
             Next::Wait(pause) => pause,
             Next::Run(run) => perform(run, ledger, leadership, &job)?,
         };
         leadership.sleep(pause)?;
+        next = next_step()?;
     }
 }
 
@@ -128,14 +138,18 @@ fn perform(
     job: impl Fn(Leadership) -> WorkResult,
 ) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let began_at = Instant::now();
+    let (of_run, scope) = leadership.for_run();
     leadership.alive();
     let result = catch_unwind(AssertUnwindSafe(|| {
         leadership.check()?;
-        job(leadership.clone())
+        job(of_run)?;
+        scope.wait();
+        Ok(())
     }));
     leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
 
-    let (outcome, detail) = outcome_of(&result, leadership);
+    let (outcome, detail) = outcome_of(&result, &scope, leadership);
+    log::debug!("group {:?}: the run has ended: {outcome}", ledger.group());
     let run = RunRecord { outcome, detail, ended_at: Some(run.started_at + began_at.elapsed()), ..run };
     if outcome == RunOutcome::Succeeded {
         ledger.remember(&run);
@@ -147,18 +161,23 @@ fn perform(
         log::debug!("{error}; the history shows this run as abandoned");
     }
     result.unwrap_or_else(|panic| resume_unwind(panic))?;
-    // The job has failed its term, so the caller's next step ends the work.
+    // A part of the run has failed the term, or has seen it end.
+    leadership.wait_until_ended();
     Ok(Duration::ZERO)
 }
 
 /// A run's outcome, and its detail for the history.
-fn outcome_of(result: &thread::Result<WorkResult>, leadership: &Leadership) -> (RunOutcome, String) {
+fn outcome_of(
+    result: &thread::Result<WorkResult>,
+    scope: &RunScope,
+    leadership: &Leadership,
+) -> (RunOutcome, String) {
     match result {
         Err(panic) => (RunOutcome::Failed, format!("panicked: {}", message_of(&**panic))),
         Ok(Err(error)) if !leadership.only_says_term_ended(&**error) => {
             (RunOutcome::Failed, with_causes(&error.to_string(), error.source()))
         }
-        Ok(result) => match leadership.setback() {
+        Ok(result) => match scope.setback() {
             Some(Setback::Failed(error)) => (RunOutcome::Failed, error),
             None if result.is_ok() => (RunOutcome::Succeeded, String::new()),
             _ => (RunOutcome::Interrupted, "its term ended".to_owned()),

@@ -105,7 +105,7 @@ fn a_run_that_fails_is_repeated_by_another_instance() {
         |leadership| Ok(leadership.fail("as planned")),
         |leadership| {
             leadership.spawn(|_| Err("as planned".into()));
-            Ok(leadership.sleep(LONG)?)
+            Ok(())
         },
     ];
     side_by_side(faults, |fault| {
@@ -121,7 +121,8 @@ fn a_run_that_fails_is_repeated_by_another_instance() {
 
 #[test]
 fn a_run_that_a_stop_interrupts_is_repeated() {
-    let jobs: [fn(Leadership) -> WorkResult; 2] = [
+    let jobs: [fn(Leadership) -> WorkResult; 3] = [
+        |leadership| Ok(leadership.spawn(|it| Ok(it.sleep(LONG)?))),
         |leadership| Ok(leadership.sleep(LONG)?),
         |leadership| Ok(leadership.fail(leadership.sleep(LONG).expect_err("the term ends"))),
     ];
@@ -139,7 +140,15 @@ fn a_run_that_a_stop_interrupts_is_repeated() {
 #[test]
 fn a_run_that_finishes_during_a_stop_is_not_repeated() {
     let store = MemoryStore::new();
-    let (old, runs) = start(builder(&store), DECADE, |leadership| Ok(drop(leadership.sleep(LONG))));
+    // The error of a job that is no part of the run does not matter.
+    let bystander =
+        |leadership: Leadership| leadership.spawn(|it| it.sleep(LONG).or(Err("as planned".into())));
+    let finishes = |leadership: Leadership| {
+        leadership.sleep(LONG).ok();
+        thread::sleep(100 * MS);
+        Ok(())
+    };
+    let (old, runs) = start(builder(&store).on_promote(bystander), DECADE, finishes);
     runs.recv_timeout(CAP).expect("a run");
     let new = start(builder(&store), DECADE, succeeds);
     follows(&new.0);
@@ -191,6 +200,17 @@ fn a_heartbeat_watches_the_runs_and_not_the_time_between_them() {
             assert!(elector.health().is_ok() && leadership.is_valid());
         }
     });
+}
+
+#[test]
+fn a_job_can_keep_state_between_its_runs() {
+    let (mut count, (sender, counts)) = (0, unbounded());
+    let job = move |_| {
+        count += 1;
+        Ok(sender.send(count)?)
+    };
+    let _elector = builder(&MemoryStore::new()).every(MS, job).start().expect("valid options");
+    assert_eq!([(); 2].map(|()| counts.recv_timeout(CAP)), [Ok(1), Ok(2)]);
 }
 
 #[test]

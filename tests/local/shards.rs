@@ -433,3 +433,17 @@ fn a_shard_is_rebalanced_only_once_its_service_has_started() {
     drop(finish);
     wait_until(|| second.held().len() == 2);
 }
+
+#[test]
+fn a_shard_whose_start_runs_the_jobs_loop_is_rebalanced() {
+    let store = MemoryStore::new();
+    let instance = || {
+        let builder = Shards::builder(store.clone(), "loops", ["a", "b"]).ttl(Duration::from_secs(2));
+        let builder = builder.renew_error(RenewErrorPolicy::Retry);
+        builder.service(|_, leadership| leadership.sleep(HOUR), drop).start().expect("valid options")
+    };
+    let first = instance();
+    wait_until(|| first.held().len() == 2);
+    let second = instance();
+    wait_until(|| second.held().len() == 1);
+}

@@ -95,11 +95,11 @@ fn start(line: &[OsString]) -> Result<Args, clap::Error> {
         CliCommand::Keeper(_) | CliCommand::Exec(_) => return Ok(args),
         // The demo stages its failures and explains them itself.
         CliCommand::Demo(_) => start_log("off"),
-        // The JSON lines already report the election's errors and demotions.
+        // The JSON lines already report each demotion. Counted warnings still show, in case nobody reads those lines.
         CliCommand::Campaign(options)
             if matches!(options.format, Format::Json) && env::var_os("RUST_LOG").is_none() =>
         {
-            start_log("warn,taskrunner::election::runtime=off");
+            start_log("warn,taskrunner::election::runtime=off,taskrunner::election::runtime::warnings=warn");
         }
         _ => start_log("warn"),
     }

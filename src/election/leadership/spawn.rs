@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use super::Leadership;
 use super::heartbeat::Heartbeat;
+use super::{Leadership, Setback};
 use crate::election::model::{Error, WorkResult};
 use crate::panics::caught;
 
@@ -18,6 +18,7 @@ impl Leadership {
     ///   [`grace_period`](crate::election::Builder::grace_period).
     /// - If it returns an error or panics, the term [fails](Self::fail), and another instance takes over. So it does if the
     ///   system refuses the thread. An error after the end of the term is still reported.
+    ///   A job that serves one client must therefore handle that client's errors itself.
     /// - If it returns `Ok(())`, the instance goes on leading.
     /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), until the last has returned.
     ///
@@ -44,16 +45,18 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
-        let Ok(guard) = self.hold_release() else { return };
+        let Ok(guard) = self.hold_release() else { return self.note_setback(Setback::Interrupted) };
         self.with_heartbeat(Heartbeat::job_began);
-        let leadership = self.clone();
+        let (leadership, counted) = (self.clone(), self.count_job_in_run());
         let body = move || {
+            // Unless the error turns out to be a failure, it says that the term has ended.
+            let job = |it| job(it).inspect_err(|_| leadership.note_setback(Setback::Interrupted));
             if let Some(error) = leadership.failure_of(job) {
                 leadership.report_failure(error);
             }
             leadership.with_heartbeat(Heartbeat::job_returned);
-            // Last, so that the failure is recorded before the release.
-            drop(guard);
+            // Last, so that a failure is known before the run ends or the lease is released.
+            drop((counted, guard));
         };
 
         let spawned = match &self.shared().link {

@@ -34,15 +34,6 @@ pub(crate) enum IfEnded {
     Ignore,
 }
 
-/// Why a job has said that it did not finish.
-#[derive(Clone)]
-pub(crate) enum Setback {
-    /// With the error's text.
-    Failed(String),
-    /// It has passed on the end of its term.
-    Interrupted,
-}
-
 /// How the terms of an election reach its driver.
 pub(crate) struct DriverLink {
     /// The keys that fenced writes check.
@@ -79,8 +70,6 @@ pub(super) struct ElectorState {
     pub(super) last_token: Option<u64>,
     /// Whether that term has ended before its deadline.
     pub(super) has_ended_early: bool,
-    /// The first one that its job has reported.
-    pub(super) setback: Option<Setback>,
     /// Whether its leader work is running.
     pub(super) is_working: bool,
     pub(super) guards: Guards,
@@ -107,8 +96,8 @@ pub(super) struct ProvenTerm {
     pub(super) heartbeat: Heartbeat,
     /// Whether `on_promote` has returned. The leader work waits for that.
     is_started: bool,
-    /// Whether the start of its service has returned.
-    service_runs: bool,
+    /// See [`Leadership::can_be_stopped`].
+    pub(super) can_be_stopped: bool,
     /// The wakers of [`Leadership::ended`], by future. They are user code, so none is cloned, called or dropped under the lock.
     wakers: BTreeMap<u64, Waker>,
     /// Dropping the sender notifies [`Leadership::lost`]. The term must be invalid by then.
@@ -151,7 +140,7 @@ impl ProvenTerm {
             given_up_at: None,
             heartbeat: Heartbeat::new(since, false),
             is_started: false,
-            service_runs: false,
+            can_be_stopped: false,
             wakers,
             lost: bounded(0),
         }
@@ -170,7 +159,6 @@ impl ElectorState {
     pub(super) fn begin(&mut self, term: ProvenTerm) {
         (self.last_token, self.has_ended_early) = (Some(term.token), false);
         self.lease_until = Some(term.deadline);
-        self.setback = None;
         self.guards.covers_job = false;
         self.term = Some(term);
     }
@@ -450,7 +438,7 @@ impl SharedState {
 
     pub(super) fn leadership_of(self: &Arc<Self>, term: &ProvenTerm) -> Leadership {
         let (token, since, lost) = (term.token, term.since, term.lost.1.clone());
-        Leadership { shared: Arc::clone(self), token, since, lost }
+        Leadership { shared: Arc::clone(self), token, since, lost, run: None }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ElectorState> {
@@ -459,20 +447,8 @@ impl SharedState {
     }
 }
 
-/// How far the job has come with its start.
+/// The leader work's wait for `on_promote`.
 impl Leadership {
-    pub(crate) fn set_service_running(&self) {
-        if let Some(term) = self.shared.lock().term_with(self.token) {
-            term.service_runs = true;
-            term.heartbeat.progress();
-        }
-    }
-
-    /// Whether the start of this term's service has returned.
-    pub(crate) fn service_runs(&self) -> bool {
-        self.shared.lock().term_with(self.token).is_some_and(|term| term.service_runs)
-    }
-
     /// Notes that `on_promote` has returned.
     pub(crate) fn set_started(&self) {
         if let Some(term) = self.shared.lock().term_with(self.token) {

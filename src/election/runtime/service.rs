@@ -22,11 +22,11 @@ where
     Arc::new(move |shard, leadership| {
         leadership.check()?;
         leadership.with_heartbeat(|heartbeat| heartbeat.delegate());
-        let service = match start(shard, leadership.clone()) {
+        let service = match leadership.start_service(|| start(shard, leadership.clone())) {
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
         };
-        leadership.set_service_running();
+        leadership.with_heartbeat(|heartbeat| heartbeat.progress());
 
         leadership.wait_until_ended();
         leadership.stop_job("the service's stop", || stop(service)).into_work_result(&leadership)

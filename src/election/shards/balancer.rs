@@ -41,7 +41,7 @@ struct LocalShard {
     is_removed: bool,
     /// Whether this instance holds it only while no other member will.
     is_last_resort: bool,
-    /// Whether its service is starting here. A start cannot be interrupted, so the shard stays until it is done.
+    /// Whether its service is starting here, and cannot be stopped yet. The shard stays until it can.
     is_starting: bool,
     /// Since when no member has held it.
     free_since: Option<Instant>,

@@ -51,7 +51,7 @@ impl ShardsBuilder {
     ///
     /// The rules are those of [`Builder::service`](crate::election::Builder::service). Each shard has its own thread, so
     /// shards start and stop in parallel, and a failure moves only its own shard. A shard is not rebalanced while it
-    /// starts, unless that takes over five minutes.
+    /// starts, unless that takes over five minutes or the start waits in [`Leadership::sleep`] or on [`Leadership::lost`].
     ///
     /// Defaults to no service.
     ///

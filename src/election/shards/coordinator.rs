@@ -177,7 +177,7 @@ impl Coordinator {
     fn note_starting_services(&mut self) {
         self.balancer.set_starting(|name| {
             let term = self.runtime.elections().get(name).and_then(|election| election.shared.leadership());
-            term.is_some_and(|term| !term.service_runs() && term.since().elapsed() < LONGEST_START)
+            term.is_some_and(|term| !term.can_be_stopped() && term.since().elapsed() < LONGEST_START)
         });
     }
 

@@ -41,6 +41,10 @@ impl<'a> Ledger<'a> {
         Self { log, period, leadership, last_success }
     }
 
+    pub(super) fn group(&self) -> &str {
+        self.log.group.name()
+    }
+
     /// Starts a run if one is due, and otherwise announces the next.
     pub(super) fn start_if_due(&self) -> Result<Next, Error> {
         self.update(|record, updates| {
@@ -101,7 +105,7 @@ impl<'a> Ledger<'a> {
     }
 
     fn update<T>(&self, change: impl Fn(&RawRecord, &mut Vec<Update>) -> T) -> Result<T, Error> {
-        let (group, left) = (self.log.group.name(), self.leadership.lease_remaining());
+        let (group, left) = (self.group(), self.leadership.lease_remaining());
         if left.is_zero() {
             return Err(Error::run_unrecorded(group, "its lease has ended"));
         }

@@ -6,8 +6,9 @@ use log::{LevelFilter, Log, Metadata, Record};
 use taskrunner::election::Elector;
 use taskrunner::runner::{Context, Task};
 
+use crate::support::command_line::taskrunner;
 use crate::support::electors::{LONG, leads};
-use crate::support::{CAP, eventually, in_own_process};
+use crate::support::{CAP, Process, Server, eventually, in_own_process};
 use crate::tasks::Bench;
 
 const ELECTION: &str = "taskrunner::election";
@@ -73,4 +74,12 @@ fn each_message_has_the_target_of_its_public_module() {
             assert!(target.starts_with(ELECTION) || target.starts_with(RUNNER), "{target}: {text}");
         }
     });
+}
+
+#[test]
+fn a_campaign_that_prints_json_still_warns_of_errors_on_standard_error() {
+    let mut server = Server::start();
+    server.kill();
+    let args = ["campaign", "--group", "invoices", "--format", "json", "--redis", &server.url()];
+    Process::capture(&mut taskrunner(&args)).prints("warning   could not connect");
 }
