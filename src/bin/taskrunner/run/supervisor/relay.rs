@@ -37,6 +37,8 @@ pub(super) struct Relay<'a> {
     finish_by: Duration,
     /// When to give up on the keeper. Set once the command has been asked to stop.
     kill_at: Option<Duration>,
+    /// See [`deadline`](Self::deadline).
+    trap_deadline: Option<Duration>,
     observed: Observed,
 }
 
@@ -57,6 +59,7 @@ impl<'a> Relay<'a> {
             timeout_at: now().saturating_add(supervisor.invocation.timeout.unwrap_or(Duration::MAX)),
             finish_by: Duration::MAX,
             kill_at: None,
+            trap_deadline: None,
             observed: Observed::default(),
         }
     }
@@ -97,7 +100,7 @@ impl<'a> Relay<'a> {
             }
             self.enforce_time_limits();
 
-            let deadline = self.term.lease_deadline();
+            let deadline = self.deadline();
             let is_lease_gone = now() >= deadline;
             if is_lease_gone || self.kill_at.is_some_and(|at| now() >= at) {
                 self.observed.is_demoted |= is_lease_gone;
@@ -109,6 +112,29 @@ impl<'a> Relay<'a> {
             }
             self.relay_renewal(deadline);
         }
+    }
+
+    /// When everything must have ended: with the lease.
+    ///
+    /// If Redis has lost the lease early, a waiting shell still gets a moment for its trap, within the time that the lease was
+    /// to last. Otherwise a lock that the trap removes would keep the job from ever running on this machine again.
+    fn deadline(&mut self) -> Duration {
+        let deadline = self.term.lease_deadline();
+        if now() < deadline || !self.has_waiting_shell() {
+            return deadline;
+        }
+
+        *self.trap_deadline.get_or_insert_with(|| {
+            self.link.send(Order::Stop);
+            self.keeper_deadline.min(now() + SHORTEST_TRAP_TIME)
+        })
+    }
+
+    /// Whether the line has ended, and its shell may still be waiting for the command before the final `&`.
+    fn has_waiting_shell(&self) -> bool {
+        let invocation = self.supervisor.invocation;
+        invocation.detaches_last_command
+            && invocation.background.as_ref().is_some_and(|it| it.exit.get().is_some())
     }
 
     /// The pause before the next check of the lease: a small part of its remaining time, so that the keeper hears of a
@@ -215,8 +241,7 @@ impl<'a> Relay<'a> {
             && now() >= limit.stop_at
         {
             self.link.send(Order::Stop);
-            let has_trap_time = self.supervisor.invocation.detaches_last_command;
-            let shortest = if has_trap_time { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            let shortest = if self.has_waiting_shell() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
             self.kill_at = Some(now() + limit.grace.max(shortest));
         }
     }
