@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | elect a leader | [Leader election] | [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing] |
 //! | run commands | [Command line], [A crontab on many machines] | |
-//! | queue tasks | [Tasks], [Task lifecycle] | [Workers], [Dispatching], [Avoiding repeated work], [Periodic tasks], [Rate and concurrency limits], [Workflows] |
+//! | queue tasks | [Tasks], [Task lifecycle] | [Workers], [Dispatching], [Avoiding repeated work], [Periodic tasks], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
 //! | be on call | [Problems and alerts], [Dashboard] | [Redis], [Monitoring], [Failover], [Upgrading] |
 //! | look something up | [Glossary] | [Runner options], [Redis keys], [Performance], [Design] |
 //!
@@ -48,6 +48,10 @@ pub mod fenced_writes {}
 #[doc = include_str!("links.md")]
 #[doc = include_str!("guarantees.md")]
 pub mod guarantees {}
+
+#[doc = include_str!("links.md")]
+#[doc = include_str!("inspecting.md")]
+pub mod inspecting {}
 
 #[doc = include_str!("links.md")]
 #[doc = include_str!("keys.md")]
@@ -149,9 +153,6 @@ pub mod other_languages {}
 
 /// Part of [`problems`](crate::guide::problems#troubleshooting).
 pub mod troubleshooting {}
-
-/// Part of [`dashboard`](crate::guide::dashboard#inspecting-tasks).
-pub mod inspecting {}
 
 /// Part of [`upgrading`](crate::guide::upgrading#coming-from-the-go-version).
 pub mod from_go {}

@@ -142,7 +142,7 @@ impl Queue {
     /// at most a year. [`Inspector::finished`](super::Inspector::finished), the command line and the dashboard show it.
     ///
     /// Set it on all the queue's runners; clients learn it from them. The guide has
-    /// [the cost](crate::guide::dashboard#finished-tasks).
+    /// [the cost](crate::guide::inspecting#finished-tasks).
     ///
     /// Defaults to keeping none.
     #[must_use]

@@ -89,7 +89,7 @@ impl Inspector {
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
     ///
     /// Some lookups have to scan the queue, and an oversized delayed task that was postponed can be missed; see
-    /// [Inspecting tasks](crate::guide::dashboard#what-a-lookup-costs).
+    /// [Inspecting tasks](crate::guide::inspecting#what-a-lookup-costs).
     ///
     /// # Errors
     ///
