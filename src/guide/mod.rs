@@ -130,7 +130,7 @@ pub mod glossary {}
 /// Part of [`election`](crate::guide::election#following-the-leader).
 pub mod following {}
 
-/// Part of [`crontab`](crate::guide::crontab#scheduled-commands-and-history).
+/// Part of [`command_line`](crate::guide::command_line#scheduled-commands).
 pub mod scheduled_commands {}
 
 /// Part of [`tasks`](crate::guide::tasks#a-complete-application).
