@@ -32,7 +32,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 /// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most five
 /// requests times out after 2 s.
 ///
-/// [The guide](crate::guide::command_line#history) has an example.
+/// [The guide](crate::guide::command_line#history) explains the outcomes and reasons.
 ///
 /// # Errors
 ///
