@@ -6,6 +6,7 @@ mod support;
 mod chaos;
 mod cron;
 mod dispatch;
+mod every;
 mod failover;
 mod fenced_writes;
 mod growth;
