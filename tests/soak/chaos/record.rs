@@ -42,6 +42,12 @@ pub(super) enum Event {
         token: u64,
         deadline: u64,
     },
+    /// A run of `every`, which began at `since`, is about to return `Ok`.
+    Completed {
+        job: String,
+        token: u64,
+        since: u64,
+    },
     Notified {
         job: String,
         listener: Listener,

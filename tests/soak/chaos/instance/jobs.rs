@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use taskrunner::election::{self, Demotion, Elector, Leadership, RenewErrorPolicy, Shards, Strict};
 
+use super::periodic::{PERIOD, PeriodicJob};
 use super::work::Run;
 use super::{Instance, digest, lease_key};
 use crate::chaos::record::{Event, Listener, Notice};
@@ -17,13 +18,15 @@ pub(super) const WAIT: Duration = Duration::from_millis(700);
 pub(in crate::chaos) const HEARTBEAT: Duration = Duration::from_millis(1500);
 
 /// Short leases give many terms, and long ones outlast a failover.
-pub(in crate::chaos) static JOBS: [Job; 9] = [
+pub(in crate::chaos) static JOBS: [Job; 11] = [
     Job { group: "callbacks", style: Style::Callbacks, ttl: Duration::from_millis(600), is_strict: false },
     Job { group: "defaults", style: Style::Defaults, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "work", style: Style::Work, ttl: Duration::from_secs(5), is_strict: false },
     Job { group: "shards", style: Style::Shards, ttl: Duration::from_secs(4), is_strict: false },
     Job { group: "service", style: Style::Service, ttl: Duration::from_secs(2), is_strict: false },
     Job { group: "consumers", style: Style::ShardService, ttl: Duration::from_secs(2), is_strict: false },
+    Job { group: "spawned", style: Style::Spawn, ttl: Duration::from_secs(2), is_strict: false },
+    Job { group: "periodic", style: Style::Every, ttl: Duration::from_secs(1), is_strict: false },
     Job { group: "strict-callbacks", style: Style::Callbacks, ttl: Duration::from_secs(3), is_strict: true },
     Job { group: "strict-work", style: Style::Work, ttl: Duration::from_secs(1), is_strict: true },
     Job { group: "strict-shards", style: Style::Shards, ttl: Duration::from_secs(3), is_strict: true },
@@ -47,6 +50,9 @@ enum Style {
     /// `service` starts and joins a thread.
     Service,
     ShardService,
+    /// `on_promote` calls `Leadership::spawn`.
+    Spawn,
+    Every,
 }
 
 pub(super) enum Candidate {
@@ -81,6 +87,11 @@ macro_rules! configure {
 }
 
 impl Job {
+    /// The one job that uses `every`.
+    pub(in crate::chaos) fn periodic() -> &'static Self {
+        JOBS.iter().find(|job| job.is_periodic()).expect("one job is periodic")
+    }
+
     /// A name for each of its leases.
     pub(in crate::chaos) fn names(&self) -> Vec<String> {
         match self.is_sharded() {
@@ -116,6 +127,10 @@ impl Job {
         matches!(self.style, Style::Service | Style::ShardService)
     }
 
+    pub(in crate::chaos) fn is_periodic(&self) -> bool {
+        self.style == Style::Every
+    }
+
     pub(in crate::chaos) fn wait(&self) -> Duration {
         if self.has_defaults() { 6 * SECOND } else { WAIT }
     }
@@ -125,7 +140,7 @@ impl Job {
         match self.style {
             Style::Defaults => self.ttl / 20,
             Style::Service | Style::ShardService => 2 * self.clean_up(),
-            Style::Callbacks | Style::Work | Style::Shards => self.ttl,
+            Style::Callbacks | Style::Work | Style::Shards | Style::Spawn | Style::Every => self.ttl,
         }
     }
 
@@ -184,6 +199,23 @@ impl Job {
                     });
                 })
                 .on_demote(|demotion| record_end(instance, group, &demotion)),
+            Style::Spawn => configure!(Elector::builder(store, group), self, instance.settings)
+                .on_promote(move |leadership| {
+                    record_start(instance, group, &leadership);
+                    leadership.spawn(move |leadership| {
+                        let run = run(group, leadership);
+                        run.start()?;
+                        run.work()
+                    });
+                })
+                .on_demote(|demotion| record_end(instance, group, &demotion)),
+            Style::Every => {
+                let job = PeriodicJob::new(instance, self);
+                configure!(Elector::builder(store, group), self, instance.settings)
+                    .every(PERIOD, move |leadership| job.run(&leadership))
+                    .on_promote(|leadership| record_start(instance, group, &leadership))
+                    .on_demote(|demotion| record_end(instance, group, &demotion))
+            }
             Style::Defaults => {
                 let (started, services) = mpsc::channel();
                 Elector::builder(store, group)

@@ -3,6 +3,7 @@
 //! It takes orders from its standard input, and stops gracefully when that ends.
 
 mod jobs;
+mod periodic;
 mod tasks;
 mod work;
 
@@ -19,6 +20,7 @@ use sha1::{Digest, Sha1};
 use taskrunner::election::RedisStore;
 
 pub(super) use self::jobs::{HEARTBEAT, JOBS, Job};
+pub(super) use self::periodic::{PERIOD, RUN};
 pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES};
 pub(super) use self::work::SLOWEST_START;
 use super::SECOND;

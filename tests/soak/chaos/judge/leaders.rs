@@ -28,6 +28,8 @@ pub(super) struct Term {
     /// When its job had cleaned up. A killed job never does.
     cleaned_up: Option<u64>,
     pub(super) has_failed: bool,
+    /// Whether it ended because its lease could not be renewed.
+    has_lapsed: bool,
     /// Whether it began in this round.
     is_new: bool,
 }
@@ -57,12 +59,14 @@ impl Terms {
                         deadline: *deadline,
                         cleaned_up: None,
                         has_failed: false,
+                        has_lapsed: false,
                         is_new: true,
                     });
                 }
                 (Event::Demoted { ended, reason, .. }, Some(term)) => {
                     (term.ended, term.has_failed) =
                         (Some(*ended), reason == "WorkFailed" || reason == "Silent");
+                    term.has_lapsed = reason == "Expired" || reason == "RenewError";
                 }
                 (Event::CleanedUp { deadline, .. }, Some(term)) => {
                     term.cleaned_up = Some(*at);
@@ -88,6 +92,11 @@ impl Term {
     /// The end comes from another clock, so it may be a millisecond off.
     pub(super) fn span(&self) -> Span {
         Span { to: self.valid.to.max(self.ended.map_or(0, |ended| ended - us(MS))), ..self.valid }
+    }
+
+    /// Whether its lease had ended by this time, or its next renewal failed. A starved machine can cause that without a fault.
+    pub(super) fn lost_lease_around(&self, at: u64, job: &Job) -> bool {
+        self.deadline <= at || self.has_lapsed && self.span().to <= at + us(job.ttl)
     }
 
     /// Until when no other job may start while this one is still cleaning up.

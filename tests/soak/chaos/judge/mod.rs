@@ -4,6 +4,7 @@ mod exceptions;
 mod leaders;
 mod losses;
 mod order;
+mod periods;
 mod progress;
 mod queue;
 
@@ -14,6 +15,7 @@ use self::exceptions::Exception;
 use self::leaders::Terms;
 use self::losses::Losses;
 use self::order::Notices;
+use self::periods::Successes;
 use super::record::{Event, Line};
 use super::schedule::Act;
 use super::servers::Topology;
@@ -21,6 +23,7 @@ use super::servers::Topology;
 pub(super) struct Judge {
     losses: Losses,
     terms: Terms,
+    successes: Successes,
     notices: Notices,
     pub(super) figures: Figures,
 }
@@ -50,6 +53,7 @@ pub(super) struct Figures {
     new_primaries: usize,
     terms: usize,
     clean_ups: usize,
+    periodic_runs: usize,
     accepted_writes: usize,
     refused_writes: usize,
     tasks: usize,
@@ -67,6 +71,7 @@ impl Judge {
         Self {
             losses: Losses::new(topology),
             terms: Terms::default(),
+            successes: Successes::default(),
             notices: Notices::default(),
             figures: Figures::default(),
         }
@@ -77,6 +82,7 @@ impl Judge {
         let Figures {
             new_primaries,
             clean_ups,
+            periodic_runs,
             accepted_writes,
             refused_writes,
             durable_tasks,
@@ -84,19 +90,21 @@ impl Judge {
             batches,
             ..
         } = self.figures;
-        ![clean_ups, accepted_writes, refused_writes, durable_tasks, results, batches].contains(&0)
+        ![clean_ups, periodic_runs, accepted_writes, refused_writes, durable_tasks, results, batches]
+            .contains(&0)
             && (new_primaries > 0 || self.losses.topology == Topology::Single)
     }
 
     /// Returns everything that is wrong with the next round. Its lines are sorted by time.
     pub(super) fn round(&mut self, lines: &[Line]) -> Vec<String> {
-        let (Self { losses, terms, notices, figures }, mut verdict) = (self, Verdict::default());
+        let (Self { losses, terms, successes, notices, figures }, mut verdict) = (self, Verdict::default());
         losses.read(lines);
         terms.read(lines);
         leaders::judge(terms, losses, &mut verdict);
+        successes.judge(lines, terms, losses, &mut verdict);
         notices.judge(lines, &mut verdict);
         queue::judge(lines, losses, &mut verdict);
-        progress::judge(lines, terms, losses, figures, &mut verdict);
+        progress::judge(lines, terms, successes, losses, figures, &mut verdict);
         for Line { at, by, event } in lines {
             match event {
                 Event::Error { kind, message } if ["Permanent", "System", "Crashed"].contains(&&**kind) => {
@@ -109,6 +117,7 @@ impl Judge {
                 Event::Wrote { .. } => figures.accepted_writes += 1,
                 Event::FencedOff => figures.refused_writes += 1,
                 Event::CleanedUp { .. } => figures.clean_ups += 1,
+                Event::Completed { .. } => figures.periodic_runs += 1,
                 Event::Fault { act, .. } => *figures.faults.entry(*act).or_default() += 1,
                 Event::Healed { since } => figures.time_with_faults += at - since,
                 Event::Result { .. } => figures.results += 1,
@@ -135,6 +144,7 @@ impl fmt::Display for Figures {
         writeln!(f, "promotions and restarts of a primary: {}", self.new_primaries)?;
         writeln!(f, "terms: {}", self.terms)?;
         writeln!(f, "clean-ups: {}", self.clean_ups)?;
+        writeln!(f, "successful runs of every: {}", self.periodic_runs)?;
         writeln!(f, "fenced writes: {} accepted, {} refused", self.accepted_writes, self.refused_writes)?;
         writeln!(f, "tasks and batches: {}", self.tasks)?;
         writeln!(f, "of them durable: {}", self.durable_tasks)?;

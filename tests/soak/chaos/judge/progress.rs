@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::leaders::{Term, Terms};
 use super::losses::Losses;
+use super::periods::Successes;
 use super::{Figures, Verdict, exceptions};
-use crate::chaos::instance::{HEARTBEAT, JOBS, Job, SLOWEST_START};
+use crate::chaos::instance::{HEARTBEAT, JOBS, Job, PERIOD, RUN, SLOWEST_START};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::recovery::STUCK_AFTER;
 use crate::chaos::{MS, SECOND};
@@ -17,7 +18,24 @@ const DRAIN: Duration = Duration::from_secs(45);
 /// Guarantee 8: a hung job's lease expires, strict mode may park it, and a healthy candidate takes over.
 fn takeover(job: &Job) -> Duration {
     let parked = if job.is_strict { job.longest_ttl(1) } else { Duration::ZERO };
-    (HEARTBEAT + job.ttl) + parked + (job.ttl + job.wait() + 550 * MS) + start_and_stop(job)
+    (HEARTBEAT + job.ttl) + parked + (job.ttl + job.wait() + 550 * MS) + start_and_stop(job) + rest(job)
+}
+
+/// A job of `every` can hang only once its next run is due.
+fn rest(job: &Job) -> Duration {
+    if job.is_periodic() { PERIOD - RUN } else { Duration::ZERO }
+}
+
+/// When the job has worked, in order. A term without any work is an empty span.
+fn work(job: &Job, terms: &[Term], successes: &Successes) -> Vec<Span> {
+    let mut spans = Vec::from_iter(terms.iter().map(|term| term.valid));
+    if job.is_periodic() {
+        // It also leads between its runs, so only their successes count.
+        spans.retain(|span| span.length() == 0);
+        spans.extend(successes.spans());
+        spans.sort_by_key(|span| span.from);
+    }
+    spans
 }
 
 /// What a service adds to each handover. The other jobs start and clean up within the bound.
@@ -28,6 +46,7 @@ fn start_and_stop(job: &Job) -> Duration {
 pub(super) fn judge(
     lines: &[Line],
     terms: &Terms,
+    successes: &Successes,
     losses: &Losses,
     figures: &mut Figures,
     verdict: &mut Verdict,
@@ -45,7 +64,7 @@ pub(super) fn judge(
     };
     for (job, name) in JOBS.iter().flat_map(|job| job.names().into_iter().map(move |name| (job, name))) {
         let (mut worked, mut broken_terms) = (0, 0);
-        let spans = terms.of(&name).iter().map(|term| term.valid);
+        let spans = work(job, terms.of(&name), successes).into_iter();
         for span in spans.chain([Span { from: end, to: u64::MAX }]) {
             if span.length() == 0 {
                 broken_terms += u32::from(span.from > calm);
@@ -73,6 +92,8 @@ pub(super) fn judge(
         if let Event::Problem { kind, group, text, since } = &line.event {
             let job =
                 JOBS.iter().find(|job| kind.starts_with("Failing") && group.as_deref() == Some(job.group));
+            // Any success of `every` ends its streak of failures.
+            let job = job.filter(|job| !job.is_periodic());
             let names = job.into_iter().flat_map(Job::names).filter(|name| text.contains(name));
             let holds =
                 names.map(|name| is_unproven(terms, &name, *since)).reduce(|a, b| a && b) == Some(true);
@@ -127,7 +148,7 @@ fn a_report_of_failures_holds_until_a_term_is_twice_as_long_as_redis_has_seen_th
         let (mut terms, mut verdict) = (Terms::default(), Verdict::default());
         terms.read(&lines);
         let losses = Losses::new(crate::chaos::Topology::Single);
-        judge(&lines, &terms, &losses, &mut Figures::default(), &mut verdict);
+        judge(&lines, &terms, &Successes::default(), &losses, &mut Figures::default(), &mut verdict);
         verdict.wrong
     };
     assert_eq!(verdict_after(24), [""; 0]);
