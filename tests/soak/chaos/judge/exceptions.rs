@@ -1,4 +1,4 @@
-//! The only exceptions that the judge grants. Each quotes the guide, or the docs of a method.
+//! The only exceptions that the judge grants. Each quotes the guide.
 
 use std::fmt;
 
@@ -43,7 +43,7 @@ exceptions! {
     BETWEEN_QUEUES = "failover.md": "a final task can then be early or never run";
     DUE_TASK = "failover.md": "is lost if the receiver crashes before replicating it";
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
-    UNSTORED_RESULT = "election.md": "if the result has not reached Redis";
-    LOST_RESULT = "../jobs/every.rs": "or the store loses data";
+    UNSTORED_RESULT = "election.md": "if its result has not reached Redis";
+    LOST_RESULT = "election.md": "or if Redis loses that result";
     RECENT_FAILURES = "problems.md": "a term that lasts a minute†, and twice as long as the failed one";
 }
