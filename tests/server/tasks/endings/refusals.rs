@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, iter, thread};
 
-use taskrunner::runner::{Client, Error, Task};
+use taskrunner::election::RedisStore;
+use taskrunner::runner::{Client, Error, Monitor, Task, TaskState};
 
 use super::{
     ALL, BATCH, BY_NAME, COALESCING, HOUR, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases,
@@ -18,7 +19,7 @@ use super::{
 };
 use crate::connections::logins::set_user;
 use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{CAP, Server, rounds};
+use crate::support::{CAP, Server, rounds, wait_until};
 
 const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
     xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
@@ -112,6 +113,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     cases.retain(|case| !case.features.is_empty());
     run_all(&server, "redis", address.port(), cases);
     replace_without_workers(&format!("redis://{address}")).expect("the server answers");
+    retire_after_a_death(&server, &format!("redis://{address}")).expect("the server answers");
 
     let (tried, faults) = {
         let trials = &mut *trials.lock().expect("no panic with it");
@@ -135,6 +137,25 @@ fn replace_without_workers(url: &str) -> Result<(), Error> {
         let mut batch = client.batch(Task::<()>::new("last"), &())?;
         batch.add(&task, &3).and_then(|_| batch.seal())?;
     }
+    Ok(())
+}
+
+/// Purges and forgets a group whose dead instance holds a unique task.
+fn retire_after_a_death(server: &Server, url: &str) -> Result<(), Error> {
+    let client = Client::builder(url, "retired").call_limit(CAP).connect()?;
+    let id = Task::<u32>::new("export").unique(HOUR).dispatch(&client, &1)?;
+    let (stream, dead) = ("retired:queue", "retired_dead_1");
+    server.command(&["XGROUP", "CREATE", stream, "retired", "0"]);
+    server.command(&["XREADGROUP", "GROUP", "retired", dead, "STREAMS", stream, ">"]);
+    server.command(&["XCLAIM", stream, "retired", dead, "0", &id, "IDLE", "60000", "JUSTID"]);
+
+    client.inspector().purge("queue", TaskState::QUEUED, drop)?;
+    let monitor = Monitor::new(RedisStore::open(url).expect("a good URL"));
+    // The trials can outlast the monitor's call limit, so its result says nothing.
+    wait_until(|| {
+        monitor.forget("retired").ok();
+        server.command(&["XLEN", stream]).int() == 0
+    });
     Ok(())
 }
 
