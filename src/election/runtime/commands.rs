@@ -107,7 +107,7 @@ impl Commands {
         let (terms, looks, failures, reports) = (self.clone(), self.clone(), self.clone(), self.clone());
         let look = Box::new(move |done| looks.send(Command::Look { done }));
         let fail = Box::new(move |token, error, if_ended| {
-            failures.send_surely(Command::Fail { token, error, if_ended })
+            failures.send_surely(Command::Fail { token, error, if_ended });
         });
         let report = Box::new(move |error| reports.send(Command::Report(error)));
         let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
