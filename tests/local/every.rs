@@ -102,7 +102,10 @@ fn a_run_that_fails_is_repeated_by_another_instance() {
     let faults: [fn(Leadership) -> WorkResult; 4] = [
         |_| Err("as planned".into()),
         |_| panic!("as planned"),
-        |leadership| Ok(leadership.fail("as planned")),
+        |leadership| {
+            leadership.fail("as planned");
+            Ok(())
+        },
         |leadership| {
             leadership.spawn(|_| Err("as planned".into()));
             Ok(())
@@ -122,9 +125,15 @@ fn a_run_that_fails_is_repeated_by_another_instance() {
 #[test]
 fn a_run_that_a_stop_interrupts_is_repeated() {
     let jobs: [fn(Leadership) -> WorkResult; 3] = [
-        |leadership| Ok(leadership.spawn(|it| Ok(it.sleep(LONG)?))),
+        |leadership| {
+            leadership.spawn(|it| Ok(it.sleep(LONG)?));
+            Ok(())
+        },
         |leadership| Ok(leadership.sleep(LONG)?),
-        |leadership| Ok(leadership.fail(leadership.sleep(LONG).expect_err("the term ends"))),
+        |leadership| {
+            leadership.fail(leadership.sleep(LONG).expect_err("the term ends"));
+            Ok(())
+        },
     ];
     side_by_side(jobs, |job| {
         let store = MemoryStore::new();
@@ -190,7 +199,12 @@ fn a_changed_period_counts_the_last_success_and_so_does_a_change_from_once_per()
 fn a_heartbeat_watches_the_runs_and_not_the_time_between_them() {
     const HEARTBEAT: Duration = Duration::from_secs(2);
     side_by_side([false, true], |hangs| {
-        let job = move |leadership: Leadership| Ok(while hangs && leadership.lost().recv().is_ok() {});
+        let job = move |leadership: Leadership| {
+            if hangs {
+                leadership.lost().recv().ok();
+            }
+            Ok(())
+        };
         let (elector, runs) = start(builder(&MemoryStore::new()).heartbeat(HEARTBEAT), DECADE, job);
         let leadership = runs.recv_timeout(CAP).expect("a run");
         if hangs {

@@ -63,7 +63,7 @@ fn a_thread_that_the_system_refuses_hands_over() {
         let (unblock, blocked) = unbounded::<()>();
         for _ in 0..1000 {
             let blocked = blocked.clone();
-            leadership.spawn(move |_| Ok(blocked.recv().unwrap_or_default()));
+            leadership.spawn(move |_| blocked.recv().or(Ok(())));
         }
         setrlimit(Resource::As, limit).expect("and raised again");
         drop(unblock);

@@ -168,7 +168,7 @@ fn a_stop_counts_the_jobs_that_outlive_the_grace_period() {
         let leadership = instance.promoted();
         let (unblock, blocked) = unbounded::<()>();
         for blocked in [blocked.clone(), blocked] {
-            leadership.spawn(move |_| Ok(blocked.recv_timeout(2 * CAP).unwrap_or_default()));
+            leadership.spawn(move |_| Ok(blocked.recv_timeout(2 * CAP)?));
         }
         let error = instance.handle.stop().expect_err("the jobs still run");
         assert!(

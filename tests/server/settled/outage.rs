@@ -34,7 +34,7 @@ fn during_an_outage(start: Start, meanwhile: impl FnOnce(&Proxy)) {
     let proxy = Proxy::to(&server);
     let leads = start(&proxy.url());
     wait_until(&leads);
-    wait_until(|| server.command(&["PUBSUB", "CHANNELS"]).list().first().is_some());
+    wait_until(|| !server.command(&["PUBSUB", "CHANNELS"]).list().is_empty());
 
     // The proxy accepts each connection, and drops it.
     proxy.retarget(dead.address());
