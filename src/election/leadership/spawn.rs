@@ -17,8 +17,8 @@ impl Leadership {
     ///   The release waits for it as for a [guard](Self::hold_release), up to the
     ///   [`grace_period`](crate::election::Builder::grace_period).
     /// - If it returns an error or panics, the term [fails](Self::fail), and another instance takes over. So it does if the
-    ///   system refuses the thread. An error after the end of the term is still reported.
-    ///   A job that serves one client must therefore handle that client's errors itself.
+    ///   system refuses the thread. A job that serves one client must therefore handle that client's errors itself.
+    /// - An error after the end of the term is still reported.
     /// - If it returns `Ok(())`, the instance goes on leading.
     /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), until the last has returned.
     ///
