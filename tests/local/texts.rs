@@ -82,10 +82,10 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
 
 #[test]
 fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
-    let (modules, readme) = (read(&in_repository("src/guide/mod.rs")), read(&in_repository("README.md")));
+    let (modules, readme) = (read(&in_repository("src/guide.rs")), read(&in_repository("README.md")));
     for page in guide_pages() {
         let file = page.file_name().expect("a file").display();
-        assert!(modules.contains(&format!("include_str!(\"{file}\")")), "{file} is not in src/guide/mod.rs");
+        assert!(modules.contains(&format!("include_str!(\"guide/{file}\")")), "{file} is not in src/guide.rs");
         assert!(links(&readme).contains(&&*format!("src/guide/{file}")), "the README has no link to {file}");
     }
 }

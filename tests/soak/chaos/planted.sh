@@ -40,7 +40,7 @@ plant() {
 
 plant lease-without-replicas sentinel 'two leaders: strict-' src/election/model/strictness.rs \
     'self.replicas.div_ceil(2)' '0'
-plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection/mod.rs \
+plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection.rs \
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'

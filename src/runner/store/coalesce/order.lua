@@ -1,4 +1,4 @@
--- The order in which coalescing tasks were dispatched, and which of two survives. mod.rs has the design.
+-- The order in which coalescing tasks were dispatched, and which of two survives. ../coalesce.rs has the design.
 --#include "../includes/append.lua"
 --#include "../includes/ids.lua"
 

@@ -1,4 +1,4 @@
--- How a task replaces the one that waits with the same key. mod.rs has the design.
+-- How a task replaces the one that waits with the same key. ../coalesce.rs has the design.
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/sets.lua"

@@ -1,4 +1,4 @@
--- Keeps finished tasks. mod.rs has the format.
+-- Keeps finished tasks. ../finished.rs has the format.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"

@@ -1,4 +1,4 @@
--- The records of a queue's limits, as mod.rs describes them. Each is read once, changed in memory, and written by `save`.
+-- The records of a queue's limits, as ../limits.rs describes them. Each is read once, changed in memory, and written by `save`.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 
@@ -39,7 +39,7 @@ end
 -- Reads a lane's record, if there is one. `first` and `last` are the ends of its line, and `latest` is the task that got its
 -- last permit. If that task is the lane's holder, `entry` is its entry's id.
 -- `spent` is the part of its burst that recent starts have used up. It shrinks at the limit's rate.
--- coalesce/mod.rs explains the other values. Older releases ignore those that they do not know.
+-- ../coalesce.rs explains the other values. Older releases ignore those that they do not know.
 local function decode_lane(stored, limit, now)
   local entry, first, latest, admitted, last, timer, spent, at, rest =
     string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)(.*)')

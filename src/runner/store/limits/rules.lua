@@ -125,7 +125,7 @@ local function open_limits(queue)
   -- A task that is first in the line of `turn` need not wait behind the others there.
   local function is_free(lane, turn) return room(lane) >= 1 and (lane == turn or not lane.first) end
 
-  -- Takes the permits of both keyed limits, or neither; see mod.rs. Returns whether the task has passed them.
+  -- Takes the permits of both keyed limits, or neither; see ../limits.rs. Returns whether the task has passed them.
   local function pass_pair(task, turn)
     local lanes = task.lanes
     local first, second = split_pair(lanes[1])

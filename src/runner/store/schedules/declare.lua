@@ -1,5 +1,5 @@
 -- Records what an instance declares, and makes the schedules match the declarations of the live instances. Among several
--- definitions of one name, that of the instance that started last wins. mod.rs and declarations.rs describe the fields.
+-- definitions of one name, that of the instance that started last wins. ../schedules.rs and declarations.rs describe the fields.
 --
 -- Release 4f39bc6 declares anonymously: it overwrites the definition when it starts, and sets `declared` every minute.
 -- It also ignores a schedule without that field, so its leader does not run a retired schedule, and its instances can

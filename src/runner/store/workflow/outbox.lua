@@ -5,7 +5,7 @@
 local function open_outbox(queue, records)
   local outbox = {}
 
-  -- Older releases ignore `extra`, which follows the body. mod.rs says what it means for each kind. The message's number is
+  -- Older releases ignore `extra`, which follows the body. ../workflow.rs says what it means for each kind. The message's number is
   -- at least `time`, if that is given.
   function outbox.add(kind, target, body, batch, lock, extra, time)
     if not outbox.last then

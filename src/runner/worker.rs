@@ -12,7 +12,7 @@
 //! that it cannot start soon, and those that a stop interrupts.
 //!
 //! A *lane* is one key under one rate or concurrency limit. A limited task needs a *permit* from each of its lanes to start,
-//! and a lane without a free permit holds the task back, outside the stream. `store/limits/mod.rs` has the rules.
+//! and a lane without a free permit holds the task back, outside the stream. `store/limits.rs` has the rules.
 
 mod admission;
 mod cap;

@@ -8,121 +8,121 @@
 //! | be on call | [Problems and alerts], [Dashboard] | [Redis], [Monitoring], [Failover], [Upgrading] |
 //! | look something up | [Glossary] | [Runner options], [Redis keys], [Performance], [Design] |
 //!
-#![doc = include_str!("links.md")]
+#![doc = include_str!("guide/links.md")]
 
 // Each page defines its links as file paths, which work in the repository. `links.md` defines the same names as module
 // paths, and takes precedence in rustdoc because it is included first.
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("command_line.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/command_line.md")]
 pub mod command_line {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("crontab.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/crontab.md")]
 pub mod crontab {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("dashboard.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/dashboard.md")]
 pub mod dashboard {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("design.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/design.md")]
 pub mod design {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("dispatching.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/dispatching.md")]
 pub mod dispatching {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("election.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/election.md")]
 pub mod election {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("failover.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/failover.md")]
 pub mod failover {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("fenced_writes.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/fenced_writes.md")]
 pub mod fenced_writes {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("guarantees.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/guarantees.md")]
 pub mod guarantees {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("inspecting.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/inspecting.md")]
 pub mod inspecting {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("keys.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/keys.md")]
 pub mod keys {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("lifecycle.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/lifecycle.md")]
 pub mod lifecycle {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("monitoring.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/monitoring.md")]
 pub mod monitoring {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("options.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/options.md")]
 pub mod options {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("performance.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/performance.md")]
 pub mod performance {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("periodic.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/periodic.md")]
 pub mod periodic {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("problems.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/problems.md")]
 pub mod problems {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("rate_limits.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/rate_limits.md")]
 pub mod rate_limits {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("redis.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/redis.md")]
 pub mod redis {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("shards.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/shards.md")]
 pub mod shards {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("tasks.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/tasks.md")]
 pub mod tasks {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("testing.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/testing.md")]
 pub mod testing {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("unique.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/unique.md")]
 pub mod unique {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("upgrading.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/upgrading.md")]
 pub mod upgrading {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("workers.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/workers.md")]
 pub mod workers {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("workflows.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/workflows.md")]
 pub mod workflows {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("strict.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/strict.md")]
 pub mod strict {}
 
-#[doc = include_str!("links.md")]
-#[doc = include_str!("glossary.md")]
+#[doc = include_str!("guide/links.md")]
+#[doc = include_str!("guide/glossary.md")]
 pub mod glossary {}
 
 // Released paths whose pages are sections of others.
