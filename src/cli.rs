@@ -1,49 +1,123 @@
-//! What only the command line needs from the library. None of it is a stable interface.
+//! The program `taskrunner`. Nothing here is part of the library's API.
+//!
+//! This folder may use all others. It alone prints, handles signals and starts processes.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `args` | the options and help of each subcommand |
+//! | `commands` | what each subcommand does, except the next two |
+//! | `cron` | runs scheduled jobs, as `jobs::planner` decides: a crontab's, and that of `run --cron` |
+//! | `dashboard` | the web pages |
+//! | `process` | starts, watches and stops the user's command |
+//! | `http` | the server behind `--http` and the dashboard |
+//! | `output` | printing, the log, and exit statuses |
 
-use std::time::Duration;
+#![allow(clippy::disallowed_macros, reason = "the program installs its own logger, which does not panic")]
 
-use crate::clock::Instant;
-use crate::election::{Builder, Elector, Error, Shards, ShardsBuilder};
-pub use crate::jobs::cli::*;
-use crate::log::WarningLimit;
+mod args;
+mod commands;
+mod cron;
+mod dashboard;
+mod hidden;
+mod http;
+mod output;
+mod process;
+mod search;
 
-/// Decides which repeated errors are printed, by the rule of the library's log.
-#[derive(Debug)]
-pub struct RepeatedErrors(WarningLimit<String>);
+use std::env;
+use std::ffi::OsString;
+use std::process::ExitCode;
 
-impl RepeatedErrors {
-    /// Counts an error. If it should be printed, returns how many of its kind were only counted before it.
-    pub fn count(&mut self, kind: &str) -> Option<u64> {
-        self.0.count(kind.to_owned(), Instant::now())
+use clap::{CommandFactory, FromArgMatches};
+
+use self::args::{Args, CliCommand, errors, warnings};
+use self::commands::{
+    campaign, check, completions, demo, forget, groups, history, job, problems, queue, resign, run, shards,
+    status,
+};
+use self::output::{CliError, Format, exit_with, flush_messages, start_log};
+use self::process::exit::USAGE;
+use self::process::{keeper, launch};
+
+/// Runs the subcommand that the process's arguments name.
+#[must_use]
+pub fn main() -> ExitCode {
+    let line: Vec<_> = env::args_os().collect();
+    let args = match start(&line) {
+        Ok(args) => args,
+        Err(error) => return show_clap_error(error, &line),
+    };
+    let result = match &args.command {
+        CliCommand::Demo(options) => demo::run(options),
+        CliCommand::Campaign(options) => campaign::run(options),
+        CliCommand::Run(options) => {
+            let status = run::run(options);
+            flush_messages();
+            return status;
+        }
+        CliCommand::Cron(options) => match cron::run(options) {
+            Ok(status) => {
+                flush_messages();
+                return status;
+            }
+            Err(error) => Err(error),
+        },
+        CliCommand::Job { command } => job::run(command),
+        CliCommand::Keeper(options) => return keeper::run(options),
+        CliCommand::Exec(options) => return launch::exec(options),
+        CliCommand::Status(options) => status::run(options),
+        CliCommand::History(options) => history::run(options),
+        CliCommand::Groups(options) => groups::run(options),
+        CliCommand::Shards(options) => shards::run(options),
+        CliCommand::Resign(options) => resign::run(options),
+        CliCommand::Forget(target) => forget::run(target),
+        CliCommand::Check(options) => check::run(options),
+        CliCommand::Problems(options) => problems::run(options),
+        CliCommand::Dashboard(options) => dashboard::run(options),
+        CliCommand::Completions(options) => completions::run(options),
+        CliCommand::Queue { command } => queue::run(command),
+    };
+    flush_messages();
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(CliError::Usage(message)) => exit_with(&message, 2),
+        Err(CliError::Runtime(message)) => exit_with(&message, 1),
+        Err(CliError::Status(status)) => ExitCode::from(status),
     }
 }
 
-impl Default for RepeatedErrors {
-    fn default() -> Self {
-        Self(WarningLimit::new(Duration::from_secs(60)))
+/// Parses the command line, starts the log, and warns about suspicious values.
+fn start(line: &[OsString]) -> Result<Args, clap::Error> {
+    let mut command = Args::command();
+    let matches = command.try_get_matches_from_mut(line)?;
+    let args = Args::from_arg_matches(&matches)?;
+    match &args.command {
+        CliCommand::Keeper(_) | CliCommand::Exec(_) => return Ok(args),
+        // The demo stages its failures and explains them itself.
+        CliCommand::Demo(_) => start_log("off"),
+        // The JSON lines already report each demotion. Counted warnings still show, in case nobody reads those lines.
+        CliCommand::Campaign(options)
+            if matches!(options.format, Format::Json) && env::var_os("RUST_LOG").is_none() =>
+        {
+            start_log("warn,taskrunner::election::runtime=off,taskrunner::election::runtime::warnings=warn");
+        }
+        _ => start_log("warn"),
     }
+    warnings::review(&command, &matches);
+    Ok(args)
 }
 
-/// Steps down, and records the term as failed.
-///
-/// # Errors
-///
-/// As [`Elector::step_down`].
-pub fn step_down_failed(elector: &Elector, failure: &str, pause: Duration) -> Result<(), Error> {
-    elector.step_down_after(Some(failure), pause)
-}
-
-/// Sets whether to hold a shard only while no other instance will.
-pub fn set_last_resort(shards: &Shards, shard: &str, is_last_resort: bool) {
-    shards.set_last_resort(shard, is_last_resort);
-}
-
-/// Says that keepers stop this elector's commands before its lease ends, so that no clean-up is logged as late.
-pub fn supervised_elector(builder: Builder) -> Builder {
-    builder.ignore_late_work()
-}
-
-/// Like [`supervised_elector`].
-pub fn supervised_shards(builder: ShardsBuilder) -> ShardsBuilder {
-    builder.ignore_late_work()
+/// Prints the help or the version if the user asked for it, else what is wrong with the arguments.
+fn show_clap_error(error: clap::Error, line: &[OsString]) -> ExitCode {
+    use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
+    if !matches!(error.kind(), DisplayHelp | DisplayHelpOnMissingArgumentOrSubcommand | DisplayVersion) {
+        // `run` leaves the small numbers to its command.
+        let status = if errors::is_run(line) { USAGE } else { 2 };
+        return exit_with(&errors::message(error, line), status);
+    }
+    match error.print() {
+        Ok(()) if error.use_stderr() => ExitCode::from(2),
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => exit_with(&format!("cannot write to standard output: {error}"), 1),
+    }
 }

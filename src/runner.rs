@@ -62,7 +62,7 @@ mod settings;
 mod shared;
 mod store;
 mod task_runner;
-mod text;
+pub(crate) mod text;
 mod threads;
 mod worker;
 

@@ -20,10 +20,14 @@ name=$(basename "$2" .rs)-$commit
 target=${CARGO_TARGET_DIR:-$PWD/target}
 source=$target/releases/$commit
 program=$2
-[ "$program" != taskrunner ] || program=$source/src/bin/taskrunner/main.rs
 
 mkdir -p "$source"
 git archive "$commit" | tar -x -C "$source"
+if [ "$program" = taskrunner ]; then
+    program=$source/src/bin/taskrunner.rs
+    # Up to 0.1.2, the binary has the whole command line.
+    [ -f "$program" ] || program=$source/src/bin/taskrunner/main.rs
+fi
 # Both builds share the target directory, the lock file and the profile, so that dependencies are compiled once.
 cp Cargo.lock "$source"
 export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}

@@ -19,7 +19,7 @@ trap 'rm -f "$output"' EXIT
 run() {
     local status=0 skip=(--skip simulation::)
     [ "$#" -gt 0 ] || skip+=(--skip tasks::endings::)
-    cargo test --no-fail-fast --lib --bins --test local --test server --test compat -- \
+    cargo test --no-fail-fast --lib --test local --test server --test compat -- \
         --include-ignored "${skip[@]}" "$@" || status=$?
     cargo test --doc -- "$@" || status=$?
     return "$status"

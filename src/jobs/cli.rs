@@ -6,16 +6,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub use super::crontab::{CrontabRecord, JobMismatch};
-pub use super::run_log::EndedRun;
+pub(crate) use super::crontab::CrontabRecord;
+pub(crate) use super::run_log::EndedRun;
 use super::run_log::{RunLog, new_run, next_due_updates};
 use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, Operation};
-pub use crate::records::crontab::{
+pub(crate) use crate::records::crontab::{
     CatalogEntry, CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState,
 };
 use crate::records::fields::*;
-pub use crate::records::job_state::JobState;
 use crate::records::store::RawRecord;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};

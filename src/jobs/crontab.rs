@@ -38,18 +38,17 @@ pub struct CrontabRecord {
 }
 
 /// How the jobs that the machines have differ from those of the newest file. A job counts under any of its names.
-#[doc(hidden)]
 #[derive(Debug)]
-pub struct JobMismatch<'a> {
+pub(crate) struct JobMismatch<'a> {
     /// In that file, but on no machine.
-    pub missing: Vec<&'a CatalogEntry>,
+    pub(crate) missing: Vec<&'a CatalogEntry>,
     /// On a machine, but removed from that file.
-    pub removed: Vec<&'a CatalogEntry>,
+    pub(crate) removed: Vec<&'a CatalogEntry>,
 }
 
 impl<'a> JobMismatch<'a> {
     #[must_use]
-    pub fn between(catalog: &'a [CatalogEntry], names: &BTreeSet<&str>) -> Self {
+    pub(crate) fn between(catalog: &'a [CatalogEntry], names: &BTreeSet<&str>) -> Self {
         let listed = Vec::from_iter(catalog.iter().filter(|entry| entry.removed_at.is_none()));
         let loaded = Vec::from_iter(catalog.iter().filter(|entry| names.contains(&*entry.line.name)));
         let without = |entries: &[&'a CatalogEntry], others: &[&CatalogEntry]| {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::LazyLock;
 
 use syn::visit::{self, Visit};
@@ -161,7 +161,7 @@ impl Modules {
 
     /// Reads a file, and those of the modules in it, which are in `directory`.
     fn read_file(&mut self, file: &Path, directory: &Path, module: &ModulePath) {
-        let source = fs::read_to_string(file).expect("a source file");
+        let source = fs::read_to_string(file).unwrap_or_else(|error| panic!("{file:?}: {error}"));
         let syntax = syn::parse_file(&source).expect("it compiles");
         let mut collector = Collector { module: module.clone(), imports: Vec::new(), names: BTreeSet::new() };
         collector.visit_file(&syntax);
@@ -176,11 +176,7 @@ impl Modules {
             {
                 let name = child.ident.to_string();
                 let directory = directory.join(&name);
-                // The command line includes one file of the library.
-                let shared = file.with_file_name("../../runner").join(&name).with_extension("rs");
-                let files: [PathBuf; 3] = [directory.with_extension("rs"), directory.join("mod.rs"), shared];
-                let file = files.iter().find(|file| file.exists()).expect("each module has a file");
-                self.read_file(file, &directory, &[&module[..], &[name]].concat());
+                self.read_file(&directory.with_extension("rs"), &directory, &[&module[..], &[name]].concat());
             }
         }
     }
@@ -271,28 +267,22 @@ fn reachable(from: &ModulePath, needs: &BTreeMap<&ModulePath, BTreeSet<ModulePat
 
 #[test]
 fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
-    let program = Modules::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin/taskrunner/main.rs"));
-    for (root, modules) in [("the library", Modules::of_library()), ("the program", &program)] {
-        assert!(modules.files.len() > 5, "{root} has more modules than {:?}", modules.files.keys());
-        let needs = modules.needs();
-        let layer = |module: &ModulePath| {
-            LAYERS
-                .iter()
-                .position(|name| module.first().is_some_and(|first| first == name))
-                .map_or(0, |at| at + 1)
-        };
-        for (module, needed) in &needs {
-            let above: Vec<_> = needed.iter().filter(|needed| layer(needed) > layer(module)).collect();
-            assert!(
-                module.is_empty() || above.is_empty(),
-                "{module:?} imports from a layer above: {above:?}"
-            );
-        }
-        let all: BTreeMap<_, _> = needs.keys().map(|module| (*module, reachable(module, &needs))).collect();
-        for (module, reached) in &all {
-            let circle: Vec<_> = reached.iter().filter(|other| all[other].contains(*module)).collect();
-            assert!(circle.len() <= 2, "these files of {root} import each other in a circle: {circle:?}");
-        }
+    let modules = Modules::of_library();
+    let needs = modules.needs();
+    let layer = |module: &ModulePath| {
+        LAYERS
+            .iter()
+            .position(|name| module.first().is_some_and(|first| first == name))
+            .map_or(0, |at| at + 1)
+    };
+    for (module, needed) in &needs {
+        let above: Vec<_> = needed.iter().filter(|needed| layer(needed) > layer(module)).collect();
+        assert!(module.is_empty() || above.is_empty(), "{module:?} imports from a layer above: {above:?}");
+    }
+    let all: BTreeMap<_, _> = needs.keys().map(|module| (*module, reachable(module, &needs))).collect();
+    for (module, reached) in &all {
+        let circle: Vec<_> = reached.iter().filter(|other| all[other].contains(*module)).collect();
+        assert!(circle.len() <= 2, "these files import each other in a circle: {circle:?}");
     }
 }
 

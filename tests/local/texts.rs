@@ -85,7 +85,10 @@ fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
     let (modules, readme) = (read(&in_repository("src/guide.rs")), read(&in_repository("README.md")));
     for page in guide_pages() {
         let file = page.file_name().expect("a file").display();
-        assert!(modules.contains(&format!("include_str!(\"guide/{file}\")")), "{file} is not in src/guide.rs");
+        assert!(
+            modules.contains(&format!("include_str!(\"guide/{file}\")")),
+            "{file} is not in src/guide.rs"
+        );
         assert!(links(&readme).contains(&&*format!("src/guide/{file}")), "the README has no link to {file}");
     }
 }

@@ -1,0 +1,93 @@
+//! The options of `taskrunner dashboard`.
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use super::RedisOptions;
+use super::values::listen_address;
+use crate::cli::output::{CliError, usage};
+
+pub(crate) const PASSWORD_VARIABLE: &str = "TASKRUNNER_DASHBOARD_PASSWORD";
+
+#[derive(clap::Args)]
+pub(crate) struct DashboardOptions {
+    /// Address to listen on; anything but loopback needs a password
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8080", value_parser = listen_address)]
+    pub(crate) listen: String,
+
+    /// Enable actions such as requeue, delete, cancel, pause and resign
+    #[arg(long)]
+    pub(crate) allow_changes: bool,
+
+    /// Keep payloads, headers, results and checkpoints out of every page and search
+    #[arg(long)]
+    pub(crate) hide_payloads: bool,
+
+    /// Require the password in this file
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+
+    /// Host name that browsers may use, besides localhost and IP addresses; repeatable
+    #[arg(long, value_name = "NAME", value_parser = host_name)]
+    pub(crate) allow_host: Vec<String>,
+
+    /// Serve under this path, for a proxy that does not strip it
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = path_prefix)]
+    pub(crate) path_prefix: String,
+
+    #[command(flatten)]
+    pub(crate) server: RedisOptions,
+}
+
+impl DashboardOptions {
+    pub(crate) fn password(&self) -> Result<Option<String>, CliError> {
+        let (source, text) = match (&self.password_file, env::var_os(PASSWORD_VARIABLE)) {
+            // The message omits the path, in case it is the password itself.
+            (Some(path), _) => (
+                "--password-file",
+                fs::read_to_string(path).map_err(|error| format!("cannot read the file: {error}")),
+            ),
+            (None, Some(value)) => {
+                (PASSWORD_VARIABLE, value.into_string().map_err(|_| "invalid UTF-8".to_owned()))
+            }
+            (None, None) => return Ok(None),
+        };
+        let text = text.map_err(|error| usage(format!("{source}: {error}")))?;
+        match text.trim_start_matches('\u{feff}').trim() {
+            "" => Err(usage(format!("{source}: the password is empty"))),
+            password if password.contains(char::is_control) => {
+                Err(usage(format!("{source}: the password must be a single line without control characters")))
+            }
+            password => Ok(Some(password.to_owned())),
+        }
+    }
+}
+
+fn is_plain(text: &str) -> bool {
+    text.contains(|it| it != '.') && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._~".contains(it))
+}
+
+fn host_name(text: &str) -> Result<String, &'static str> {
+    let name = is_plain(text).then(|| text.to_owned());
+    name.ok_or("expected one host name without a scheme, port or wildcard, such as ops.example.com")
+}
+
+/// Returns the path with a leading slash and no trailing one, so the root is empty.
+fn path_prefix(text: &str) -> Result<String, &'static str> {
+    let segments = text.split('/').filter(|it| !it.is_empty());
+    let path: Option<String> = segments.map(|it| is_plain(it).then(|| format!("/{it}"))).collect();
+    path.ok_or("expected a path of letters, digits and -._~, such as /ops/tasks")
+}
+
+pub(super) const NOTES: &str = "\
+The dashboard is read-only unless you pass --allow-changes. The password comes
+from --password-file, or else from TASKRUNNER_DASHBOARD_PASSWORD. It serves
+plain HTTP, so put a TLS proxy in front of it on an untrusted network.
+
+/metrics has the figures of all groups. Send the password as a bearer token.
+/livez answers without a password, and without calling Redis.
+
+Exit status:
+  0  stopped by SIGTERM or SIGINT
+  1  the server could not start, or the output could not be written
+  2  invalid option, URL, address or password";

@@ -1,0 +1,150 @@
+//! The options of `taskrunner queue dead`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use super::{ListOptions, QUEUE_NOTES, QueueOptions};
+use crate::cli::args::values::joins_numbers;
+use crate::cli::args::{duration, usage};
+use crate::cli::output::CliError;
+use crate::runner::DeadLetterFilter;
+
+#[derive(Subcommand)]
+pub(crate) enum DeadCommand {
+    /// List dead letters, newest first
+    #[command(after_long_help = QUEUE_NOTES)]
+    List(DeadListOptions),
+
+    /// Requeue dead letters, starting again from the first attempt
+    ///
+    /// A coalescing task is skipped if a newer one with its key has succeeded, which is no error. Select it by an id to
+    /// run its old payload anyway.
+    #[command(after_long_help = DEAD_NOTES)]
+    Requeue(DeadChangeOptions),
+
+    /// Delete dead letters
+    #[command(after_long_help = DEAD_NOTES)]
+    #[command(mut_arg("newer_than", |option| option.value_parser(unambiguous_age)))]
+    Delete(DeadChangeOptions),
+}
+
+const DEAD_NOTES: &str = "\
+If this command is interrupted, run it again to finish. By default, the leader
+keeps up to 100,000 dead letters for 30 days.
+
+Exit status:
+  0  success, even if no dead letter matched
+  1  an id was not found, another task holds a dead letter's unique lock, Redis
+     timed out or returned an error, or standard output was closed
+  2  invalid option or URL, or no selection was given";
+
+/// Which dead letters.
+#[derive(clap::Args)]
+pub(crate) struct DeadLetterOptions {
+    /// Dead letter ids, from the first column of `dead list`; these differ from task ids
+    #[arg(value_name = "ID", value_parser = dead_letter_id)]
+    pub(crate) ids: Vec<String>,
+
+    /// Select by task id, as returned by dispatch; can be repeated
+    #[arg(long = "task-id", value_name = "ID", conflicts_with = "ids")]
+    pub(crate) task_ids: Vec<String>,
+
+    /// Select only tasks with this name
+    #[arg(long, value_name = "NAME")]
+    pub(crate) task: Option<String>,
+
+    /// Select only dead letters newer than this, such as 2h
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    pub(crate) newer_than: Option<Duration>,
+
+    /// Select only dead letters older than this, such as 7d
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    pub(crate) older_than: Option<Duration>,
+}
+
+impl DeadLetterOptions {
+    /// The filter with these options. `None` if there are none.
+    pub(crate) fn filter(&self) -> Option<DeadLetterFilter> {
+        let Self { ids, task_ids, task, newer_than, older_than } = self;
+        if ids.is_empty()
+            && task_ids.is_empty()
+            && task.is_none()
+            && newer_than.is_none()
+            && older_than.is_none()
+        {
+            return None;
+        }
+        let mut filter = if ids.is_empty() { DeadLetterFilter::all() } else { DeadLetterFilter::ids(ids) };
+        filter = task_ids.iter().fold(filter, DeadLetterFilter::task_id);
+        if let Some(task) = task {
+            filter = filter.task(task);
+        }
+        if let Some(age) = newer_than {
+            filter = filter.newer_than(*age);
+        }
+        if let Some(age) = older_than {
+            filter = filter.older_than(*age);
+        }
+        Some(filter)
+    }
+}
+
+#[derive(clap::Args)]
+pub(crate) struct DeadListOptions {
+    #[command(flatten)]
+    pub(crate) which: DeadLetterOptions,
+
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct DeadChangeOptions {
+    #[command(flatten)]
+    pub(crate) which: DeadLetterOptions,
+
+    /// Select all dead letters
+    #[arg(long, conflicts_with_all = ["ids", "task_ids", "task", "newer_than", "older_than"])]
+    pub(crate) all: bool,
+
+    /// Count the selected dead letters by task, without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+
+    #[command(flatten)]
+    pub(crate) target: QueueOptions,
+}
+
+impl DeadChangeOptions {
+    pub(crate) fn filter(&self) -> Result<DeadLetterFilter, CliError> {
+        let filter = self.which.filter().or_else(|| self.all.then(DeadLetterFilter::all));
+        filter.ok_or_else(|| {
+            usage("say which dead letters: give their ids, --task-id, --task, --newer-than, --older-than, or --all")
+        })
+    }
+}
+
+/// Refuses the spellings that parse as a much longer time than people mean, where that would delete more.
+fn unambiguous_age(written: &str) -> Result<Duration, String> {
+    let age = duration(written)?;
+    let text = String::from_iter(written.split_whitespace());
+    if text.contains('M') {
+        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
+        return Err(format!("M is ambiguous; write {minutes} for minutes or {months} for months"));
+    }
+    if joins_numbers(written) {
+        return Err(format!("this would be read as {text}; give each number a unit"));
+    }
+    Ok(age)
+}
+
+/// Ids are Unix ms and a number, such as 1797530744294-0.
+fn dead_letter_id(text: &str) -> Result<String, String> {
+    let is_number =
+        |part: &str| part.parse::<u64>().is_ok() && part.bytes().all(|byte| byte.is_ascii_digit());
+    match text.split_once('-') {
+        Some((ms, number)) if is_number(ms) && is_number(number) => Ok(text.to_owned()),
+        _ => Err("an id is written like 1797530744294-0; `taskrunner queue dead list` shows them. For a task id, use --task-id".to_owned()),
+    }
+}

@@ -1,0 +1,54 @@
+//! Warns about values that are valid, but probably not what the user meant.
+
+use std::time::Duration;
+
+use clap::{ArgMatches, Command};
+
+use super::values::joins_numbers;
+use crate::cli::output::log_targets;
+use crate::cli::output::secrets::{self, MASK};
+
+/// Checks every value of the chosen subcommand, and hides misplaced secrets from all later output.
+pub(crate) fn review(command: &Command, matches: &ArgMatches) {
+    if let Some((name, matches)) = matches.subcommand() {
+        return review(command.find_subcommand(name).expect("it was just parsed"), matches);
+    }
+    // The URL is the right place for a password, and `--notify` and what follows `--` belong to the user's command.
+    for arg in command
+        .get_arguments()
+        .filter(|arg| !["redis", "notify"].contains(&arg.get_id().as_str()) && !arg.is_last_set())
+    {
+        let id = arg.get_id().as_str();
+        let option = arg.get_long().map_or_else(|| "an argument".to_owned(), |long| format!("--{long}"));
+        for value in matches.try_get_raw(id).ok().flatten().into_iter().flatten() {
+            let value = value.to_string_lossy();
+            if let Ok(Some(duration)) = matches.try_get_one(id) {
+                review_duration(&option, value.trim(), *duration);
+            } else if secrets::is_secret(&value) && !option.starts_with("--tls") {
+                // The TLS options are left out because reading the file fails with a better message.
+                secrets::hide(&value);
+                log::warn!(target: log_targets::ARGS_WARNINGS,
+                    "{option} seems to contain a password or key, so it is shown as {MASK}; \
+                     a Redis URL belongs in REDIS_URL or --redis"
+                );
+            }
+        }
+    }
+}
+
+fn review_duration(option: &str, text: &str, duration: Duration) {
+    // No other unit has an upper-case letter.
+    if text.contains('M') {
+        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
+        log::warn!(target: log_targets::ARGS_WARNINGS,
+            "{option} {text}: M means months; write {minutes} for minutes, or {months} if you mean months"
+        );
+    }
+    if joins_numbers(text) {
+        let joined = String::from_iter(text.split_whitespace());
+        log::warn!(target: log_targets::ARGS_WARNINGS, "{option} {text} is read as {joined}; give each number a unit");
+    }
+    if option == "--once-per" && duration.is_zero() {
+        log::warn!(target: log_targets::ARGS_WARNINGS, "--once-per is zero, so every machine may run the command; set it to the job's interval");
+    }
+}

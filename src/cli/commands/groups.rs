@@ -1,0 +1,42 @@
+//! `taskrunner groups`: the groups on a server.
+
+use crate::cli::args::GroupsOptions;
+use crate::cli::output::group_status::{status_json, table, until_due};
+use crate::cli::output::{CliError, Format, print_all, report};
+use crate::election::{GroupKind, GroupStatus, RunOutcome, groups};
+use crate::runner::text::{instance_name, span};
+
+pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
+    let found = groups(&options.server.store()?)?;
+    if found.is_empty() {
+        report("there are no groups on this server");
+        return Ok(());
+    }
+    let lines = match options.format {
+        Format::Json => found.iter().map(status_json).collect(),
+        Format::Text => table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
+    };
+    print_all(&lines)
+}
+
+fn row(status: &GroupStatus) -> [String; 5] {
+    let GroupStatus { lease, kind, now, .. } = status;
+    let last_run = match (&status.last_run, status.last_success) {
+        (Some(run), _) if run.outcome == RunOutcome::Running => {
+            Some(format!("running for {}", span(run.started_at, *now)))
+        }
+        (Some(run), _) => {
+            Some(format!("{} {} ago", run.outcome, span(run.ended_at.unwrap_or(run.started_at), *now)))
+        }
+        (None, Some(success)) => Some(format!("succeeded {} ago", span(success, *now))),
+        (None, None) => (*kind == Some(GroupKind::Job)).then(|| "never".to_owned()),
+    };
+    let cells = [
+        Some(status.name.as_ref().unwrap_or(&lease.key).clone()),
+        kind.map(|kind| kind.to_string()),
+        lease.leader.as_ref().map(|leader| instance_name(&leader.id).to_owned()),
+        last_run,
+        status.next_due.map(|due| until_due(due, status)),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}

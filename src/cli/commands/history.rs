@@ -1,0 +1,88 @@
+//! `taskrunner history`: a group's recent terms and runs.
+
+use std::cmp::Reverse;
+use std::time::SystemTime;
+
+use crate::cli::args::ReportOptions;
+use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
+use crate::cli::output::json::JsonObject;
+use crate::cli::output::time::unix_us;
+use crate::cli::output::{CliError, Format, one_line, print_all, report};
+use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
+use crate::runner::text::{instance_name, span};
+
+enum HistoryEntry {
+    Term(TermRecord),
+    Run(RunRecord),
+}
+
+pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
+    let found = history(&options.target.store()?, &options.target.group)?;
+    let runs = found.runs.into_iter().map(HistoryEntry::Run);
+    let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();
+    if entries.is_empty() {
+        report(if found.status.exists { "this group has no recorded terms or runs" } else { NO_SUCH_GROUP });
+        return Ok(());
+    }
+    // Tokens grow even if the clock is set back. The sort is stable, so a term's runs stay above it.
+    entries.sort_by_key(|entry| Reverse(entry.token()));
+    let lines = match options.format {
+        Format::Json => entries.iter().map(HistoryEntry::json).collect(),
+        Format::Text => {
+            let rows = entries.iter().map(|entry| entry.row(found.status.now));
+            let mut lines = table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows);
+            if let Some(run) = entries.iter().find_map(HistoryEntry::with_output) {
+                lines.extend([
+                    String::new(),
+                    format!("Output of the run that started at {}:", timestamp(run.started_at)),
+                ]);
+                lines.extend(run.plain_output().lines().map(|line| format!("  {}", one_line(line))));
+            }
+            lines
+        }
+    };
+    print_all(&lines)
+}
+
+impl HistoryEntry {
+    fn token(&self) -> u64 {
+        match self {
+            Self::Term(term) => term.token,
+            Self::Run(run) => run.token,
+        }
+    }
+
+    fn with_output(&self) -> Option<&RunRecord> {
+        if let Self::Run(run) = self { Some(run).filter(|run| !run.output.is_empty()) } else { None }
+    }
+
+    fn json(&self) -> String {
+        match self {
+            Self::Run(run) => run_json(run).end(),
+            Self::Term(term) => JsonObject::new("type", "term")
+                .field("instance", term.instance.as_str())
+                .field("token", term.token)
+                .field("started_us", unix_us(term.started_at))
+                .field("ended_us", term.ended_at.map(unix_us))
+                .field("reason", term.end.map(TermEnd::as_str))
+                .end(),
+        }
+    }
+
+    fn row(&self, now: SystemTime) -> [String; 5] {
+        let (kind, instance, start, end, result) = match self {
+            Self::Term(term) => {
+                let end = if term.end.is_none() { Some(now) } else { term.ended_at };
+                let result = term.end.map_or_else(|| "leading".to_owned(), |end| end.to_string());
+                ("term", &term.instance, term.started_at, end, result)
+            }
+            Self::Run(run) => {
+                let end = if run.outcome == RunOutcome::Running { Some(now) } else { run.ended_at };
+                let due = run.due.map(|due| format!(", due {}", timestamp(due))).unwrap_or_default();
+                ("run", &run.instance, run.started_at, end, outcome(run) + &due)
+            }
+        };
+        let duration = end.map_or_else(|| "-".to_owned(), |end| span(start, end));
+        [timestamp(start), kind.to_owned(), instance_name(instance).to_owned(), duration, result]
+    }
+}

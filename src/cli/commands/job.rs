@@ -1,0 +1,36 @@
+//! `taskrunner job`: an operator's requests to a scheduled command.
+
+use crate::cli::args::JobCommand;
+use crate::cli::output::{CliError, print, report};
+use crate::election::{JobControl, control_job, group_status};
+
+pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
+    let (target, control) = match command {
+        JobCommand::Run(target) => (target, JobControl::RunNow),
+        JobCommand::Pause(target) => (target, JobControl::Pause),
+        JobCommand::Resume(target) => (target, JobControl::Resume),
+        JobCommand::Abort(target) => (target, JobControl::Abort),
+    };
+    let store = target.store()?;
+    let has_changed = control_job(&store, &target.group, control)?;
+    if control == JobControl::RunNow
+        && group_status(&store, &target.group).is_ok_and(|it| it.lease.leader.is_none())
+    {
+        report("no machine has this job now, so it runs when one does");
+    }
+    print(outcome(control, has_changed).to_owned())
+}
+
+/// What became of a request.
+pub(crate) fn outcome(control: JobControl, has_changed: bool) -> &'static str {
+    match (control, has_changed) {
+        (JobControl::RunNow, true) => "asked for a run",
+        (JobControl::RunNow, false) => "a run has been asked for already",
+        (JobControl::Pause, true) => "paused the job; a run in progress goes on",
+        (JobControl::Pause, false) => "the job is paused already",
+        (JobControl::Resume, true) => "resumed the job",
+        (JobControl::Resume, false) => "the job is not paused",
+        (_, true) => "asked the run to stop",
+        (_, false) => "the job is not running",
+    }
+}

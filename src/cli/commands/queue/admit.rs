@@ -1,0 +1,26 @@
+//! `taskrunner queue admit`.
+
+use super::console::Console;
+use super::target::{Target, unfinished_error};
+use crate::cli::args::queue::AdmitOptions;
+use crate::cli::output::json::JsonObject;
+use crate::cli::output::{CliError, Format};
+use crate::runner::text::counted;
+
+pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    target.require()?;
+    console.begin("admitting tasks");
+    let admitted = target.inspector.admit_all(target.queue(), |count| console.advance(count));
+    let count = admitted.map_err(unfinished_error)?;
+    console.print([match options.target.format {
+        Format::Json => JsonObject::new("admitted", count).field("queue", target.queue()).end(),
+        Format::Text => format!("admitted {} to {}", counted(count, "task"), target.describe()),
+    }])?;
+    if let Ok(left @ 1..) = target.client.stats().map(|stats| stats.limited) {
+        let tasks = counted(left, "task");
+        console.note(&format!("still held back: {tasks}; roll back the producers, and run this again"));
+    }
+    target.note_other_queues(console, "hold tasks back", |stats| stats.limited > 0);
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! `taskrunner queue cancel`.
+
+use super::console::Console;
+use super::target::{Target, write_error};
+use crate::cli::args::queue::CancelOptions;
+use crate::cli::output::json::JsonObject;
+use crate::cli::output::{CliError, Format, one_line};
+use crate::runner::Cancellation;
+
+const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
+    the final task then runs if the batch is sealed";
+
+pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    let (queue, mut missing) = (target.queue(), Vec::new());
+    console.begin("cancelling tasks");
+    for (done, id) in (1..).zip(&options.ids) {
+        let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
+        let cancellation = if is_batch { Ok(Cancellation::Requested) } else { target.client.cancel(id) };
+        let (outcome, text) = match cancellation.map_err(write_error)? {
+            _ if is_batch => ("requested", BATCH_CANCELLED.to_owned()),
+            Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),
+            Cancellation::Requested => {
+                ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))
+            }
+            Cancellation::NotFound => {
+                missing.push(id.as_str());
+                match target.client.batch_info(id) {
+                    Ok(Some(_)) => ("not_found", "this batch has already finished".to_owned()),
+                    _ => ("not_found", format!("not found in queue {queue:?}")),
+                }
+            }
+        };
+        console.advance(done);
+        console.print([match options.target.format {
+            Format::Text => one_line(&format!("{id}  {text}")),
+            Format::Json => {
+                JsonObject::new("id", id.as_str()).field("outcome", outcome).field("queue", queue).end()
+            }
+        }])?;
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    target.note_if_missing(console);
+    target.note_other_queues(console, "have tasks", |stats| {
+        stats.length + stats.limited + stats.failing + stats.delayed > 0
+    });
+    Err(CliError::Runtime(format!(
+        "these tasks have ended, are dead letters, or were never in this queue: {}",
+        missing.join(", ")
+    )))
+}

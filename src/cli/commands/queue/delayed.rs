@@ -1,0 +1,45 @@
+//! `taskrunner queue delayed`.
+
+use super::console::Console;
+use super::target::{Target, read_error};
+use super::text::{or_empty_notice, time_text};
+use crate::cli::args::queue::ListOptions;
+use crate::cli::output::json::JsonObject;
+use crate::cli::output::time::unix_us;
+use crate::cli::output::{CliError, Format};
+use crate::runner::DelayedTaskInfo;
+
+pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {
+    let target = Target::open(&options.target)?;
+    console.begin("listing tasks");
+    let found = target.client.delayed(options.limit).map_err(read_error)?;
+    let lines =
+        found.iter().map(|entry| line(entry, target.queue(), options.target.format, console)).collect();
+    console
+        .print(or_empty_notice(lines, options, || format!("no delayed tasks in {}", target.describe())))?;
+    if found.is_empty() {
+        target.note_if_missing(console);
+    }
+    target.note_other_queues(console, "have delayed tasks", |stats| stats.delayed > 0);
+    Ok(())
+}
+
+fn line(entry: &DelayedTaskInfo, queue: &str, format: Format, console: &Console) -> String {
+    let DelayedTaskInfo { task, id, due, payload, entry, .. } = entry;
+    if format == Format::Json {
+        return JsonObject::new("due_us", due.map(unix_us))
+            .field("task", task.as_deref())
+            .field("id", id.as_deref())
+            .json("payload", payload.as_deref())
+            .field("entry", entry.as_str())
+            .field("queue", queue)
+            .end();
+    }
+    let due = time_text(*due, true);
+    match (task, id, payload) {
+        (Some(task), Some(id), Some(payload)) => {
+            console.with_payload(&format!("{due}  {task}  {id}  {queue}  "), payload)
+        }
+        _ => console.with_payload(&format!("{due}  unreadable: "), entry),
+    }
+}

@@ -1,0 +1,40 @@
+//! `taskrunner queue hand-over`.
+
+use super::console::Console;
+use super::target::{Target, read_error, unfinished_error};
+use crate::cli::args::queue::QueueOptions;
+use crate::cli::output::json::JsonObject;
+use crate::cli::output::{CliError, Format};
+use crate::runner::ProblemKind;
+use crate::runner::text::counted;
+
+pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
+    let target = Target::open(options)?;
+    let selection = target.select(console)?;
+    console.begin("handing tasks over");
+    // A follow-up can reach a queue that has had its turn, and be held back there.
+    let mut counts = vec![0; selection.queues.len()];
+    for _ in 0..selection.queues.len().min(2) {
+        for (queue, count) in selection.queues.iter().zip(&mut counts) {
+            *count += target.inspector.hand_over(queue).map_err(unfinished_error)?;
+        }
+    }
+    console.print(selection.queues.iter().zip(counts).map(|(queue, count)| match options.format {
+        Format::Json => JsonObject::new("moved", count).field("queue", queue).end(),
+        Format::Text => format!("handed over {} in queue {queue:?}", counted(count, "task")),
+    }))?;
+    let instances = target.inspector.instances().map_err(read_error)?;
+    let is_led_by_go = target.client.stats().map_err(read_error)?.leader.is_some_and(|it| it.token.is_none());
+    if instances.iter().any(|instance| !instance.queues.is_empty()) {
+        console.note("only due tasks were moved, because an instance of 9215a0f or later is alive");
+    } else if instances.is_empty() && !is_led_by_go {
+        console.note("only due tasks were moved, because no instance is running that could take the others");
+    }
+    for problem in target.inspector.snapshot().map_err(read_error)?.problems() {
+        if let Some(queue) = problem.queue.filter(|_| problem.kind == ProblemKind::Stranded) {
+            console
+                .note(&format!("some tasks of queue {queue:?} are left; run this again when they are due"));
+        }
+    }
+    selection.outcome
+}

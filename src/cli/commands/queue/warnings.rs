@@ -1,0 +1,54 @@
+//! Warnings about values that are valid, but select nothing or everything. They often come from an unset variable.
+
+use std::time::Duration;
+
+use crate::cli::args::queue::{DeadCommand, DeadLetterOptions, QueueCommand};
+use crate::cli::output::log_targets;
+
+pub(super) fn review(command: &QueueCommand) {
+    match command {
+        QueueCommand::Retry(options) => review_names("--task", &options.task),
+        QueueCommand::List(options) => {
+            review_names("--task", &options.task);
+            if options.search.as_ref().is_some_and(|text| text.trim().is_empty()) {
+                log::warn!(target: log_targets::QUEUE_WARNINGS, "--search is empty, so every task matches");
+            }
+        }
+        QueueCommand::Show(options) => review_names("the id", [&options.id]),
+        QueueCommand::Cancel(options) => review_names("the id", &options.ids),
+        QueueCommand::Dead { command } => review_selection(match command {
+            DeadCommand::List(options) => &options.which,
+            DeadCommand::Requeue(options) | DeadCommand::Delete(options) => &options.which,
+        }),
+        _ => {}
+    }
+}
+
+fn review_selection(which: &DeadLetterOptions) {
+    review_names("--task", &which.task);
+    review_names("--task-id", &which.task_ids);
+    match (which.newer_than, which.older_than) {
+        (Some(Duration::ZERO), _) => {
+            log::warn!(target: log_targets::QUEUE_WARNINGS, "--newer-than is zero, so no dead letter matches")
+        }
+        (_, Some(Duration::ZERO)) => {
+            log::warn!(target: log_targets::QUEUE_WARNINGS, "--older-than is zero, so dead letters of any age match")
+        }
+        (Some(newer), Some(older)) if newer <= older => {
+            log::warn!(target: log_targets::QUEUE_WARNINGS, "--newer-than is not longer than --older-than, so no dead letter matches");
+        }
+        _ => {}
+    }
+}
+
+fn review_names<'a>(option: &str, names: impl IntoIterator<Item = &'a String>) {
+    for name in names {
+        if name.is_empty() {
+            log::warn!(target: log_targets::QUEUE_WARNINGS, "{option} is empty; it is not treated as a wildcard");
+        } else if name.trim().trim_matches(['"', '\'']) != name {
+            log::warn!(target: log_targets::QUEUE_WARNINGS,
+                "{option} {name:?} starts or ends with whitespace or a quote, which is matched literally"
+            );
+        }
+    }
+}

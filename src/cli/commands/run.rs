@@ -1,0 +1,93 @@
+//! `taskrunner run`: a command that runs on the leader only.
+//!
+//! Each of the [modes] is a loop on the main thread that waits for a term and calls the [executor](crate::cli::process::executor).
+//! [`taskrunner cron`](crate::cli::cron) does the same for many jobs at once.
+
+mod candidate;
+mod modes;
+
+use std::process::ExitCode;
+
+use self::candidate::Candidate;
+use self::modes::once::{self, Period};
+use self::modes::{restart, scheduled};
+use crate::cli::args::RunOptions;
+use crate::cli::cron::planner::{Definition, Listing};
+use crate::cli::cron::scheduled_job::ScheduledJob;
+use crate::cli::cron::timetable::Timetable;
+use crate::cli::http::BoundAddress;
+use crate::cli::output::{io_error, report};
+use crate::cli::process::executor::Executor;
+use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::invocation::{Invocation, command_digest, is_program};
+use crate::cli::process::reaper::Reaper;
+use crate::cli::process::signals::Signals;
+use crate::election::RunLog;
+
+pub(crate) fn run(options: &RunOptions) -> ExitCode {
+    contend(options).map_or_else(EarlyExit::exit, Ending::exit)
+}
+
+/// Returns how the last run ended.
+fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
+    // Every option is checked before Redis is contacted.
+    let store = options.target.store()?;
+    let group = options.target.group.as_str();
+    let builder = options.builder(store.clone());
+    builder.validate()?;
+    let timetable = options.schedule.parse()?;
+    let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
+
+    let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
+    let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let invocation = invocation(options);
+    let log = RunLog::open(&store, group)?;
+    let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
+    let log_for_metrics = RunLog::open(&store, group)?;
+
+    let period =
+        options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;
+    let candidate = Candidate::start(builder, options, &signals)?;
+    let _http = address.map(|it| it.serve(candidate.elector(), Some(log_for_metrics))).transpose()?;
+
+    let result = match timetable {
+        Some(timetable) => {
+            let job = scheduled_job(options, timetable, executor.log.clone());
+            scheduled::run(&candidate, &executor, job, options.lease.wait)
+        }
+        None if options.restart => restart::run(&candidate, &executor, options),
+        None => once::run(&candidate, &executor, options, period.as_ref()),
+    };
+    candidate.stop();
+    result
+}
+
+fn scheduled_job(options: &RunOptions, timetable: Timetable, log: RunLog) -> ScheduledJob {
+    // The first run can be a day away.
+    if !is_program(&options.command[0], None) {
+        report("the command is not an executable file on this machine, so its runs will fail");
+    }
+
+    let digest =
+        if options.schedule.commands_differ { String::new() } else { command_digest(&options.command) };
+    let definition = Definition { timetable, digest, listing: Listing::default(), is_stopping: false };
+    ScheduledJob::new(definition, String::new(), options.lease.ttl, log)
+}
+
+fn invocation(options: &RunOptions) -> Invocation {
+    let invocation = Invocation {
+        command: options.command.clone(),
+        background: None,
+        detaches_last_command: false,
+        env: Vec::new(),
+        input: None,
+        output_prefix: options.capture.then(String::new),
+        timeout: options.timeout,
+        finish: options.finish.unwrap_or_default(),
+        finish_by: None,
+        grace: options.grace,
+        linger: options.linger,
+        ttl: options.lease.ttl,
+    };
+    invocation.with_env("TASKRUNNER_GROUP", &options.target.group)
+}

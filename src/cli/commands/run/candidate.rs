@@ -1,0 +1,155 @@
+//! This instance in the election: waiting for a term, explaining the wait, and giving up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded, select};
+
+use crate::cli::args::RunOptions;
+use crate::cli::output::{CliError, report};
+use crate::cli::process::clock::now;
+use crate::cli::process::exit::EarlyExit;
+use crate::cli::process::signals::{CHECK_INTERVAL, Signals};
+use crate::cli::process::supervisor::KEEPER_ALLOWANCE;
+use crate::cli::process::term::{Holder, Term, report_unless_logged};
+use crate::election::{Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status};
+
+/// Shorter waits are not reported.
+const QUIET_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Candidate<'a> {
+    /// The leader work sends each term here, and returns when the sender is dropped. Declared before the elector, whose
+    /// drop waits for that work.
+    terms: Receiver<(Leadership, Sender<()>)>,
+    elector: Arc<Elector>,
+    options: &'a RunOptions,
+    signals: &'a Signals,
+}
+
+impl<'a> Candidate<'a> {
+    pub(super) fn start(
+        builder: Builder,
+        options: &'a RunOptions,
+        signals: &'a Signals,
+    ) -> Result<Self, EarlyExit> {
+        let (sender, terms) = bounded(0);
+        let elector = crate::cli::hidden::supervised_elector(builder)
+            .grace_period(options.grace + 2 * KEEPER_ALLOWANCE)
+            .lead(move |leadership| {
+                let (work, done) = bounded(0);
+                if sender.send((leadership, work)).is_ok() {
+                    done.recv().ok();
+                }
+                Ok(())
+            })
+            .start()?;
+        Ok(Self { terms, elector: Arc::new(elector), options, signals })
+    }
+
+    pub(super) fn elector(&self) -> Arc<Elector> {
+        Arc::clone(&self.elector)
+    }
+
+    /// Waits until this instance leads. About once a second, it calls `meanwhile` unless Redis is failing.
+    pub(super) fn next_term(
+        &self,
+        mut meanwhile: impl FnMut() -> Result<(), EarlyExit>,
+    ) -> Result<Term<'_>, EarlyExit> {
+        let (events, since) = (self.elector.events(), now());
+        let limit = self.options.try_for.filter(|_| !self.options.tries_once());
+        let give_up_at = since.saturating_add(limit.unwrap_or(Duration::MAX));
+        let (mut explained, mut error) = (None, None);
+        let mut is_standby = false;
+        loop {
+            self.signals.check()?;
+            let status = self.elector.status();
+            is_standby |= self.options.schedule.is_set() && status.leader.is_some();
+            // An instance that has led never gives up. Nor does a schedule's standby, whose settings have worked too.
+            if status.counters.promotions == 0 && !is_standby {
+                // The status covers an error from before the subscription began.
+                self.check_attempt(&status, error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it)))?;
+                error = None;
+                if now() >= give_up_at {
+                    self.give_up()?;
+                }
+            }
+            if now() >= since + QUIET_WAIT
+                && let Some(explanation) = self.explain(&status)
+                && explained.as_ref() != Some(&explanation)
+            {
+                report(explained.insert(explanation));
+            }
+            let pause = give_up_at.checked_sub(now()).map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL));
+            select! {
+                recv(self.terms) -> term => {
+                    let (leadership, work) = term.map_err(|_| crashed())?;
+                    return Ok(Term { leadership, holder: Holder::Elector(&self.elector, work) });
+                }
+                recv(events) -> event => if let Event::Error(new) = event.map_err(|_| crashed())? {
+                    error = Some(new);
+                },
+                recv(self.signals.incoming) -> signal => { self.signals.note(signal); }
+                default(pause) => if status.failing_since.is_none() {
+                    meanwhile()?;
+                },
+            }
+        }
+    }
+
+    pub(super) fn stop(self) {
+        drop(self.terms);
+        if let Err(error) = self.elector.stop() {
+            report_unless_logged(&error);
+        }
+    }
+
+    /// Fails after a permanent error, and with `--try` after any unsuccessful attempt.
+    fn check_attempt(&self, status: &Status, error: Option<&Error>) -> Result<(), EarlyExit> {
+        // Without notifications everything works, only later.
+        if let Some(error) = error.filter(|error| error.operation() != Some(Operation::Subscribe))
+            && (self.options.tries_once() || error.kind() == ErrorKind::Permanent)
+        {
+            return Err(error.clone().into());
+        }
+        match &status.leader {
+            Some(leader) if self.options.tries_once() => {
+                Err(EarlyExit::NotLeader(format!("{} leads", leader.id)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends a wait with `--try-for`, unless this instance has just won.
+    fn give_up(&self) -> Result<(), EarlyExit> {
+        // The last known leader may be long gone, and Redis with it.
+        let leader = self.elector.current_leader()?.leader;
+        let status = self.elector.status();
+        match (leader, status.failing_since.and(status.last_error)) {
+            _ if status.counters.promotions > 0 => Ok(()),
+            (Some(leader), _) if leader.id != self.elector.id() => {
+                Err(EarlyExit::NotLeader(format!("{} leads", leader.id)))
+            }
+            (_, Some((error, _))) => Err(error.into()),
+            _ => Err(EarlyExit::NotLeader("this instance did not become the leader in time".to_owned())),
+        }
+    }
+
+    /// What this instance is waiting for. Redis errors are left to the elector's log.
+    fn explain(&self, status: &Status) -> Option<String> {
+        let group = &self.options.target.group;
+        match &status.leader {
+            _ if status.failing_since.is_some() => None,
+            Some(leader) if leader.id != self.elector.id() => {
+                Some(format!("waiting for {}, which leads group {group:?}", leader.id))
+            }
+            None if self.options.lease.strict.is_some() => Some(format!(
+                "waiting for the lease of group {group:?}; if Redis may have lost data, strict mode withholds it for the longest ttl"
+            )),
+            _ => None,
+        }
+    }
+}
+
+fn crashed() -> CliError {
+    CliError::Runtime("a thread of the election has panicked".to_owned())
+}

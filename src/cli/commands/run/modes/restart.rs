@@ -1,0 +1,90 @@
+//! `--restart`: keep the command running, on a machine where it works.
+
+use std::time::Duration;
+
+use crate::cli::args::RunOptions;
+use crate::cli::commands::run::candidate::Candidate;
+use crate::cli::output::report;
+use crate::cli::process::clock::now;
+use crate::cli::process::executor::Executor;
+use crate::cli::process::exit::{EarlyExit, Ending};
+
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// A command that fails sooner than this has failed to start.
+const STARTUP: Duration = Duration::from_secs(10);
+/// After this many failed starts in a row, another machine gets its turn.
+const MAX_FAILED_STARTS: u32 = 3;
+const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
+
+pub(crate) fn run(
+    candidate: &Candidate<'_>,
+    executor: &Executor<'_>,
+    options: &RunOptions,
+) -> Result<Ending, EarlyExit> {
+    let mut failed_starts = FailedStarts::default();
+    loop {
+        let term = candidate.next_term(|| Ok(()))?;
+        while term.leadership.is_valid() {
+            let started = now();
+            let ending = executor.run_unscheduled(&term)?;
+            failed_starts.record(ending, now() - started);
+            if let Ending::Stopped(_) = ending {
+                return Ok(ending);
+            }
+            if let Some(pause) = failed_starts.backoff(options.lease.wait) {
+                report(&format!(
+                    "the command has failed {} times in a row ({ending}); leaving it to other machines for {pause:?}",
+                    failed_starts.0
+                ));
+                term.hand_over(&format!("the command keeps failing: {ending}"), pause);
+                break;
+            }
+            match ending {
+                Ending::Demoted(_) => {
+                    report(&format!("the command was stopped: {ending}; waiting to lead again"));
+                }
+                _ => report(&format!("the command has ended ({ending}), and is run again")),
+            }
+            executor.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
+        }
+    }
+}
+
+/// How many starts have failed in a row on this machine, across terms.
+#[derive(Default)]
+struct FailedStarts(u32);
+
+impl FailedStarts {
+    fn record(&mut self, ending: Ending, ran_for: Duration) {
+        self.0 =
+            if ending.may_succeed_elsewhere() && ran_for < STARTUP { self.0.saturating_add(1) } else { 0 };
+    }
+
+    /// How long to stay out of the election, if at all. Every follower tries within `wait`, so that is the minimum.
+    fn backoff(&self, wait: Duration) -> Option<Duration> {
+        let factor = 2_u32.saturating_pow(self.0.checked_sub(MAX_FAILED_STARTS)?);
+        Some(wait.max(RESTART_PAUSE).saturating_mul(factor).min(LONGEST_BACKOFF.max(wait)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_up_to_a_minute_and_a_good_start_resets_it() {
+        let mut starts = FailedStarts::default();
+        let mut backoff_after = |code: i32, seconds| {
+            starts.record(Ending::Exited(ExitStatus::from_raw(code << 8)), Duration::from_secs(seconds));
+            starts.backoff(Duration::from_secs(6)).map_or(0, |pause| pause.as_secs())
+        };
+        for (code, seconds) in [(0, 0), (1, 10), (0, 10)] {
+            assert_eq!([9; 7].map(|seconds| backoff_after(1, seconds)), [0, 0, 6, 12, 24, 48, 60]);
+            assert!((0..100).all(|_| backoff_after(1, 0) == 60));
+            assert_eq!(backoff_after(code, seconds), 0);
+        }
+    }
+}

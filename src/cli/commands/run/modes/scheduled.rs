@@ -1,0 +1,61 @@
+//! `--cron` and `--every`: one [scheduled job](crate::cli::cron::scheduled_job), on the main thread.
+
+use std::time::Duration;
+
+use crate::cli::commands::run::candidate::Candidate;
+use crate::cli::cron::planner::{NextStep, POLL_INTERVAL};
+use crate::cli::cron::scheduled_job::ScheduledJob;
+use crate::cli::process::clock::now;
+use crate::cli::process::executor::Executor;
+use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::term::Term;
+
+/// `wait` is the longest that this machine stays out of the election after a failure.
+pub(crate) fn run(
+    candidate: &Candidate<'_>,
+    executor: &Executor<'_>,
+    mut job: ScheduledJob,
+    wait: Duration,
+) -> Result<Ending, EarlyExit> {
+    loop {
+        let term = stand_by(candidate, executor, &mut job)?;
+        while term.leadership.is_valid() {
+            executor.signals.check()?;
+            match job.plan(&term.leadership) {
+                NextStep::Sleep(pause) => {
+                    executor.signals.wait(term.leadership.lost(), pause.min(POLL_INTERVAL))?;
+                }
+                NextStep::Work(work) => {
+                    if let Some(ending @ Ending::Stopped(_)) = job.perform(work, &term, executor)? {
+                        return Ok(ending);
+                    }
+                }
+                NextStep::HandOver(hand_over) => {
+                    // A machine that is alone must be back in time for the next run.
+                    term.hand_over("a scheduled run has failed", wait.min(hand_over.next_run_in / 4));
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Follows the job's record until this machine leads.
+fn stand_by<'a>(
+    candidate: &'a Candidate<'_>,
+    executor: &Executor<'_>,
+    job: &mut ScheduledJob,
+) -> Result<Term<'a>, EarlyExit> {
+    let mut observe_at = Duration::ZERO;
+    candidate.next_term(|| {
+        if now() < observe_at {
+            return Ok(());
+        }
+
+        // A stop signal abandons the call, so that works on a copy.
+        let mut copy = job.clone();
+        let own_id = candidate.elector().id().to_owned();
+        (observe_at, *job) = executor.signals.interruptible(move || (copy.observe(&own_id) + now(), copy))?;
+        Ok(())
+    })
+}

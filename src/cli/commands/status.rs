@@ -1,0 +1,128 @@
+//! `taskrunner status`: a group's leader, standbys and last run.
+
+use std::time::{Duration, SystemTime};
+
+use crate::cli::args::StatusOptions;
+use crate::cli::output::group_status::{
+    NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
+};
+use crate::cli::output::{CliError, Format, one_line, print_all, report};
+use crate::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
+use crate::runner::text::{instance_name, span};
+
+const CHECK_FAILED: u8 = 3;
+const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
+
+pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
+    let group = options.target.group.as_str();
+    let status = group_status(&options.target.store()?, group)?;
+    let lines = match options.format {
+        Format::Json => vec![status_json(&status)],
+        Format::Text => text(group, &status),
+    };
+    print_all(&lines)?;
+    if options.check && !passes_check(options, &status)? {
+        Err(CliError::Status(CHECK_FAILED))
+    } else {
+        Ok(())
+    }
+}
+
+/// Reports each failure that the status does not show by itself.
+fn passes_check(options: &StatusOptions, status: &GroupStatus) -> Result<bool, CliError> {
+    let group = options.target.group.as_str();
+    let is_working = match options.max_age {
+        Some(max_age) if !status.has_succeeded_within(max_age) => {
+            report(&format!(
+                "no run of group {group:?} has succeeded within {}",
+                humantime::format_duration(max_age)
+            ));
+            false
+        }
+        Some(_) => true,
+        None if status.kind == Some(GroupKind::Shards) => {
+            let found = inspect_shards(&options.target.store()?, group)?;
+            let is_held = !found.members.is_empty() && found.shards.iter().all(|it| it.leader.is_some());
+            if !is_held {
+                report(&format!("not every shard of group {group:?} has a holder"));
+            }
+            is_held
+        }
+        None => status.lease.leader.is_some(),
+    };
+    let (found, required) = (status.standbys.len(), options.min_standbys.unwrap_or(0));
+    if found < required {
+        report(&format!("group {group:?} has too few standbys: {found} of {required}; {UNCOUNTED}"));
+    }
+    let disagreement = status.lasting_disagreement();
+    disagreement
+        .iter()
+        .for_each(|(_, text)| report(&format!("the machines of group {group:?} disagree: {text}")));
+    Ok(is_working && found >= required && disagreement.is_none())
+}
+
+fn text(group: &str, status: &GroupStatus) -> Vec<String> {
+    let GroupStatus { lease, now, .. } = status;
+    let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
+    let remaining_ms = lease.remaining.map(whole_ms);
+    let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
+    match &lease.leader {
+        None => {
+            fields.push(("holder", "nobody".to_owned()));
+            fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
+        }
+        Some(leader) => fields.extend([
+            ("holder", leader.id.clone()),
+            ("token", leader.token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
+            ("remaining", remaining_ms.map_or_else(|| "without expiry".to_owned(), |ms| format!("{ms} ms"))),
+        ]),
+    }
+    fields.extend(status.leader_since.map(|since| ("since", past(since))));
+    fields.extend(lease.leader.as_ref().and_then(|leader| Some(("metadata", leader.metadata.clone()?))));
+    if let Some(failure) = &status.last_failure {
+        fields.push(("failed", format!("{} on {}", past(failure.at), instance_name(&failure.instance))));
+        fields.push(("error", failure.error.clone()));
+    }
+    if let Some(run) = &status.last_run {
+        let took = match run.ended_at {
+            Some(end) => format!(" after {}", span(run.started_at, end)),
+            None if run.outcome == RunOutcome::Running => format!(" for {}", span(run.started_at, *now)),
+            None => String::new(),
+        };
+        fields.push(("last run", format!("{} on {}", past(run.started_at), instance_name(&run.instance))));
+        fields.push(("result", outcome(run) + &took));
+    }
+    if status.kind == Some(GroupKind::Job) || status.last_run.is_some() {
+        fields.push(("succeeded", status.last_success.map_or_else(|| "never".to_owned(), past)));
+    }
+    fields.extend(status.schedule.clone().map(|schedule| ("schedule", schedule)));
+    fields.extend(status.paused_since.map(|since| ("paused", past(since))));
+    fields.extend(status.disagreement.clone().map(|(_, text)| ("warning", text)));
+    fields.extend(
+        status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
+    );
+    // The jobs of a crontab are shards, which have no standbys.
+    if status.exists && status.kind != Some(GroupKind::Shards) && !lease.key.contains(":shard:") {
+        fields.push(("standbys", format!("{} ({UNCOUNTED})", standby_count(status))));
+        fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
+    }
+    if status.kind == Some(GroupKind::Shards) {
+        fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));
+    } else if !status.exists {
+        fields.push(("note", NO_SUCH_GROUP.to_owned()));
+    }
+    fields.into_iter().map(|(name, value)| one_line(&format!("{name:<9}  {value}"))).collect()
+}
+
+fn standby_text(standby: &Standby, now: SystemTime) -> String {
+    let metadata = standby.metadata.as_ref().map(|metadata| format!(": {metadata}")).unwrap_or_default();
+    let priority =
+        if standby.priority == 0 { String::new() } else { format!("priority {}, ", standby.priority) };
+    let failed = if standby.has_failed { "failed recently, " } else { "" };
+    format!("{} ({priority}{failed}seen {} ago){metadata}", standby.id, span(standby.last_seen, now))
+}
+
+/// Rounds down, so that no lease is shown longer than it is.
+pub(crate) fn whole_ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,237 @@
+//! `taskrunner cron`: the jobs of a crontab, each on one machine of the group.
+//!
+//! Each job is a shard, and has a [`ScheduledJob`](self::scheduled_job::ScheduledJob) on every machine. The main thread
+//! plans for all of them in the [job_table]. A job gets a [thread](job_thread) only while a command of its own runs, and
+//! that thread holds the job's lease until the result is recorded.
+
+mod backoff;
+mod catalog_sync;
+mod check;
+mod crontab;
+mod file;
+mod job_table;
+mod job_thread;
+mod lint;
+mod local_zone;
+mod open_files;
+pub(super) mod planner;
+pub(super) mod scheduled_job;
+mod shell;
+mod syntax;
+pub(super) mod timetable;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded, select, unbounded};
+use signal_hook::consts::{SIGHUP, SIGTERM};
+
+use self::file::CrontabFile;
+use self::job_table::JobTable;
+use self::job_thread::JobEvent;
+use self::planner::Load;
+use super::args::CronOptions;
+use super::http::BoundAddress;
+use super::output::{CliError, io_error, report};
+use super::process::capture::flush_output;
+use super::process::clock::now;
+use super::process::executor::describe_dropped;
+use super::process::exit::EarlyExit;
+use super::process::reaper::Reaper;
+use super::process::signals::{STOP_SIGNALS, Signals};
+use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
+use crate::runner::text::counted;
+
+/// How long the start waits to learn whether Redis accepts this machine's login.
+const LOGIN_WAIT: Duration = Duration::from_secs(2);
+/// How long the last leases may take to be released.
+const RELEASE_LIMIT: Duration = Duration::from_secs(10);
+
+/// Runs the crontab until a stop signal arrives. With `--check`, it only checks the file.
+pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
+    let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
+    let reaper = Arc::new(reaper);
+
+    match &options.group {
+        Some(group) if !options.check => {
+            let signal = serve(options, group, reaper)?;
+            Ok(EarlyExit::Signal(signal).exit())
+        }
+        _ => {
+            let crontab = CrontabFile::new(options, reaper).load()?;
+            check::print(&crontab)?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Joins the group and runs the jobs. Returns the signal that has stopped it.
+fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32, CliError> {
+    // A handler undoes `nohup`, under which no reload would arrive. It also keeps an early reload from ending this process.
+    signal_hook::flag::register(SIGHUP, Arc::default())
+        .map_err(|error| io_error("cannot listen for signals", &error))?;
+
+    let mut file = CrontabFile::new(options, Arc::clone(&reaper));
+    let crontab = file.load()?;
+    let store = options.server.store()?;
+    let address = options.lease.http.as_deref().map(BoundAddress::new).transpose()?;
+    let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
+
+    let (sender, events) = unbounded();
+    let log = RunLog::open(&store, group)?;
+    let shards = Arc::new(join_group(options.shards(store.clone(), group), sender.clone())?);
+    // Serves until this function returns.
+    let _http = match address {
+        Some(address) => Some(address.serve_crontab(Arc::clone(&shards), RunLog::open(&store, group)?)?),
+        None => None,
+    };
+
+    let job_count = crontab.jobs.len();
+    let mut jobs = JobTable::new(options, &shards, log, reaper, sender);
+    jobs.load(crontab, Load::Start);
+    check_login(&shards)?;
+    report(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
+
+    let inbox = Inbox { events, signals };
+    let signal = run_until_stopped(&mut jobs, &inbox, file);
+    stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
+
+    let dropped_lines = flush_output();
+    if dropped_lines > 0 {
+        report(&describe_dropped(dropped_lines));
+    }
+    Ok(signal)
+}
+
+/// Starts the elections. The callback only notifies the main thread: a run holds its lease with a guard.
+fn join_group(builder: ShardsBuilder, events: Sender<JobEvent>) -> Result<Shards, Error> {
+    builder
+        .wait_for_callbacks(false)
+        .on_promote(move |name, leadership| {
+            // The main thread may have stopped listening.
+            events.send(JobEvent::Promoted { name: name.to_owned(), leadership }).ok();
+        })
+        .start()
+}
+
+/// Fails if Redis refuses this machine. An unreachable Redis may return, so that is no error.
+fn check_login(shards: &Shards) -> Result<(), Error> {
+    match shards.wait_until_ready(LOGIN_WAIT) {
+        Err(error) if error.kind() == ErrorKind::Permanent => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The main loop. Returns the stop signal.
+fn run_until_stopped(jobs: &mut JobTable<'_>, inbox: &Inbox, mut file: CrontabFile<'_>) -> i32 {
+    loop {
+        let pause = jobs.advance();
+        match inbox.wait(jobs, pause) {
+            Some(signal) if STOP_SIGNALS.contains(&signal) => return signal,
+            Some(SIGHUP) => reload(&mut file, jobs),
+            _ => {}
+        }
+    }
+}
+
+fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
+    match file.load() {
+        Ok(crontab) => {
+            let job_count = crontab.jobs.len();
+            jobs.load(crontab, Load::Reload);
+            report(&format!("reloaded; scheduling {}", counted(job_count, "job")));
+        }
+        Err(CliError::Usage(error) | CliError::Runtime(error)) => {
+            report(&format!("not reloaded, so the old jobs go on: {error}"));
+        }
+        // This error has no message left to report.
+        Err(CliError::Status(_)) => {}
+    }
+}
+
+/// Ends the runs and releases the leases. SIGTERM lets the runs finish, and any other or further signal interrupts them.
+fn stop(
+    shards: &Arc<Shards>,
+    jobs: &mut JobTable<'_>,
+    inbox: &Inbox,
+    signal: i32,
+    finish: Duration,
+) -> Result<(), CliError> {
+    let mut interrupt = if signal == SIGTERM { let_runs_finish(jobs, inbox, finish) } else { Some(signal) };
+
+    let released = start_releasing(Arc::clone(shards))?;
+    while jobs.running_count() > 0 {
+        if let Some(signal) = interrupt {
+            jobs.signal_runs(signal);
+        }
+        interrupt = inbox.wait_for_stop(jobs, Duration::MAX);
+    }
+    jobs.record_stop();
+
+    match released.recv_timeout(RELEASE_LIMIT) {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => report(&error.to_string()),
+        Err(_) => report("some leases could not be released, and will expire"),
+    }
+    Ok(())
+}
+
+/// Waits for the runs in progress, for at most `finish`. Returns a stop signal that has ended the wait.
+///
+/// All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
+fn let_runs_finish(jobs: &mut JobTable<'_>, inbox: &Inbox, finish: Duration) -> Option<i32> {
+    let finish_by = now().saturating_add(finish);
+    jobs.ask_runs_to_finish();
+    jobs.offer_all(finish_by);
+
+    let mut interrupt = None;
+    while interrupt.is_none() && now() < finish_by && jobs.has_finishing_run() {
+        let pause = jobs.advance().min(finish_by.saturating_sub(now()));
+        interrupt = inbox.wait_for_stop(jobs, pause);
+    }
+
+    // The runs that began meanwhile get the rest of the time, and none begins after this.
+    jobs.ask_runs_to_finish();
+    interrupt
+}
+
+/// Stops the elections on another thread. Idle jobs are released at once, and the others when their threads end.
+fn start_releasing(shards: Arc<Shards>) -> Result<Receiver<Result<(), Error>>, CliError> {
+    let (sender, released) = bounded(1);
+    let release = move || {
+        // The main thread may have timed out.
+        sender.send(shards.stop()).ok();
+    };
+    let spawned = thread::Builder::new().name("tr-stop".to_owned()).spawn(release);
+    spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    Ok(released)
+}
+
+/// Everything that wakes the main thread.
+struct Inbox {
+    events: Receiver<JobEvent>,
+    signals: Signals,
+}
+
+impl Inbox {
+    /// Waits for events, which it passes to the jobs, or for a signal, which it returns.
+    fn wait(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
+        select! {
+            recv(self.events) -> first => {
+                for event in first.into_iter().chain(self.events.try_iter()) {
+                    jobs.handle(event);
+                }
+                None
+            }
+            recv(self.signals.incoming) -> signal => Some(self.signals.note(signal)),
+            default(limit) => None,
+        }
+    }
+
+    /// Like [`wait`](Self::wait), but returns only stop signals.
+    fn wait_for_stop(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
+        self.wait(jobs, limit).filter(|signal| STOP_SIGNALS.contains(signal))
+    }
+}

@@ -1,0 +1,29 @@
+//! `taskrunner cron --check`.
+
+use std::time::SystemTime;
+
+use jiff::Timestamp;
+
+use super::crontab::{CronJob, Crontab};
+use crate::cli::output::group_status::table;
+use crate::cli::output::{CliError, print_all};
+
+/// Commands are left out, since they can hold passwords.
+pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
+    let row = |job: &CronJob| {
+        let schedule = &job.timetable.schedule;
+        let times =
+            std::iter::successors(Some(SystemTime::now()), |time| schedule.next_after(*time)).skip(1).take(3);
+        let local = times.filter_map(|time| {
+            Some(Timestamp::try_from(time).ok()?.in_tz(&job.zone).ok()?.strftime("%a %F %T").to_string())
+        });
+        let note: &str = if schedule.timing().contains(" +") { " (both days must match)" } else { "" };
+        [
+            job.line.to_string(),
+            job.name.clone(),
+            schedule.timing().to_owned() + note,
+            Vec::from_iter(local).join(", "),
+        ]
+    };
+    print_all(&table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)))
+}

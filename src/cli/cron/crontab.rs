@@ -1,0 +1,476 @@
+//! Reading a crontab(5) file. No message quotes a command or a variable's value, which can hold passwords.
+
+#[cfg(test)]
+mod tests;
+mod times;
+mod variables;
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use self::times::split_schedule;
+use self::variables::Variables;
+use super::local_zone::local_zone;
+use super::shell::is_known_shell;
+use super::syntax::{ends_in_background, in_foreground, mask_quoted};
+use super::timetable::{Timetable, zone_warning};
+use crate::cli::args::CronOptions;
+use crate::cli::args::values::{duration, retries, retry_delay, timeout};
+use crate::cli::output::{CliError, report, usage};
+use crate::cli::process::detached::REPORT_DETACHED;
+use crate::cli::process::invocation::{is_program, short_digest};
+use crate::runner::{Missed, Schedule};
+
+const MAX_BYTES: u64 = 4 << 20;
+const MAX_LINE_BYTES: usize = 64 << 10;
+const MAX_JOBS: usize = 10_000;
+const OPTIONS: &str = "name, timeout, retries, retry-delay, missed and max-late";
+/// The words that a shell does not look for in the `PATH`.
+const BUILTINS: &str = ". : [ case cd command echo eval exec exit export false for if kill printf read set source test trap true \
+    ulimit umask unset until wait while";
+
+pub(super) struct Crontab {
+    pub(super) jobs: Vec<CronJob>,
+    /// By this machine's clock.
+    pub(super) changed_at: Option<SystemTime>,
+    /// Each with its line.
+    warnings: Vec<(usize, String)>,
+}
+
+#[derive(Clone)]
+pub(super) struct CronJob {
+    pub(super) name: String,
+    pub(super) line: usize,
+    pub(super) command: String,
+    /// What follows the first `%`.
+    pub(super) input: String,
+    /// Those of the whole file. The job has the ones above its line.
+    variables: Arc<Variables>,
+    pub(super) zone: String,
+    pub(super) timetable: Timetable,
+    pub(super) timeout: Option<Duration>,
+    /// A warning that its first word is no program, unless its shell knows better.
+    pub(super) not_found: Option<String>,
+}
+
+/// What a file needs from its surroundings.
+pub(super) struct Setting<'a> {
+    pub(super) zone: &'a str,
+    pub(super) notifies: bool,
+    /// The contents of `/etc/passwd`.
+    pub(super) users: &'a str,
+}
+
+impl CronJob {
+    /// The program and the arguments that run it.
+    pub(super) fn words(&self) -> Vec<String> {
+        let mut line = in_foreground(&self.command).to_owned();
+        if self.detaches_last_command() {
+            line += REPORT_DETACHED;
+        }
+
+        let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
+        in_home.into_iter().flatten().chain([self.shell(), "-c", &line]).map(str::to_owned).collect()
+    }
+
+    /// Whether the line ends with a command in the background, in a shell that can report its result.
+    pub(super) fn detaches_last_command(&self) -> bool {
+        ends_in_background(&self.command) && is_known_shell(self.shell())
+    }
+
+    /// What an unnamed job is known by.
+    pub(super) fn text(&self) -> String {
+        format!("{}\n{}", self.command, self.input)
+    }
+
+    /// Tells two definitions apart.
+    pub(super) fn digest(&self, with_command: bool) -> String {
+        let Timetable { schedule, missed, max_late, retries, retry_delay } = &self.timetable;
+        let limits = [self.timeout, *max_late, Some(*retry_delay)]
+            .map(|it| it.unwrap_or(Duration::MAX).as_millis().to_string());
+        let mut text = format!(
+            "{} {} {} {retries} {}\n",
+            self.name,
+            schedule.timing(),
+            missed.as_str(),
+            limits.join(" ")
+        );
+        if with_command {
+            for (name, value) in self.env() {
+                text.extend([name, "=", value, "\n"]);
+            }
+            text += &self.text();
+        }
+        short_digest(text.as_bytes())
+    }
+
+    pub(super) fn shell(&self) -> &str {
+        self.variable("SHELL").unwrap_or("/bin/sh")
+    }
+
+    /// The variables that the file sets for this job, sorted by name.
+    pub(super) fn env(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.variables.all(self.line)
+    }
+
+    /// The `PATH` that the file sets for this job.
+    pub(super) fn path(&self) -> Option<&str> {
+        self.variables.get("PATH", self.line)
+    }
+
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name, self.line).filter(|value| !value.is_empty())
+    }
+}
+
+impl Crontab {
+    /// Parses the file, and prints the warnings that need no shell.
+    pub(super) fn load(bytes: &[u8], options: &CronOptions) -> Result<Self, CliError> {
+        let path = options.file.display();
+        let (users, zone) =
+            (fs::read_to_string("/etc/passwd").unwrap_or_default(), options.zone.as_deref().unwrap_or("UTC"));
+        check_zone(zone).map_err(|error| usage(format!("--zone: {error}")))?;
+        let setting = Setting { zone, notifies: options.notify.is_some(), users: &users };
+        let crontab =
+            Self::parse(bytes, &setting).map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
+        crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
+        if crontab.jobs.is_empty() {
+            report(&format!(
+                "{path} has no jobs, so loading it removes all of the group's jobs and their problems"
+            ));
+        }
+        if options.zone.is_none()
+            && crontab.jobs.iter().any(|job| job.variable("CRON_TZ").is_none())
+            && let Some(local) = local_zone()
+        {
+            report(&format!(
+                "times are in UTC, but this machine's cron would use {local}; choose with --zone or CRON_TZ"
+            ));
+        }
+        Ok(crontab)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.jobs.iter().map(|job| &*job.name)
+    }
+
+    /// The error has its line.
+    pub(super) fn parse(bytes: &[u8], setting: &Setting<'_>) -> Result<Self, (usize, String)> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let ending = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
+        let mut parser = Parser {
+            setting,
+            variables: Variables::default(),
+            options: None,
+            crontab: Self { jobs: Vec::new(), changed_at: None, warnings: Vec::new() },
+        };
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == ending)) {
+            let line = line.trim_ascii();
+            // Otherwise a job that is commented out would leave its name to the next one.
+            if parser.options.is_some()
+                && (line.is_empty() || line.starts_with(b"#") && options_in(line).is_none())
+            {
+                break;
+            }
+            parser.line(number, line).map_err(|error| (number, error))?;
+        }
+        match parser.options {
+            Some((line, _)) => Err((
+                line,
+                "no job follows these options; put them right above it, or comment them out with a second #"
+                    .to_owned(),
+            )),
+            None => parser.crontab.with_variables(parser.variables).with_names(),
+        }
+    }
+
+    fn with_variables(mut self, variables: Variables) -> Self {
+        let variables = Arc::new(variables);
+        for job in &mut self.jobs {
+            job.variables = Arc::clone(&variables);
+        }
+        self
+    }
+
+    /// A job without a name is named after its command, so that it keeps its history if its line or its time changes.
+    fn with_names(mut self) -> Result<Self, (usize, String)> {
+        let mut counts = HashMap::<String, usize>::new();
+        self.jobs
+            .iter()
+            .filter(|job| job.name.is_empty())
+            .for_each(|job| *counts.entry(job.text()).or_default() += 1);
+        let mut lines = HashMap::new();
+        for job in &mut self.jobs {
+            if job.name.is_empty() {
+                let timing = if counts[&job.text()] > 1 { job.timetable.schedule.timing() } else { "" };
+                job.name = format!(
+                    "{}-{}",
+                    program_name(&job.command),
+                    short_digest((job.text() + timing).as_bytes())
+                );
+            }
+            if let Some(first) = lines.insert(job.name.clone(), job.line) {
+                let advice = "give each a name of its own, with \"# taskrunner: name=NAME\" above it";
+                return Err((
+                    job.line,
+                    format!("the job on line {first} is also called {}; {advice}", job.name),
+                ));
+            }
+        }
+        Ok(self)
+    }
+}
+
+pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, CliError> {
+    let (path, mut bytes) = (file.display(), Vec::new());
+    let read = File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| usage(format!("cannot read {path}: {error}")))? as u64 > MAX_BYTES {
+        return Err(usage(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20)));
+    }
+    Ok(bytes)
+}
+
+struct Parser<'a> {
+    setting: &'a Setting<'a>,
+    /// The jobs get them when the whole file has been read.
+    variables: Variables,
+    /// The options of the next job, and their first line.
+    options: Option<(usize, JobOptions)>,
+    crontab: Crontab,
+}
+
+#[derive(Default)]
+struct JobOptions {
+    name: String,
+    timeout: Option<Duration>,
+    retries: u32,
+    retry_delay: Option<Duration>,
+    missed: Missed,
+    max_late: Option<Duration>,
+}
+
+impl Parser<'_> {
+    fn line(&mut self, number: usize, line: &[u8]) -> Result<(), String> {
+        if line.contains(&0) {
+            return Err("this is not a line of a crontab; save the file as UTF-8 text".to_owned());
+        }
+        if line.len() > MAX_LINE_BYTES {
+            return Err(format!(
+                "this line is longer than {} KiB; move its command or value into a script",
+                MAX_LINE_BYTES >> 10
+            ));
+        }
+        if line.starts_with(b"#") {
+            let Some(options) = options_in(line) else { return Ok(()) };
+            let (_, known) = self.options.get_or_insert_with(|| (number, JobOptions::default()));
+            for option in options.split_whitespace() {
+                known.set(option)?;
+                if option.contains('M') && !option.starts_with("name=") {
+                    let warning: String = format!("{option}: M means months; write m for minutes");
+                    self.crontab.warnings.push((number, warning));
+                }
+            }
+            return Ok(());
+        }
+        match str::from_utf8(line).map_err(|_| "this line is not UTF-8; save the file in that encoding")? {
+            "" => Ok(()),
+            line if line.starts_with(|first: char| first.is_ascii_digit() || "*@~-".contains(first)) => {
+                // In cronie, a dash keeps the job out of the system's log.
+                self.job(number, line.strip_prefix('-').unwrap_or(line).trim_start())
+            }
+            line => self.variable(number, line),
+        }
+    }
+
+    fn variable(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let parts = line.split_once('=').map(|(name, value)| (unquote(name), unquote(value)));
+        let (name, value) =
+            parts.filter(|(name, _)| !name.is_empty() && !name.contains(char::is_whitespace)).ok_or(
+                "this is neither a job nor a variable; write five time fields and a command, or NAME=VALUE",
+            )?;
+        let mut warn = |text: &str| self.crontab.warnings.push((number, text.to_owned()));
+        match name {
+            _ if value.is_empty() => {}
+            "HOME" if !Path::new(value).is_dir() => {
+                warn("HOME is not a directory on this machine, so the jobs below will fail");
+            }
+            "PATH" if value.contains('$') => {
+                warn("as in cron, variables in PATH are not expanded; write out every directory");
+            }
+            "RANDOM_DELAY" => warn("RANDOM_DELAY delays no job here; give the jobs different minutes"),
+            "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
+            "MAILTO" if !self.setting.notifies => {
+                warn(
+                    r#"MAILTO sends no mail here; for a mail after each failure, use --notify 'mail -s "$TASKRUNNER_GROUP" "$MAILTO"'"#,
+                );
+            }
+            "TZ" if self.variables.get("CRON_TZ", number).is_none() => {
+                warn("TZ does not change when jobs run; set CRON_TZ for that");
+            }
+            "SHELL" if !is_program(value.as_ref(), None) => {
+                warn("SHELL is not an executable file on this machine");
+            }
+            _ if mask_quoted(line).contains(" # ") => {
+                warn("as in cron, this comment is part of the value; put it on its own line");
+            }
+            _ => {}
+        }
+        self.variables.assign(number, name, value);
+        Ok(())
+    }
+
+    fn job(&mut self, number: usize, line: &str) -> Result<(), String> {
+        let zone = self.variables.get("CRON_TZ", number).filter(|zone| !zone.is_empty());
+        let zone = zone.unwrap_or(self.setting.zone).to_owned();
+        let (schedule, rest) = split_schedule(line, &zone)?;
+        let warning: Option<String> = schedule.validate(SystemTime::now()).ok().flatten();
+        self.crontab
+            .warnings
+            .extend(warning.or_else(|| zone_warning(&schedule, &zone)).map(|warning| (number, warning)));
+        // In cronie, -n sends mail only after a failure, as --notify does anyway.
+        let rest =
+            rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
+        let (command, input) = split_input(rest);
+        let not_found = self.check_command(number, &command)?;
+        if self.crontab.jobs.len() >= MAX_JOBS {
+            return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
+        }
+        let JobOptions { name, timeout, retries, retry_delay, missed, max_late } =
+            self.options.take().unwrap_or_default().1;
+        let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
+        let timetable = Timetable { schedule, missed, max_late, retries, retry_delay };
+        self.crontab.jobs.push(CronJob {
+            name,
+            line: number,
+            command,
+            input,
+            variables: Arc::default(),
+            zone,
+            timetable,
+            timeout,
+            not_found,
+        });
+        Ok(())
+    }
+
+    /// Returns a warning if the first word is no program.
+    fn check_command(&self, number: usize, command: &str) -> Result<Option<String>, String> {
+        let mut words = command.split_whitespace();
+        let first = words.next().ok_or("the command is empty; write \\% for a percent sign")?;
+        if first.starts_with('*') {
+            return Err("a job has five time fields, not six; for seconds, write @every 30s".to_owned());
+        }
+        let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
+        let home = self.variables.get("HOME", number).filter(|_| first.contains('/')).unwrap_or("");
+        let path = self.variables.get("PATH", number);
+        let is_found = BUILTINS.split(' ').any(|it| it == first)
+            || is_program(Path::new(home).join(first).as_ref(), path.map(AsRef::as_ref));
+        // No command starts with an option, a redirection or an address, as the arguments of `mail` do.
+        let may_be_user = !is_found
+            && !first.contains('/')
+            && words.next().is_some_and(|next| !next.starts_with(['-', '<', '>']) && !next.contains('@'));
+        let is_user =
+            first == "root" || self.setting.users.lines().any(|user| user.split(':').next() == Some(first));
+        if is_user && may_be_user {
+            return Err(format!(
+                "{first} is a user, as in /etc/cron.d; remove that column, and run taskrunner as that user, or start the \
+                 command with `runuser -u {first} --`; if it is a program, install it or give its path"
+            ));
+        }
+        Ok((is_plain && !is_found).then(|| {
+            let warning =
+                "the command's first word is not an executable file on this machine, so its runs will fail";
+            let advice =
+                "; if it is a user, as in /etc/cron.d, remove that column, and run taskrunner as that user";
+            [warning, if may_be_user { advice } else { "" }].concat()
+        }))
+    }
+}
+
+impl JobOptions {
+    fn set(&mut self, option: &str) -> Result<(), String> {
+        let (name, value) = option
+            .split_once('=')
+            .ok_or_else(|| format!("write each option as NAME=VALUE; there are {OPTIONS}"))?;
+        let set = match name {
+            "name" if (1..=100).contains(&value.len()) && value.chars().all(is_name_char) => {
+                value.clone_into(&mut self.name);
+                Ok(())
+            }
+            "name" => Err("use 1 to 100 letters, digits, dots, dashes and underscores".to_owned()),
+            "timeout" => timeout(value).map(|it| self.timeout = Some(it)),
+            "retries" => retries(value).map(|it| self.retries = it),
+            "retry-delay" => retry_delay(value).map(|it| self.retry_delay = Some(it)),
+            "max-late" => duration(value).map(|it| self.max_late = Some(it)),
+            "missed" => [Missed::Once, Missed::Skip, Missed::All]
+                .into_iter()
+                .find(|it| it.as_str() == value)
+                .map(|it| self.missed = it)
+                .ok_or_else(|| "use once, skip or all".to_owned()),
+            _ => return Err(format!("there is no option {name:?}; there are {OPTIONS}")),
+        };
+        set.map_err(|error| format!("invalid {name}: {error}"))
+    }
+}
+
+/// What follows `# taskrunner:` in a comment, also without the colon if that has an option.
+pub(super) fn options_in(line: &[u8]) -> Option<String> {
+    let comment = String::from_utf8_lossy(line.strip_prefix(b"#")?);
+    let (word, rest) = comment.trim_start().split_at_checked("taskrunner".len())?;
+    let has_option = rest.starts_with(' ') && rest.split_whitespace().all(|it| it.contains('='));
+    let options = rest.strip_prefix(':').or(has_option.then_some(rest))?;
+    word.eq_ignore_ascii_case("taskrunner").then(|| options.to_owned())
+}
+
+fn is_name_char(char: char) -> bool {
+    char.is_ascii_alphanumeric() || "._-".contains(char)
+}
+
+/// The file name of the first program that a command runs, as far as a look at its words tells.
+fn program_name(command: &str) -> String {
+    let is_preamble = |part: &&str| {
+        matches!(part.split_whitespace().next(), None | Some("cd" | "test" | "[" | "export" | "."))
+    };
+    let part = command.split(['&', ';', '|']).find(|part| !is_preamble(part)).unwrap_or_default();
+    // The value of a variable may be a password, and may have spaces.
+    let word = part
+        .split_whitespace()
+        .find(|word| !word.contains('='))
+        .filter(|_| !part.contains("='") && !part.contains("=\""));
+    let name = word
+        .and_then(|word| word.rsplit('/').next())
+        .filter(|name| !name.is_empty() && name.chars().all(is_name_char));
+    name.unwrap_or("job").chars().take(30).collect()
+}
+
+/// The first `%` ends the command, and the others are the line breaks of its input. `\%` is a percent sign.
+fn split_input(text: &str) -> (String, String) {
+    let (mut parts, mut chars) = (vec![String::new()], text.chars().peekable());
+    while let Some(char) = chars.next() {
+        let part = parts.last_mut().expect("it is never empty");
+        match (char, chars.peek()) {
+            ('\\', Some('%')) => part.extend(chars.next()),
+            ('\\', Some('\\')) => part.extend([char].into_iter().chain(chars.next())),
+            ('%', _) => parts.push(String::new()),
+            _ => part.push(char),
+        }
+    }
+    let (command, mut input) = (parts.remove(0), parts.join("\n"));
+    if !input.is_empty() && !input.ends_with('\n') {
+        input.push('\n');
+    }
+    (command, input)
+}
+
+fn unquote(text: &str) -> &str {
+    let text = text.trim();
+    ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(text)
+}
+
+fn check_zone(zone: &str) -> Result<(), String> {
+    Schedule::cron("* * * * *", zone).validate(SystemTime::now()).map(drop).map_err(|error| error.to_string())
+}

@@ -1,0 +1,137 @@
+//! One read of the crontab's record each second, which spares the idle jobs a poll of their own.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::slot::SlotState;
+use super::{JobTable, PollResult, ROUND};
+use crate::cli::cron::backoff;
+use crate::cli::cron::planner::{Evidence, POLL_INTERVAL, failing_since};
+use crate::cli::hidden::{CrontabRecord, MachineFailure, MachineState};
+use crate::cli::output::report_repeated;
+use crate::cli::process::clock::now;
+use crate::election::Error;
+
+/// If the server's clock moves this many seconds against ours, all jobs are planned again.
+const CLOCK_TOLERANCE: f64 = 0.5;
+/// Fewer failed polls in a row may be just machines that reload at the same time.
+const QUIET_POLLS: u32 = 5;
+
+impl JobTable<'_> {
+    /// Finds out whether any job has a request, whether the catalog has changed, and whether the clock has jumped.
+    pub(super) fn poll(&mut self) {
+        let was_last_resort = self.is_last_resort;
+        let result = match self.sync_record() {
+            Ok(record) => {
+                self.failed_polls = 0;
+                self.follow_catalog(record.now);
+                Some(PollResult::of(&record))
+            }
+            Err(error) => {
+                self.count_failed_poll(&error);
+                None
+            }
+        };
+
+        let is_unchanged = self.last_poll.zip(result).is_some_and(|(old, new)| old.is_same_as(new));
+        if !is_unchanged || self.is_last_resort != was_last_resort {
+            self.visit_all_soon();
+            self.last_poll = result;
+        }
+        self.forget_ended_terms();
+
+        let pause = match result {
+            Some(_) => POLL_INTERVAL,
+            None => backoff::after_redis_errors(self.failed_polls),
+        };
+        self.poll_at = now() + pause;
+    }
+
+    /// Publishes this machine's state, reads the record, and decides whether this machine is a last resort.
+    fn sync_record(&mut self) -> Result<CrontabRecord, Error> {
+        let evidence = self.slots.values().filter_map(|slot| slot.evidence);
+        let failing_since = failing_since(evidence, &self.failures_elsewhere);
+        let state = if self.is_stopping() {
+            MachineState::Stopping
+        } else if failing_since.is_some() {
+            MachineState::Failing
+        } else {
+            MachineState::Running
+        };
+        let failure = failing_since.and_then(|since| self.failure_at(since));
+
+        let record = self.catalog_sync.poll(state, failure);
+        self.is_last_resort = failing_since.is_some() || self.catalog_sync.is_stale;
+        record
+    }
+
+    /// The job whose failure at this time made this machine count as failing. `None` while it runs again.
+    fn failure_at(&self, since: SystemTime) -> Option<MachineFailure> {
+        let evidence = Some(Evidence::FailedOnlyHere(since));
+        let (name, slot) = self.slots.iter().find(|(_, slot)| slot.evidence == evidence)?;
+        let SlotState::Idle(job) = &slot.state else { return None };
+        Some(MachineFailure {
+            machine: self.shards.id().to_owned(),
+            since,
+            job: name.clone(),
+            error: job.last_error.clone(),
+        })
+    }
+
+    fn count_failed_poll(&mut self, error: &Error) {
+        self.failed_polls = self.failed_polls.saturating_add(1);
+        if self.failed_polls >= QUIET_POLLS {
+            let what = "the jobs are waiting for Redis";
+            report_repeated(&format!("{what}: {:?}", error.kind()), &format!("{what}: {error}"));
+        }
+    }
+
+    /// Applies a file that was waiting to be recorded, and gives each job its entry in the catalog.
+    fn follow_catalog(&mut self, server_now: SystemTime) {
+        if let Some(crontab) = self.pending.take() {
+            self.apply(crontab, server_now);
+        }
+
+        for (name, listing) in self.catalog_sync.take_listings() {
+            if let Some(slot) = self.slots.get_mut(name)
+                && slot.listing != listing
+            {
+                slot.listing = listing;
+                slot.is_changed = true;
+            }
+        }
+
+        if self.is_stopping() {
+            self.drop_jobs_removed_elsewhere();
+        }
+    }
+
+    /// A standby has to know of a pause too, in case Redis loses it. The leaders go first.
+    fn visit_all_soon(&mut self) {
+        for slot in self.slots.values_mut() {
+            let delay = if slot.leadership.is_some() { Duration::ZERO } else { ROUND };
+            slot.visit_at = slot.visit_at.min(now() + delay);
+        }
+    }
+
+    /// A job that has moved away gets a visit, from which on this machine follows it as a standby.
+    fn forget_ended_terms(&mut self) {
+        for slot in self.slots.values_mut() {
+            if slot.leadership.as_ref().is_some_and(|leadership| !leadership.is_valid()) {
+                slot.leadership = None;
+                slot.visit_at = now();
+            }
+        }
+    }
+}
+
+impl PollResult {
+    fn of(record: &CrontabRecord) -> Self {
+        let server_now = record.now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self { clock_offset: server_now.as_secs_f64() - now().as_secs_f64(), requested_at: record.requested }
+    }
+
+    fn is_same_as(self, other: Self) -> bool {
+        let clock_shift = (self.clock_offset - other.clock_offset).abs();
+        clock_shift < CLOCK_TOLERANCE && self.requested_at == other.requested_at
+    }
+}

@@ -1,0 +1,107 @@
+//! Warns about a command that will not do what it seems to. No warning quotes it, since it can hold passwords.
+
+use std::io;
+use std::path::Path;
+
+use super::crontab::{CronJob, options_in};
+use super::shell::{ShellProbe, is_known_shell};
+use super::syntax::{ends_in_background, split_comment};
+use crate::cli::output::report;
+use crate::cli::process::invocation::is_program;
+use crate::cli::process::reaper::Reaper;
+
+/// Other words are checked only at the start of a line, since its first command may change the `PATH`.
+const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
+const USE_BASH: &str = "put SHELL=/bin/bash above the job";
+
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], reaper: &Reaper) {
+    let checked = ShellProbe::start(reaper).and_then(|mut probe| {
+        jobs.iter().try_for_each(|job| {
+            let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
+            check_text(job, warn);
+            check_with_shell(job, &mut probe, warn)
+        })
+    });
+    if let Err(error) = checked {
+        report(&format!(
+            "{}: some commands were not checked, because a shell did not answer: {error}",
+            path.display()
+        ));
+    }
+}
+
+fn check_text(job: &CronJob, warn: impl Fn(&str)) {
+    let (_, comment) = split_comment(&job.command);
+    // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
+    let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
+    let is_cut = word.starts_with('+')
+        || word.contains(['=', ':'])
+        || word.ends_with(|it: char| it.is_ascii_digit() || "-_./".contains(it));
+    if is_cut && !job.input.is_empty() && comment.is_empty() {
+        warn("as in cron, % ends the command; write \\% for a percent sign");
+    }
+    if options_in(comment.as_bytes()).is_some() {
+        warn("options after a command are ignored; put them on the line above it");
+    }
+    if ends_in_background(&job.command) {
+        let effect = match job.detaches_last_command() {
+            true => "it is not retried, and is stopped when the job is due again",
+            false => "every run counts as a success",
+        };
+        warn(&format!("the last command runs in the background, so {effect}; remove the final &"));
+    }
+}
+
+fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&str)) -> io::Result<()> {
+    let (shell, (code, _)) = (job.shell(), split_comment(&job.command));
+    let can_answer = is_known_shell(shell) && is_program(shell.as_ref(), None);
+    if let Some((word, warning)) = job.command.split_whitespace().next().zip(job.not_found.as_deref())
+        && (!can_answer || word.contains('/') || !probe.has_builtin(shell, word)?)
+    {
+        warn(warning);
+    }
+    if !can_answer {
+        return Ok(());
+    }
+    if !probe.can_parse(shell, &job.command)? {
+        let advice = match job.input.is_empty() {
+            true => &format!("check its quotes and brackets, and for the syntax of bash, {USE_BASH}"),
+            false => "it ends at the first %, so write \\% for a percent sign",
+        };
+        warn(&format!("the shell finds a syntax error in the command, so its runs will fail; {advice}"));
+    }
+    if code.contains("&>") && !probe.redirects_both_outputs(shell)? {
+        warn(&format!(
+            "this shell reads &> as & and >, so a failure counts as a success; write >FILE 2>&1, or {USE_BASH}"
+        ));
+    }
+    if job.not_found.is_none()
+        && let Some(word) = program_after_setup(&code)
+        && !is_program(word.as_ref(), job.path().map(AsRef::as_ref))
+        && (word.contains('/') || !probe.has_builtin(shell, word)?)
+    {
+        warn("the command's program is not an executable file on this machine, so its runs will fail");
+    }
+    let is_keyword =
+        |word: &&str| ["!", "{", "do", "elif", "else", "if", "then", "until", "while"].contains(word);
+    for command in code.split([';', '&', '|', '(']) {
+        if let Some(word) = command.split_whitespace().find(|word| !is_keyword(word))
+            && BASH_WORDS.contains(&word)
+            && !probe.has_builtin(shell, word)?
+        {
+            warn(&format!("this shell has no `{word}`; {USE_BASH}"));
+        }
+    }
+    Ok(())
+}
+
+/// The first word after `cd` and assignments, unless its meaning depends on those or on an expansion.
+fn program_after_setup(code: &str) -> Option<&str> {
+    let commands =
+        code.split("&&").flat_map(|it| it.split(';')).filter(|it| !it.trim_start().starts_with("cd "));
+    let word =
+        commands.flat_map(str::split_whitespace).find(|it| !it.contains('=') || it.contains(['(', '{']))?;
+    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
+    let is_fixed = word.starts_with('/') || !word.contains('/') && !code.contains("PATH=");
+    (is_plain && is_fixed && !BASH_WORDS.contains(&word)).then_some(word)
+}

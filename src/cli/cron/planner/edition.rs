@@ -1,0 +1,68 @@
+//! Which machine's file is the group's newest: the one that was changed or reloaded last. Starting later does not count.
+
+use std::time::{Duration, SystemTime};
+
+use super::catalog::Catalog;
+use crate::cli::hidden::{Edition, Listed};
+
+/// The file that this machine has loaded.
+#[derive(Clone)]
+pub(crate) struct LoadedFile {
+    pub(crate) lines: Vec<Listed>,
+    pub(crate) digest: String,
+    /// By the clock of Redis.
+    pub(crate) changed_at: SystemTime,
+    /// Why it was loaded, until it has been compared with the group's file.
+    pub(crate) load: Option<Load>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Load {
+    Start,
+    Reload,
+    /// This machine has started after those with the newest file had died. They may be a canary, or only cut off.
+    Rollback,
+}
+
+impl LoadedFile {
+    /// Compares it with the group's file. Returns the edition and the catalog to store, if they should change.
+    pub(crate) fn compare(
+        &mut self,
+        edition: Option<&Edition>,
+        catalog: Option<&Catalog>,
+        now: SystemTime,
+    ) -> Option<(Edition, Catalog)> {
+        // A time in the future means that the clock was set back.
+        let theirs = edition.and_then(|it| it.changed_at).filter(|at| *at <= now);
+        self.changed_at = self.changed_at.min(now);
+        // A stored time is less precise than ours.
+        let is_newer = theirs.is_none_or(|at| self.changed_at >= at + Duration::from_micros(1));
+        let is_same = edition.is_some_and(|it| it.file == self.digest);
+        let load = self.load.take();
+        let replaces = match load {
+            // Once the machines with the newest file have stopped, it still takes a load to remove their jobs.
+            None => is_newer && (is_same || theirs.is_some() || edition.is_none()),
+            // With `--commands-differ`, an edited command leaves the digest as it was.
+            _ if is_same && catalog.is_some_and(|it| it.has_file(&self.lines)) => is_newer,
+            Some(Load::Start) if !is_same && !is_newer && catalog.is_some() => {
+                // A name must be in the catalog before it runs, since it may be another name of a running job.
+                let catalog = catalog?.with_older_file(&self.lines, now)?;
+                return Some((Edition { recorded_at: now, ..edition?.clone() }, catalog));
+            }
+            Some(_) => true,
+        };
+        if !replaces {
+            return None;
+        }
+        // A rollback is a guess, so the newer file wins again if one of its machines returns.
+        if !is_newer && load != Some(Load::Rollback) {
+            self.changed_at = now;
+        }
+        let catalog =
+            catalog.map_or_else(|| Catalog::first(&self.lines), |it| it.with_file(&self.lines, now));
+        Some((
+            Edition { file: self.digest.clone(), recorded_at: now, changed_at: Some(self.changed_at) },
+            catalog,
+        ))
+    }
+}

@@ -1,0 +1,242 @@
+//! What a leader does while no command is running.
+
+use std::mem;
+use std::time::{Duration, SystemTime};
+
+use super::progress::{DueStep, Progress, SkipReason, TICK};
+use super::record::{Change, Record, Write};
+use super::running::MAX_ABANDONED;
+use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
+use crate::cli::output::time::rfc3339;
+use crate::election::RunOutcome;
+
+pub(crate) enum NextStep {
+    /// Nothing is due for this long, unless an operator asks for it.
+    Sleep(Duration),
+    Work(Work),
+    /// A run has failed here, so another machine should take over. The planner says so only once for each failure.
+    HandOver(HandOver),
+}
+
+/// A step that runs a command.
+pub(crate) enum Work {
+    /// Without a due time, it is the run that an operator has asked for.
+    Run(Option<DueRun>),
+    /// Run `--notify` for due times that were skipped.
+    Notify(RunResult),
+}
+
+pub(crate) struct HandOver {
+    /// Limits how long this machine may stay out of the election. If a run is due already, this is the schedule's interval.
+    pub(crate) next_run_in: Duration,
+    /// Whether that next run retries the failed one.
+    pub(crate) is_retry: bool,
+}
+
+impl Planner {
+    /// A term of this machine has begun.
+    pub(crate) fn promoted(&mut self) {
+        self.term = TermState::default();
+    }
+
+    /// The job's other names, whose records [`lead`](Self::lead) needs until it has declared the job.
+    pub(crate) fn aliases(&self) -> &[String] {
+        if self.term.is_declared { &[] } else { &self.definition.listing.aliases }
+    }
+
+    /// The leader is free, and has read the record and then those of the [`aliases`](Self::aliases).
+    pub(crate) fn lead(&mut self, record: &Record, aliases: &[Record]) -> Decision<NextStep> {
+        let mut effects = Effects::default();
+        self.remember(record, &mut effects);
+
+        let next = match self.follow_rename(record, aliases, &mut effects) {
+            Some(next) => next,
+            None => self.follow_schedule(record, &mut effects),
+        };
+        Decision { effects, next }
+    }
+
+    /// Each name of a job has its own lease. The oldest of their terms has the job, and takes over the latest record.
+    ///
+    /// Returns `None` if this name has the job and the latest record already.
+    fn follow_rename(
+        &mut self,
+        record: &Record,
+        aliases: &[Record],
+        effects: &mut Effects,
+    ) -> Option<NextStep> {
+        let aliases = self.definition.listing.aliases.iter().zip(aliases);
+
+        let older_term = aliases.clone().find(|(_, alias)| alias.term.is_some() && alias.term < record.term);
+        if let Some((name, _)) = older_term {
+            if !self.term.has_waited {
+                self.term.has_waited = true;
+                effects.messages.push(format!(
+                    "waiting until no machine has this job under the name {name}, in its file or still running"
+                ));
+            }
+            return Some(NextStep::Sleep(POLL_INTERVAL));
+        }
+
+        let later =
+            aliases.filter(|(_, alias)| alias.schedule.is_some() && alias.recency() >= record.recency());
+        let (name, _) = later.max_by_key(|(_, alias)| alias.recency())?;
+        effects.writes.push(Write::Adopt(name.clone()));
+        effects.messages.push(format!("continuing the history of {name}"));
+        // The next decision needs the adopted record.
+        Some(NextStep::Sleep(Duration::ZERO))
+    }
+
+    /// Decides whether to run, skip or await the next due time. With nothing else to do, it grants a requested run.
+    fn follow_schedule(&mut self, record: &Record, effects: &mut Effects) -> NextStep {
+        let progress = self.restore_progress(record, effects);
+        if !self.term.is_declared {
+            self.term.is_declared = true;
+            effects.writes.push(Write::Declare);
+        }
+
+        let idle_since = *self.term.idle_since.get_or_insert(record.now);
+        let is_paused = self.memory.pause.since.is_some();
+        let without_request = match progress.step(&self.definition.timetable, idle_since) {
+            _ if is_paused => NextStep::Sleep(Duration::MAX),
+            DueStep::Run { due, done_until } => return self.attempt(record, due, done_until, effects),
+            DueStep::Skip { first, done_until, reason } => {
+                return self.skip(&progress, first, done_until, reason, effects);
+            }
+            DueStep::Wait { done_until } => self.wait(record, done_until, effects),
+        };
+        if record.is_run_requested { NextStep::Work(Work::Run(None)) } else { without_request }
+    }
+
+    /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
+    fn restore_progress(&mut self, record: &Record, effects: &mut Effects) -> Progress {
+        let known = *self.memory.progress.get_or_insert_with(|| record.into());
+
+        let is_lost = record.is_blank() || known.is_ahead_of(record);
+        if is_lost && let Some(done_until) = known.done_until {
+            let change =
+                Change { skipped: None, last_due: Some(done_until), next_due: Some(known.announced) };
+            effects.writes.push(Write::Progress(change));
+            effects.messages.push(format!(
+                "Redis has lost the record or its latest changes; going on after {}, as this machine last knew it",
+                rfc3339(done_until)
+            ));
+        }
+
+        Progress {
+            now: record.now,
+            resumed_at: self.memory.pause.resumed_at,
+            listed_at: self.definition.listing.since,
+            ..known
+        }
+    }
+
+    /// Decides whether a due time runs here now, waits for its retry, or goes to another machine after a failure here.
+    fn attempt(
+        &mut self,
+        record: &Record,
+        due: SystemTime,
+        done_until: SystemTime,
+        effects: &mut Effects,
+    ) -> NextStep {
+        let timetable = &self.definition.timetable;
+        let failed_run = record.last_run.filter(|run| run.due == Some(due) && run.has_failed());
+        let failed_at = failed_run.and_then(|run| run.ended_at);
+        let retry_at = failed_at
+            // If the clock of Redis was set back, the failure can be in the future. Until then it counts as happening now.
+            .map(|at| at.min(record.now) + timetable.retry_delay)
+            // An operator's request starts a pending retry at once.
+            .filter(|at| *at > record.now && !record.is_run_requested);
+
+        let next_due = Some(retry_at.unwrap_or(due));
+        if record.next_due != next_due {
+            effects.writes.push(Write::Progress(Change { next_due: Some(next_due), ..Change::default() }));
+        }
+
+        if mem::take(&mut self.term.has_failed) {
+            let next_run_in = match retry_at {
+                Some(_) => time_until(retry_at, record.now),
+                // The job may be behind its schedule. Counting from now could leave another machine no time to take over.
+                None => time_until(timetable.schedule.next_after(due), due),
+            };
+            return NextStep::HandOver(HandOver { next_run_in, is_retry: failed_at.is_some() });
+        }
+        if retry_at.is_some() {
+            return NextStep::Sleep(time_until(retry_at, record.now) + TICK);
+        }
+
+        let earlier_runs = record.history.iter().filter(|run| run.due == Some(due));
+        let failures = earlier_runs.clone().filter(|run| run.has_failed()).count();
+        let abandoned = earlier_runs.filter(|run| run.outcome == RunOutcome::Abandoned).count();
+        NextStep::Work(Work::Run(Some(DueRun {
+            due,
+            done_until,
+            has_retry: failures < timetable.retries as usize,
+            is_hopeless: abandoned >= MAX_ABANDONED,
+        })))
+    }
+
+    /// Records the due times from `first` to `done_until` as skipped, and notifies if their work is lost.
+    fn skip(
+        &mut self,
+        progress: &Progress,
+        first: SystemTime,
+        done_until: SystemTime,
+        reason: SkipReason,
+        effects: &mut Effects,
+    ) -> NextStep {
+        let detail = reason.describe(&self.definition.timetable, first, done_until);
+        effects.messages.push(format!("skipping the runs missed since {}: {detail}", rfc3339(first)));
+        let change = Change { skipped: Some((first, detail.clone())), ..self.mark_done(done_until) };
+        effects.writes.push(Write::Progress(change));
+
+        // A pause or a removal can also end the retries of a failed run.
+        let is_loss =
+            matches!(reason, SkipReason::Missed | SkipReason::TooLate) || progress.unfinished == Some(first);
+        if !is_loss {
+            return NextStep::Sleep(Duration::ZERO);
+        }
+        let result =
+            RunResult { due: Some(first), outcome: RunOutcome::Skipped, detail, output: String::new() };
+        NextStep::Work(Work::Notify(result))
+    }
+
+    /// Announces the next due time. The next step is to sleep until just after it, or to hand over after a failure here.
+    fn wait(&mut self, record: &Record, done_until: SystemTime, effects: &mut Effects) -> NextStep {
+        // `done_until` goes back only if the clock has. Less than a tick is rounding: a stored time can be more precise.
+        if record.last_due >= Some(done_until + TICK) {
+            effects.messages.push(
+                "the clock of Redis was set far back, so the schedule starts again from now".to_owned(),
+            );
+        }
+
+        let change = self.mark_done(done_until);
+        let next_due = change.next_due.flatten();
+        if record.last_due != change.last_due || record.next_due != next_due {
+            effects.writes.push(Write::Progress(change));
+            if next_due.is_none() {
+                effects.messages.push("the schedule has no further due time".to_owned());
+            }
+        }
+
+        let next_run_in = time_until(next_due, record.now);
+        if mem::take(&mut self.term.has_failed) {
+            return NextStep::HandOver(HandOver { next_run_in, is_retry: false });
+        }
+
+        // A crontab has too many jobs for a message about each.
+        if let Some(due) = next_due
+            && !self.definition.listing.is_in_crontab
+            && !self.term.is_announced
+        {
+            self.term.is_announced = true;
+            effects.messages.push(format!("this instance leads; the next run is due at {}", rfc3339(due)));
+        }
+        NextStep::Sleep(next_run_in.saturating_add(TICK))
+    }
+}
+
+/// `None` is a time that never comes.
+fn time_until(time: Option<SystemTime>, from: SystemTime) -> Duration {
+    time.map_or(Duration::MAX, |time| time.duration_since(from).unwrap_or_default())
+}

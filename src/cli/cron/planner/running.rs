@@ -1,0 +1,289 @@
+//! A run from its start to its result.
+
+use std::time::{Duration, SystemTime};
+
+use humantime::format_duration;
+
+use super::progress::SkipReason;
+use super::record::{Change, Record, Run, Write};
+use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
+use crate::cli::output::time::rfc3339;
+use crate::cli::process::exit::Ending;
+use crate::election::RunOutcome;
+
+/// A due time fails once this many of its runs have lost their machine, since the job may be what takes it down.
+pub(super) const MAX_ABANDONED: usize = 5;
+/// A keeper that is killed in this many runs in a row is the command's doing, as with `kill -9 0`.
+const MAX_KILLED_KEEPERS: u32 = 3;
+/// A run hangs once it has taken this many times as long as the longest success in the history.
+const HUNG_FACTOR: u32 = 3;
+/// No shorter run counts as hung.
+const HUNG_AT_LEAST: Duration = Duration::from_secs(10 * 60);
+/// The limit if the history has no success.
+const HUNG_WITHOUT_SUCCESS: Duration = Duration::from_secs(60 * 60);
+/// The shortest time between two messages about a hung run.
+const REMINDER_PAUSE: Duration = Duration::from_secs(60);
+
+/// What follows once the start of a run is recorded.
+pub(crate) enum Start {
+    RunCommand,
+    /// The result is known without the command.
+    OnlyRecord(FinishedRun),
+}
+
+/// What follows for the due time of a run that has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DueOutcome {
+    /// The run was interrupted, and does not count as an attempt.
+    Repeat,
+    Retry,
+    Done,
+}
+
+impl Planner {
+    /// Whether the leader's next decision depends on the earlier runs.
+    pub(crate) fn needs_history(&self, record: &Record) -> bool {
+        let Some(last_run) = record.last_run else { return false };
+        if self.term.run.started_at.is_some() {
+            // Earlier successes say when this run counts as hung.
+            self.term.run.hangs_after.is_none() && record.now > last_run.started_at + HUNG_AT_LEAST
+        } else {
+            // Earlier attempts at an open due time say whether it has a retry left.
+            last_run.due > record.last_due
+        }
+    }
+
+    /// How long a run may take: a quarter more than the longest in the history. Until one has succeeded, a scheduled run
+    /// may also take its whole interval, and a requested one a minute.
+    pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[Run]) -> Duration {
+        let longest = history.iter().filter_map(Run::duration).max().unwrap_or_default();
+        let expected = longest + longest / 4;
+        if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) {
+            return expected;
+        }
+
+        let guess = match planned {
+            Some(run) => {
+                let next = self.definition.timetable.schedule.next_after(run.due);
+                next.and_then(|it| it.duration_since(run.due).ok()).unwrap_or(Duration::MAX)
+            }
+            None => Duration::from_secs(60),
+        };
+        expected.max(guess)
+    }
+
+    /// The start of a run is recorded. Decides whether its command has to run. `planned` is `None` for a requested run.
+    pub(crate) fn started(&mut self, planned: Option<DueRun>, at: SystemTime) -> Start {
+        let due = planned.map(|run| run.due);
+        if let Some(known) = &mut self.memory.progress {
+            known.unfinished = due;
+        }
+
+        if let Some(run) = planned
+            && let Some(finished) = self.unrecorded_result(run).or_else(|| self.give_up_if_hopeless(run))
+        {
+            return Start::OnlyRecord(finished);
+        }
+
+        self.memory.later_successes = 0;
+        self.term.run = RunWatch { planned, started_at: Some(at), ..RunWatch::default() };
+        Start::RunCommand
+    }
+
+    /// The leader has read the record during a run. Returns a notification, once, if the run hangs.
+    pub(crate) fn watch(&mut self, record: &Record) -> Decision<Option<RunResult>> {
+        let mut effects = Effects::default();
+        self.remember(record, &mut effects);
+
+        if self.term.run.succeeded_at.is_none() {
+            return Decision { next: self.report_hang(record, &mut effects), effects };
+        }
+
+        // The shell has succeeded, so the run must not be repeated, even if this machine dies before its
+        // background processes end.
+        if let Some(run) = self.term.run.planned
+            && record.last_due < Some(run.due)
+        {
+            effects.writes.push(Write::Progress(self.mark_done(run.due)));
+        }
+        Decision { effects, next: None }
+    }
+
+    /// From this time on, the run lasts only for its background processes, so no later due time counts as missed.
+    pub(crate) fn shell_succeeded(&mut self, at: Option<SystemTime>) {
+        self.term.run.succeeded_at = at;
+    }
+
+    /// Starting or cleaning up the command's processes has failed, as `error` says. The due time stays open, and the
+    /// failure counts against this machine.
+    ///
+    /// A missing or forbidden program does not lead here: it ends the run with 127 or 126.
+    pub(crate) fn supervision_failed(&mut self, error: &str) -> RunResult {
+        self.memory.failed_at = self.term.run.started_at.take();
+        RunResult {
+            due: self.term.run.planned.map(|run| run.due),
+            outcome: RunOutcome::Interrupted,
+            detail: error.to_owned(),
+            output: String::new(),
+        }
+    }
+
+    /// The command has ended. Decides whether its due time is done, and whether to notify.
+    pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
+        let run = std::mem::take(&mut self.term.run);
+        // See `shell_succeeded`. If this is `None`, the leader counts as free from its next decision.
+        self.term.idle_since = run.succeeded_at;
+        self.term.has_failed = ending.may_succeed_elsewhere();
+        self.remember_ending(ending, run.started_at);
+
+        let kills_its_keeper = self.memory.killed_keepers >= MAX_KILLED_KEEPERS;
+        if kills_its_keeper {
+            result.outcome = RunOutcome::Failed;
+        }
+        let is_failure = ending.is_failure() || kills_its_keeper;
+        // After a detached command's failure, the due time may be recorded as done since its shell succeeded.
+        let can_retry = run.planned.is_some_and(|planned| planned.has_retry)
+            && !matches!(ending, Ending::DetachedFailed(_));
+
+        let due_outcome = if result.outcome == RunOutcome::Interrupted {
+            DueOutcome::Repeat
+        } else if is_failure && can_retry {
+            DueOutcome::Retry
+        } else {
+            DueOutcome::Done
+        };
+        let change = match run.planned {
+            Some(planned) if due_outcome == DueOutcome::Done => self.completion(planned),
+            _ => Change::default(),
+        };
+
+        let finished = FinishedRun {
+            ending: Some(ending),
+            message: self.describe_ending(ending, &result, due_outcome),
+            notifies: is_failure && due_outcome == DueOutcome::Done,
+            result,
+            change,
+        };
+        self.memory.unrecorded = (due_outcome != DueOutcome::Repeat).then(|| finished.clone());
+        finished
+    }
+
+    /// The run's result has reached Redis.
+    pub(crate) fn recorded(&mut self, run: &FinishedRun) {
+        self.memory.unrecorded = None;
+        if let Some(done_until) = run.change.last_due {
+            self.mark_done(done_until);
+        }
+    }
+
+    /// The result of this due time, if this machine has run it before and could not record that.
+    fn unrecorded_result(&self, run: DueRun) -> Option<FinishedRun> {
+        let mut earlier = self.memory.unrecorded.clone().filter(|it| it.result.due == Some(run.due))?;
+        earlier.result.detail += "; recorded late";
+        Some(FinishedRun { ending: None, message: None, ..earlier })
+    }
+
+    /// The failure to record instead of a run, if the due time has lost its machine [`MAX_ABANDONED`] times.
+    fn give_up_if_hopeless(&self, run: DueRun) -> Option<FinishedRun> {
+        if !run.is_hopeless {
+            return None;
+        }
+
+        let due = Some(run.due);
+        let detail = format!("not started again, because {MAX_ABANDONED} runs lost their machine or Redis");
+        Some(FinishedRun {
+            ending: None,
+            message: Some(format!("{} failed: {detail}", run_name(due))),
+            notifies: true,
+            result: RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() },
+            change: self.completion(run),
+        })
+    }
+
+    /// Marks a run as hung if it is far too long and blocks a due time. Only the first report returns a notification.
+    fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {
+        let run = record.last_run.filter(|run| run.outcome == RunOutcome::Running)?;
+        let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
+
+        let watch = &mut self.term.run;
+        let limit = *watch.hangs_after.get_or_insert_with(|| hang_limit(&record.history));
+        let is_paused = record.pause.since.is_some();
+        let is_just_reported = watch.reported_at.is_some_and(|at| record.now < at + REMINDER_PAUSE);
+        if age <= limit || is_paused || is_just_reported {
+            return None;
+        }
+
+        // Each report needs a due time that has passed since the previous report, or since the start.
+        let next_due =
+            self.definition.timetable.schedule.next_after(watch.reported_at.unwrap_or(run.started_at));
+        let blocked = rfc3339(next_due.filter(|due| *due <= record.now)?);
+        let age = format_duration(Duration::from_secs(age.as_secs()));
+        let detail = format!("still running after {age}, so the runs due since {blocked} cannot start");
+        effects.writes.push(Write::Hung);
+        effects.messages.push(format!(
+            "{} seems to hang: {detail}; stop it with `taskrunner job abort`",
+            run_name(run.due)
+        ));
+
+        let is_first_report = watch.reported_at.is_none();
+        watch.reported_at = Some(record.now);
+        let result = RunResult { due: run.due, outcome: RunOutcome::Running, detail, output: String::new() };
+        is_first_report.then_some(result)
+    }
+
+    /// Updates what this machine knows about how the job fares here.
+    fn remember_ending(&mut self, ending: Ending, started_at: Option<SystemTime>) {
+        let memory = &mut self.memory;
+        if ending.may_succeed_elsewhere() {
+            memory.failed_at = started_at;
+        } else if ending.outcome() == RunOutcome::Succeeded {
+            memory.failed_at = None;
+            memory.succeeded_at = started_at;
+        }
+
+        memory.killed_keepers =
+            if ending == Ending::KeeperKilled { memory.killed_keepers.saturating_add(1) } else { 0 };
+    }
+
+    /// The message about a run that did not succeed.
+    fn describe_ending(&self, ending: Ending, result: &RunResult, due_outcome: DueOutcome) -> Option<String> {
+        if result.outcome == RunOutcome::Succeeded {
+            return None;
+        }
+
+        let what = match due_outcome {
+            DueOutcome::Repeat if result.due.is_some() => "was interrupted and will be repeated",
+            DueOutcome::Repeat => "was interrupted",
+            DueOutcome::Retry => &format!(
+                "failed, and is retried in {}",
+                format_duration(self.definition.timetable.retry_delay)
+            ),
+            DueOutcome::Done => "failed",
+        };
+        Some(format!("{} {what}: {ending}", run_name(result.due)))
+    }
+
+    /// The change that marks a run's due time as done, along with the later ones that the run has covered.
+    fn completion(&self, run: DueRun) -> Change {
+        let timetable = &self.definition.timetable;
+        let first_covered = timetable.schedule.next_after(run.due).filter(|first| *first <= run.done_until);
+        Change {
+            skipped: first_covered
+                .map(|first| (first, SkipReason::Covered.describe(timetable, first, run.done_until))),
+            last_due: Some(run.done_until),
+            // In the same write, since a job that was removed or edited during its run may not be planned again for long.
+            next_due: timetable.schedule.next_after(run.done_until).map(Some),
+        }
+    }
+}
+
+/// How long a run may take before it counts as hung.
+fn hang_limit(history: &[Run]) -> Duration {
+    let successes = history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
+    let longest = successes.filter_map(Run::duration).max();
+    longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
+}
+
+fn run_name(due: Option<SystemTime>) -> String {
+    due.map_or_else(|| "the requested run".to_owned(), |due| format!("the run due at {}", rfc3339(due)))
+}

@@ -1,0 +1,216 @@
+//! One scheduled job on one machine. It does the I/O of the [planner](super::planner): it reads the job's record, asks the
+//! planner, and writes what that has decided.
+//!
+//! This file has the quick steps between runs. [perform] takes a run from its start to its record, and [watch] follows the
+//! record meanwhile.
+
+mod perform;
+mod watch;
+
+use std::time::Duration;
+
+use super::backoff;
+use super::planner::{
+    Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Record, Run, Work, Write,
+};
+use crate::cli::hidden::JobChange;
+use crate::cli::output::{report, report_repeated};
+use crate::cli::process::clock::now;
+use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
+
+#[derive(Clone)]
+pub(crate) struct ScheduledJob {
+    pub(super) planner: Planner,
+    pub(super) log: RunLog,
+    /// The detail of the last run on this machine that did not succeed.
+    pub(super) last_error: String,
+    /// The start of its messages.
+    prefix: String,
+    ttl: Duration,
+    /// The token of this machine's latest term.
+    token: u64,
+    /// `None` if the leader's last call has succeeded.
+    failed_calls: Option<FailedCalls>,
+}
+
+/// The Redis calls in a row that have failed.
+#[derive(Clone, Copy)]
+struct FailedCalls {
+    count: u32,
+    step_down_at: Duration,
+}
+
+impl ScheduledJob {
+    pub(crate) fn new(definition: Definition, prefix: String, ttl: Duration, log: RunLog) -> Self {
+        Self {
+            planner: Planner::new(definition),
+            log,
+            last_error: String::new(),
+            prefix,
+            ttl,
+            token: 0,
+            failed_calls: None,
+        }
+    }
+
+    /// For the leader: decides the next step, and makes the writes that need no command. After an error, the step is a pause.
+    ///
+    /// It steps down once its Redis calls have failed for a ttl.
+    pub(crate) fn plan(&mut self, leadership: &Leadership) -> NextStep {
+        // Each term has its own token, so this is the first call of a new term.
+        if self.token != leadership.token() {
+            self.token = leadership.token();
+            self.failed_calls = None;
+            self.planner.promoted();
+        }
+
+        let step = self.read_and_decide();
+        self.check_call(leadership, step).unwrap_or_else(|| NextStep::Sleep(self.retry_pause()))
+    }
+
+    /// Like [`plan`](Self::plan), but returns no run that may last beyond `deadline`.
+    ///
+    /// `deadline` is when `--finish` runs out, or `None` unless this machine is stopping.
+    pub(super) fn plan_within_deadline(
+        &mut self,
+        leadership: &Leadership,
+        deadline: Option<Duration>,
+    ) -> NextStep {
+        let step = self.plan(leadership);
+        let Some(deadline) = deadline else { return step };
+        let NextStep::Work(Work::Run(planned)) = step else { return step };
+
+        let Some(history) = self.check_call(leadership, self.read_history()) else {
+            return NextStep::Sleep(self.retry_pause());
+        };
+        if self.planner.expected_duration(planned, &history) < deadline.saturating_sub(now()) {
+            return step;
+        }
+
+        self.say("this run waits for another machine or the restart, because it may not end within --finish");
+        NextStep::Sleep(Duration::MAX)
+    }
+
+    /// For a standby: reads the record, and returns how long to wait before the next read.
+    pub(crate) fn observe(&mut self, own_id: &str) -> Duration {
+        let Ok(status) = self.log.status() else { return POLL_INTERVAL };
+        self.decide(|planner| planner.observe(&Record::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
+    }
+
+    /// Reads the records of the job and of its aliases, and lets the planner decide the leader's next step.
+    ///
+    /// An alias is the job's name in another version of the crontab.
+    fn read_and_decide(&mut self) -> Result<NextStep, Error> {
+        let status = self.log.status()?;
+
+        // The report about a failing machine quotes the last error of its own runs.
+        if let Some(run) = &status.last_run
+            && run.token == self.token
+            && run.outcome != RunOutcome::Succeeded
+        {
+            self.last_error = run.detail_with_last_line();
+        }
+
+        let record = self.read_record(&status)?;
+        let mut alias_records = Vec::new();
+        for name in self.planner.aliases() {
+            alias_records.push(Record::from(&self.log.sibling(name)?.status()?));
+        }
+
+        self.decide(|planner| planner.lead(&record, &alias_records))
+    }
+
+    /// The planner's view of a status. This reads the history too, if the planner needs it.
+    fn read_record(&self, status: &GroupStatus) -> Result<Record, Error> {
+        let mut record = Record::from(status);
+        if self.planner.needs_history(&record) {
+            record.history = self.read_history()?;
+        }
+        Ok(record)
+    }
+
+    fn read_history(&self) -> Result<Vec<Run>, Error> {
+        Ok(self.log.runs()?.iter().map(Run::from).collect())
+    }
+
+    /// Passes an event to the planner, and carries out the effects. If a write fails, the planner stays as it was.
+    fn decide<T>(&mut self, event: impl FnOnce(&mut Planner) -> Decision<T>) -> Result<T, Error> {
+        let mut planner = self.planner.clone();
+        let Decision { effects, next } = event(&mut planner);
+
+        for write in &effects.writes {
+            self.write(write)?;
+        }
+        for message in &effects.messages {
+            self.say(message);
+        }
+
+        self.planner = planner;
+        Ok(next)
+    }
+
+    /// Makes one of the Redis writes that the planner has decided on.
+    fn write(&self, write: &Write) -> Result<(), Error> {
+        match write {
+            Write::Adopt(name) => self.log.adopt(self.token, &self.log.sibling(name)?),
+            Write::Pause(pause) => self.log.restore_pause(pause.since, pause.resumed_at),
+            Write::Disagree { since, now, text } => self.log.disagree(*since, *now, text),
+            Write::Declare => {
+                let Definition { timetable, digest, .. } = self.planner.definition();
+                let definition = Some((timetable.schedule.timing(), digest.as_str()));
+                self.log.change(self.token, &JobChange { definition, ..JobChange::default() })
+            }
+            Write::Hung => self.log.change(self.token, &JobChange { is_hung: true, ..JobChange::default() }),
+            Write::Progress(change) => self.log.change(self.token, &job_change(change)),
+        }
+    }
+
+    /// Returns the value of a leader's Redis call, or `None` if it has failed. Reports repeated failures, and steps down
+    /// once they have lasted a ttl.
+    ///
+    /// No error is fatal: these settings have won the lease, so even a rejected login or permission may be restored.
+    fn check_call<T>(&mut self, leadership: &Leadership, result: Result<T, Error>) -> Option<T> {
+        let error = match result {
+            Ok(value) => {
+                self.failed_calls = None;
+                return Some(value);
+            }
+            Err(error) => error,
+        };
+
+        let mut failed =
+            self.failed_calls.unwrap_or(FailedCalls { count: 0, step_down_at: now() + self.ttl });
+        failed.count = failed.count.saturating_add(1);
+        self.failed_calls = Some(failed);
+
+        if leadership.is_valid() && now() >= failed.step_down_at {
+            // Renewals succeed, so nothing else would let another machine try.
+            self.say_repeated("stepping down, because the schedule cannot continue", &error);
+            leadership.step_down();
+        } else if leadership.is_valid() && failed.count >= 2 {
+            // A single failure may be just an idle connection that the server has closed.
+            self.say_repeated("the schedule is waiting for Redis", &error);
+        }
+        None
+    }
+
+    fn retry_pause(&self) -> Duration {
+        backoff::after_redis_errors(self.failed_calls.map_or(0, |failed| failed.count))
+    }
+
+    fn say(&self, message: &str) {
+        report(&format!("{}{message}", self.prefix));
+    }
+
+    /// All jobs of a crontab have the same Redis errors, so those of one kind are counted together.
+    fn say_repeated(&self, what: &str, error: &Error) {
+        let kind = format!("{what}: {:?}", error.kind());
+        report_repeated(&kind, &format!("{}{what}: {error}", self.prefix));
+    }
+}
+
+/// The planner's change as a write to the run log.
+fn job_change(change: &Change) -> JobChange<'_> {
+    let skipped = change.skipped.as_ref().map(|(first, detail)| (*first, detail.as_str()));
+    JobChange { skipped, last_due: change.last_due, next_due: change.next_due, ..JobChange::default() }
+}

@@ -1,0 +1,121 @@
+//! What an action would do, and to how many tasks. It changes nothing.
+
+use super::{Action, current_run, dead_letter_filter, purged_state};
+use crate::cli::dashboard::error::PageError;
+use crate::cli::dashboard::link::Link;
+use crate::cli::dashboard::problems::Tone;
+use crate::cli::dashboard::search::Searches;
+use crate::cli::dashboard::source::Source;
+use crate::cli::dashboard::text::{counted, number};
+use crate::election::{JobControl, inspect};
+use crate::runner::text::instance_name;
+
+pub(crate) struct Confirmation {
+    /// The question without its question mark, and the button's label.
+    pub(crate) summary: String,
+    pub(crate) consequence: &'static str,
+    pub(crate) tone: Tone,
+    /// Where the form posts.
+    pub(crate) target: Link,
+    pub(crate) back: Link,
+}
+
+impl Action {
+    pub(crate) fn describe(
+        self,
+        source: &Source,
+        searches: &Searches,
+        link: &Link,
+    ) -> Result<Confirmation, PageError> {
+        let mut target = link.clone();
+        let (summary, consequence) = match self {
+            Self::Requeue => (
+                format!("Requeue {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
+                "Each task starts again with its first attempt. Later dead letters are not affected. A coalescing task is \
+                 skipped if a newer one has succeeded, unless you requeue it by itself.",
+            ),
+            Self::Delete => (
+                format!("Delete {}", counted(select_dead_letters(source, &mut target)?, "dead letter")),
+                "This cannot be undone. Later dead letters are not affected.",
+            ),
+            Self::Purge => {
+                let state = purged_state(link)?;
+                let count = source.queue(link)?.count(state);
+                // A purge has no filter, so the page must not show one.
+                target = link.to(&link.page).with("state", state).with("count", count);
+                (
+                    format!("Delete all {state} tasks ({} now)", number(count)),
+                    "This cannot be undone, and includes tasks that arrive in the meantime.",
+                )
+            }
+            Self::Cancel => (
+                "Cancel 1 task".to_owned(),
+                "A queued task is deleted, and a running one is asked to stop. This cannot be undone.",
+            ),
+            Self::RetryMatches | Self::CancelMatches => {
+                let (tasks, is_partial) = self.matches(searches, link)?;
+                let first = if is_partial { "the first " } else { "" };
+                let tasks = format!("{first}{}", counted(tasks.len(), "task"));
+                match self {
+                    Self::RetryMatches => {
+                        (format!("Retry {tasks}"), "The failing tasks that the search found run now.")
+                    }
+                    _ => (
+                        format!("Cancel {tasks}"),
+                        "The tasks that the search found are deleted, or asked to stop if they are running. Dead letters \
+                         and later tasks are not affected. This cannot be undone.",
+                    ),
+                }
+            }
+            Self::Resign => {
+                let leader = inspect(source.store(), link.require("group")?)?.leader;
+                let leader = leader
+                    .ok_or_else(|| PageError::not_found("No leader", "Nobody leads this group now."))?;
+                target = link.with("leader", &leader.id);
+                (
+                    format!("Ask {} to resign", instance_name(&leader.id)),
+                    "Its leader work or command is stopped, and another instance can take over.",
+                )
+            }
+            Self::Job(JobControl::Abort) => {
+                let idle = || PageError::not_found("No run to abort", "The job is not running now.");
+                target = link.with("run", current_run(source, link)?.ok_or_else(idle)?);
+                (
+                    "Abort this run".to_owned(),
+                    "The command is stopped. Its run counts as failed, and is not retried.",
+                )
+            }
+            _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
+        };
+        let tone =
+            if matches!(self, Self::Requeue | Self::RetryMatches) { Tone::Active } else { Tone::Critical };
+        Ok(Confirmation { summary, consequence, tone, target, back: self.origin(link) })
+    }
+}
+
+/// Counts the dead letters that a link selects, and limits the link to them.
+fn select_dead_letters(source: &Source, link: &mut Link) -> Result<u64, PageError> {
+    let queue = source.queue(link)?;
+    let none = || PageError::not_found("No dead letters", "They have already been requeued or deleted.");
+    let busy = || {
+        PageError::new("503 Service Unavailable", "Still counting", "There are many dead letters to read.")
+    };
+    let mut known = None;
+    if link.get("letter").is_none() {
+        let dead = source.dead_letters(&queue)?;
+        if !dead.is_complete {
+            return Err(busy());
+        }
+        known = dead.count(link.get("task"), link.get("pattern"));
+        *link = link.with("up_to", dead.newest_id.ok_or_else(none)?);
+    }
+    let filter = dead_letter_filter(link)?;
+    let count = match known {
+        Some(count) => count,
+        None => {
+            let _counting = source.counting.try_lock().map_err(|_| busy())?;
+            queue.client.count_dead_letters(&filter)?.values().sum()
+        }
+    };
+    if count == 0 { Err(none()) } else { Ok(count) }
+}

@@ -1,0 +1,54 @@
+//! A sharded group: its shards by instance.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+
+use super::{Frame, PageResult, render};
+use crate::cli::dashboard::error::PageError;
+use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
+use crate::cli::dashboard::source::Source;
+use crate::cli::dashboard::text;
+
+#[derive(Template)]
+#[template(path = "shards.html", config = "src/cli/dashboard/askama.toml")]
+struct ShardsPage<'a> {
+    frame: &'a Frame,
+    name: &'a str,
+    problems: Vec<ProblemRow>,
+    /// By instance id. The unheld shards are under `None`.
+    holders: BTreeMap<Option<&'a str>, HolderRow<'a>>,
+}
+
+struct HolderRow<'a> {
+    tone: Tone,
+    state: &'static str,
+    shards: Vec<&'a str>,
+}
+
+pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
+    let name = frame.here.require("group")?;
+    let snapshot = source.monitor.snapshot_of(name)?;
+    let found = snapshot.groups.iter().find_map(|group| group.shards.as_ref()).ok_or_else(|| {
+        PageError::missing("No instances", format!("Nobody is working on the shards of group “{name}”."))
+    })?;
+    let mut problems = problems::rows(source, &snapshot);
+    problems.retain(ProblemRow::is_about_shards);
+    let row = |tone, state| HolderRow { tone, state, shards: Vec::new() };
+    let mut holders = BTreeMap::new();
+    for member in &found.members {
+        let row = match (member.is_failing, member.is_candidate) {
+            (true, _) => row(Tone::Warning, "Failing"),
+            (false, true) => row(Tone::Good, "Active"),
+            (false, false) => row(Tone::Neutral, "Drained"),
+        };
+        holders.insert(Some(member.id.as_str()), row);
+    }
+    for shard in &found.shards {
+        let holder = shard.leader.as_ref().map(|leader| leader.id.as_str());
+        // A lease can outlast its holder's membership.
+        let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
+        holders.entry(holder).or_insert(absent).shards.push(&shard.name);
+    }
+    Ok(render("200 OK", &ShardsPage { frame, name, problems, holders }))
+}

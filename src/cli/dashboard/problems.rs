@@ -1,0 +1,105 @@
+//! How the library's problems look on a page.
+
+use std::fmt;
+
+use super::link::Link;
+use super::source::Source;
+use super::text;
+use crate::runner::{Problem, ProblemKind, Severity, Snapshot};
+
+/// A colour with a meaning, most urgent first. It displays as a CSS class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tone {
+    Critical,
+    Warning,
+    Active,
+    Good,
+    Neutral,
+}
+
+pub(crate) struct ProblemRow {
+    pub(crate) problem: Problem,
+    pub(crate) tone: Tone,
+    /// One or two words, for a badge.
+    pub(crate) label: String,
+    pub(crate) when: Option<String>,
+    pub(crate) link: Option<Link>,
+}
+
+pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
+    let now = crate::cli::commands::problems::now(snapshot);
+    let row = |mut problem: Problem| {
+        source.hide_quoted_payload(problem.error.as_mut());
+        if source.hides_payloads
+            && matches!(problem.kind, ProblemKind::JobFailed | ProblemKind::FailingInstance)
+        {
+            // The last line of the job's output follows the colon.
+            problem
+                .error
+                .iter_mut()
+                .for_each(|error| error.truncate(error.find(": ").unwrap_or(error.len())));
+        }
+        if let Some(key) =
+            problem.cause.find(crate::runner::text::BEFORE_KEY).filter(|_| source.hides_payloads)
+        {
+            problem.cause.truncate(key);
+        }
+        ProblemRow {
+            tone: if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning },
+            label: text::capitalized(problem.kind.as_str().replace('_', " ")),
+            when: problem.since.map(|since| format!("for {}", text::span(since, now))),
+            link: link(&problem),
+            problem,
+        }
+    };
+    snapshot.problems().into_iter().map(row).collect()
+}
+
+impl ProblemRow {
+    /// An election and a sharded group can have the same name.
+    pub(crate) fn is_about_shards(&self) -> bool {
+        is_about_shards(&self.problem)
+    }
+
+    /// Whether it belongs on the page of one group. The server's warnings are only on the overview.
+    pub(crate) fn concerns_group(&self) -> bool {
+        self.problem.group.is_some() || self.tone == Tone::Critical
+    }
+}
+
+fn is_about_shards(problem: &Problem) -> bool {
+    matches!(
+        problem.kind,
+        ProblemKind::UnheldShards | ProblemKind::FailingInstance | ProblemKind::FailingShards
+    )
+}
+
+fn link(problem: &Problem) -> Option<Link> {
+    let group = problem.group.as_ref().filter(|_| problem.kind != ProblemKind::Unreadable)?;
+    let Some(queue) = problem.queue.as_ref().map(|queue| Link::queue(group, queue)) else {
+        return Some(
+            Link::new(if is_about_shards(problem) { "shards" } else { "election" }).with("group", group),
+        );
+    };
+    let suggests = |verb| problem.command.as_ref().is_some_and(|it| it.split(' ').nth(2) == Some(verb));
+    Some(match (problem.kind, &problem.task_id) {
+        (_, Some(id)) => queue.to("task").with("id", id),
+        (ProblemKind::Failing, _) if suggests("retry") => queue.causes_of_failing(),
+        (ProblemKind::Failing, _) if suggests("dead") => queue.tasks("dead"),
+        (ProblemKind::DeadLetters, _) => queue.tasks("dead"),
+        (ProblemKind::Unhandled, _) => queue.tasks("unhandled"),
+        _ => queue,
+    })
+}
+
+impl fmt::Display for Tone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Active => "active",
+            Self::Good => "good",
+            Self::Neutral => "neutral",
+        })
+    }
+}

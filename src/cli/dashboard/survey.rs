@@ -1,0 +1,89 @@
+//! The rows of the overview.
+
+use std::time::Duration;
+
+use super::link::Link;
+use super::problems::{ProblemRow, Tone};
+use super::text;
+use crate::cli::output::group_status::{standby_count, until_due};
+use crate::election::{GroupKind, GroupStatus};
+use crate::runner::{GroupSnapshot, Stats};
+
+type Badge = (Tone, String);
+
+pub(crate) struct QueueRow {
+    pub(crate) name: String,
+    pub(crate) link: Link,
+    pub(crate) badge: Badge,
+    pub(crate) stats: Stats,
+    /// For a worker or for a limit.
+    pub(crate) longest_wait: Option<Duration>,
+}
+
+pub(crate) struct GroupRow {
+    pub(crate) link: Link,
+    pub(crate) badge: Badge,
+    /// The leader, or how the shards are held.
+    pub(crate) holder: Option<String>,
+    /// The number of standbys, unless the group is sharded or unreadable.
+    pub(crate) standbys: Option<String>,
+    pub(crate) next_due: Option<String>,
+    pub(crate) status: GroupStatus,
+}
+
+/// The queues that could be read. The most urgent problem comes first in `problems`.
+pub(crate) fn queue_rows(group: &GroupSnapshot, problems: &[ProblemRow]) -> Vec<QueueRow> {
+    let name = group.status.name.as_deref().unwrap_or_default();
+    let rows = group.queues.values().flatten().map(|queue| {
+        let stats = queue.stats.clone();
+        let own =
+            of_group(&group.status, problems).find(|row| row.problem.queue.as_ref() == Some(&stats.queue));
+        let (tone, label) = match own {
+            Some(row) => (row.tone, &*row.label),
+            None if stats.queue_workers == 0 => (Tone::Neutral, "No workers"),
+            None => (Tone::Good, "OK"),
+        };
+        QueueRow {
+            name: format!("{name} / {}", stats.queue),
+            link: Link::queue(name, &stats.queue),
+            badge: (tone, label.to_owned()),
+            longest_wait: stats.longest_wait.max(queue.longest_limited_wait),
+            stats,
+        }
+    });
+    rows.collect()
+}
+
+pub(crate) fn group_row(group: &GroupSnapshot, problems: &[ProblemRow]) -> GroupRow {
+    let (status, leader) = (&group.status, group.status.lease.leader.as_ref());
+    let is_sharded = status.kind == Some(GroupKind::Shards);
+    let own = of_group(status, problems).find(|row| row.problem.queue.is_none());
+    let (tone, label) = match (own, of_group(status, problems).next()) {
+        (Some(row), _) => (row.tone, &*row.label),
+        (None, Some(row)) => (row.tone, "See queues"),
+        _ if group.is_skipped => (Tone::Neutral, "Not checked"),
+        _ if is_sharded || leader.is_some() => (Tone::Good, "OK"),
+        _ => (Tone::Neutral, "Idle"),
+    };
+    let shards = group.shards.as_ref().map(|found| {
+        let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
+        format!("{} on {}", text::counted(held, "shard"), text::counted(found.members.len(), "instance"))
+    });
+    GroupRow {
+        link: Link::new(if is_sharded { "shards" } else { "election" })
+            .with_some("group", status.name.as_ref()),
+        badge: (tone, label.to_owned()),
+        holder: shards.or_else(|| Some(text::instance_name(&leader?.id).to_owned())),
+        standbys: (!is_sharded && status.error.is_none()).then(|| standby_count(status)),
+        next_due: status.next_due.map(|due| until_due(due, status)),
+        status: status.clone(),
+    }
+}
+
+fn of_group<'a>(status: &'a GroupStatus, problems: &'a [ProblemRow]) -> impl Iterator<Item = &'a ProblemRow> {
+    let (name, is_sharded) =
+        (status.name.as_ref().unwrap_or(&status.lease.key), status.kind == Some(GroupKind::Shards));
+    problems
+        .iter()
+        .filter(move |row| row.problem.group.as_ref() == Some(name) && row.is_about_shards() == is_sharded)
+}

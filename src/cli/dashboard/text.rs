@@ -1,0 +1,108 @@
+//! Numbers, times and JSON as people read them. Templates pass references, hence `Borrow`.
+
+use std::borrow::Borrow;
+use std::fmt::Display;
+use std::time::SystemTime;
+
+pub(crate) use crate::runner::text::{
+    capitalized, duration, excerpt, instance_name, number, relative, span, task_name,
+};
+
+/// What the runner's own errors say before they quote from a payload or a message.
+const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "could not read the entry"];
+
+/// With thousands separators.
+pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+    crate::runner::text::counted(number(count), noun)
+}
+
+pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
+    crate::cli::output::group_status::timestamp(*time.borrow())
+}
+
+/// The start of an error, without the runner's introduction.
+pub(crate) fn cause(error: &str) -> String {
+    excerpt(crate::runner::text::cause(error), 200)
+}
+
+/// Whether this is an error of the runner's own that can quote a payload.
+pub(crate) fn quotes_payload(error: &str) -> bool {
+    BEFORE_QUOTES.iter().any(|words| error.contains(words))
+}
+
+pub(crate) fn remove_payload(error: &mut String) {
+    if let Some(words) = BEFORE_QUOTES.iter().find(|words| error.contains(*words)) {
+        *error = (*words).to_owned();
+    }
+}
+
+/// The first lines of a text that is too tall to show at once.
+pub(crate) fn preview(text: &str) -> Option<String> {
+    let is_tall = text.lines().nth(25).is_some() || text.chars().nth(2000).is_some();
+    is_tall.then(|| excerpt(&Vec::from_iter(text.lines().take(8)).join("\n"), 500))
+}
+
+/// A valid Redis URL without its login and options, which can hold passwords.
+pub(crate) fn server_name(url: &str) -> String {
+    let (address, options) = url.trim().split_once(['?', '#']).unwrap_or((url.trim(), ""));
+    // An `@` among the options leaves it unclear where the login ends.
+    let Some((scheme, rest)) = address.split_once("://").filter(|_| !options.contains('@')) else {
+        return "Redis".to_owned();
+    };
+    let database = options.split('&').find_map(|option| option.strip_prefix("db=")?.parse::<u16>().ok());
+    let database = database.map(|number| format!("?db={number}")).unwrap_or_default();
+    format!("{scheme}://{}{database}", rest.rsplit_once('@').map_or(rest, |(_, hosts)| hosts))
+}
+
+/// Indents JSON without parsing it, which would reorder keys and round large numbers.
+pub(crate) fn indented(json: &str) -> String {
+    /// Deeper levels stay on one line, so that nesting cannot multiply the size.
+    const MAX_DEPTH: usize = 6;
+    let (mut text, mut depth, mut previous) = (String::new(), 0, ' ');
+    let (mut in_string, mut is_escaped) = (false, false);
+    for character in json.chars() {
+        if in_string {
+            in_string = is_escaped || character != '"';
+            is_escaped = !is_escaped && character == '\\';
+            text.push(character);
+        } else if !character.is_whitespace() {
+            let (has_opened, closes) = (matches!(previous, '{' | '['), matches!(character, '}' | ']'));
+            let breaks = depth <= MAX_DEPTH && (previous == ',' || has_opened != closes);
+            depth = depth.saturating_sub(closes.into());
+            if breaks {
+                text.extend(["\n", &"  ".repeat(depth)]);
+            } else if previous == ':' {
+                text.push(' ');
+            }
+            text.push(character);
+            depth += usize::from(matches!(character, '{' | '['));
+            (in_string, previous) = (character == '"', character);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_name_has_the_database_but_no_password() {
+        for (url, name) in [
+            ("redis://me:se@c/ret@db:1/2", "redis://db:1/2"),
+            ("unix:///socket?pass=secret&db=3", "unix:///socket?db=3"),
+            ("unix:///socket?pass=se@cret", "Redis"),
+            ("redis://:se?cret@db", "Redis"),
+        ] {
+            assert_eq!(server_name(url), name);
+        }
+    }
+
+    #[test]
+    fn indenting_changes_only_whitespace_outside_strings() {
+        let expected =
+            "{\n  \"z\": \"a, \\\"{\\\\\",\n  \"a\": [\n    123456789012345678901234,\n    {}\n  ]\n}";
+        assert_eq!(indented(r#"{"z": "a, \"{\\","a":[123456789012345678901234,{ }]}"#), expected);
+        assert!(indented(&"[".repeat(10_000)).len() < 10_100);
+    }
+}

@@ -1,0 +1,190 @@
+//! What all commands share: printing a line, logging, and how a command ends.
+
+pub(super) mod group_status;
+pub(super) mod json;
+pub(super) mod log_targets;
+pub(super) mod secrets;
+pub(super) mod time;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, SystemTime};
+use std::{env, thread};
+
+use clap::ValueEnum;
+use crossbeam_channel::{Sender, bounded};
+use env_logger::fmt::{Formatter, Target};
+use log::{Level, Record};
+
+use self::secrets::{is_secret, redact};
+use self::time::{TimeOfDay, unix_us};
+use super::hidden::RepeatedErrors;
+use crate::election::{Error, ErrorKind};
+
+/// How the lines are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable text
+    Text,
+    /// One JSON object per line
+    Json,
+}
+
+/// Why a command failed, in one line. It decides the exit status.
+pub(crate) enum CliError {
+    /// An option, the URL or the timing is wrong, so nothing was started. Exit status 2.
+    Usage(String),
+    /// The command failed while it ran. Exit status 1.
+    Runtime(String),
+    /// Everything is said; only the exit status is left.
+    Status(u8),
+}
+
+/// An error of a setting is about no operation, and is the user's mistake. Errors of an operation come from Redis.
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        match (error.kind(), error.operation()) {
+            (ErrorKind::Permanent, None) => Self::Usage(error.to_string()),
+            _ => Self::Runtime(error.to_string()),
+        }
+    }
+}
+
+/// Prints one line, and flushes it so that a reader gets it at once.
+pub(crate) fn print(mut line: String) -> Result<(), CliError> {
+    line.push('\n');
+    write_stdout(redact(line).as_bytes())
+}
+
+/// Writes and flushes bytes that cannot contain a secret.
+pub(crate) fn write_stdout(bytes: &[u8]) -> Result<(), CliError> {
+    let mut out = io::stdout().lock();
+    let written = out.write_all(bytes).and_then(|()| out.flush());
+    written.map_err(|error| io_error("cannot write to standard output", &error))
+}
+
+/// Prints lines in one write, so that `head` cannot close the pipe between them.
+pub(crate) fn print_all(lines: &[String]) -> Result<(), CliError> {
+    print(lines.join("\n"))
+}
+
+pub(crate) fn usage(message: impl ToString) -> CliError {
+    CliError::Usage(message.to_string())
+}
+
+pub(crate) fn io_error(action: &str, error: &io::Error) -> CliError {
+    CliError::Runtime(format!("{action}: {error}"))
+}
+
+/// Sends the log to standard error, in the same layout as the lines of `campaign`.
+///
+/// `RUST_LOG` is applied on top of `level`, so a value that is empty or meant for the user's command hides no warnings.
+pub(crate) fn start_log(level: &str) {
+    let format = |out: &mut Formatter, record: &Record<'_>| {
+        let time = TimeOfDay(unix_us(SystemTime::now()));
+        let level = if record.level() == Level::Warn { "warning" } else { record.level().as_str() };
+        writeln!(out, "{time} {:<9} {}", level.to_lowercase(), one_line(&redact(record.args().to_string())))
+    };
+    // env_logger prints a filter that it cannot parse.
+    let filters = env::var("RUST_LOG").ok().filter(|filters| !is_secret(filters)).unwrap_or_default();
+    // This fails only if there is a logger already.
+    env_logger::Builder::new()
+        .parse_filters(level)
+        .parse_filters(filters.trim().trim_matches(['"', '\'']))
+        .format(format)
+        .target(Target::Pipe(Box::new(StandardError)))
+        .try_init()
+        .ok();
+}
+
+/// Standard error, which a thread of its own writes: nothing may hang because nobody reads it. What finds no room is lost.
+struct StandardError;
+
+struct QueuedText {
+    text: Vec<u8>,
+    /// Dropped when the text is written, or lost.
+    written: Option<Sender<()>>,
+}
+
+impl StandardError {
+    /// How many texts wait for a slow reader.
+    const MAX_WAITING: usize = 100;
+    /// How long the end of the program waits for the last ones.
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    fn send(text: Vec<u8>, written: Option<Sender<()>>) {
+        static QUEUE: OnceLock<Sender<QueuedText>> = OnceLock::new();
+        let queue = QUEUE.get_or_init(|| {
+            let (queue, texts) = bounded(Self::MAX_WAITING);
+            let write = move || {
+                for QueuedText { text, written } in texts {
+                    // Without standard error, the exit status alone has to do.
+                    io::stderr().write_all(&text).ok();
+                    drop(written);
+                }
+            };
+            thread::Builder::new().name("tr-stderr".to_owned()).spawn(write).ok();
+            queue
+        });
+        queue.try_send(QueuedText { text, written }).ok();
+    }
+}
+
+impl Write for StandardError {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        Self::send(text.to_owned(), None);
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Waits until all messages are written, for a second at most.
+pub(crate) fn flush_messages() {
+    let (sender, written) = bounded(0);
+    StandardError::send(Vec::new(), Some(sender));
+    written.recv_timeout(StandardError::LIMIT).ok();
+}
+
+/// Prints a message on standard error.
+pub(crate) fn report(message: &str) {
+    StandardError::send(
+        format!("taskrunner: {}\n", one_line(&redact(message.to_owned()))).into_bytes(),
+        None,
+    );
+}
+
+/// Prints an error that many jobs can have, or one job many times: the first of its kind, and then one a minute with a count.
+pub(crate) fn report_repeated(kind: &str, message: &str) {
+    static ERRORS: LazyLock<Mutex<RepeatedErrors>> = LazyLock::new(Mutex::default);
+    let unprinted = ERRORS.lock().unwrap_or_else(PoisonError::into_inner).count(kind);
+    match unprinted {
+        None => log::debug!(target: log_targets::OUTPUT, "{message}"),
+        Some(0) => report(message),
+        Some(count) => report(&format!("{message}; {count} more errors since the last warning")),
+    }
+}
+
+/// Prints a message on standard error, and returns the exit status.
+pub(crate) fn exit_with(message: &str, status: u8) -> ExitCode {
+    report(message);
+    flush_messages();
+    ExitCode::from(status)
+}
+
+/// Escapes control characters. Messages and ids come from the server: they must stay in one line, and must not control the
+/// reader's terminal.
+pub(crate) fn one_line(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}

@@ -1,0 +1,113 @@
+//! Text and JSON that `status`, `history` and `groups` share.
+
+use std::time::SystemTime;
+
+use super::json::JsonObject;
+use super::one_line;
+use super::time::{UtcTime, unix_us};
+use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
+use crate::runner::text::span;
+
+pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
+
+pub(crate) fn status_json(status: &GroupStatus) -> String {
+    let leader = status.lease.leader.as_ref();
+    JsonObject::new("group", status.name.as_deref())
+        .field("key", status.lease.key.as_str())
+        .field("holder", leader.map(|leader| leader.id.as_str()))
+        .field("token", leader.and_then(|leader| leader.token))
+        .field("remaining_ms", status.lease.remaining.and_then(|it| u64::try_from(it.as_millis()).ok()))
+        .field("exists", status.exists)
+        .field("kind", status.kind.map(GroupKind::as_str))
+        .field("now_us", unix_us(status.now))
+        .field("since_us", status.leader_since.map(unix_us))
+        .field("last_run", status.last_run.as_ref().map(run_json))
+        .field("last_success_us", status.last_success.map(unix_us))
+        .field("last_due_us", status.last_due.map(unix_us))
+        .field("next_due_us", status.next_due.map(unix_us))
+        .field("schedule", status.schedule.as_deref())
+        .field("paused_since_us", status.paused_since.map(unix_us))
+        .field("disagreement", status.disagreement.as_ref().map(|(_, text)| text.as_str()))
+        .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
+        .field("standbys", Vec::from_iter(status.standbys.iter().map(standby_json)))
+        .field("last_failure", status.last_failure.as_ref().map(failure_json))
+        .end()
+}
+
+fn failure_json(failure: &TermFailure) -> JsonObject {
+    JsonObject::new("instance", failure.instance.as_str())
+        .field("token", failure.token)
+        .field("at_us", unix_us(failure.at))
+        .field("error", failure.error.as_str())
+}
+
+fn standby_json(standby: &Standby) -> JsonObject {
+    JsonObject::new("id", standby.id.as_str())
+        .field("name", standby.name())
+        .field("metadata", standby.metadata.as_deref())
+        .field("last_seen_us", unix_us(standby.last_seen))
+        .field("priority", standby.priority)
+        .field("failed", standby.has_failed)
+}
+
+/// The number of standbys. A full list may leave some out.
+pub(crate) fn standby_count(status: &GroupStatus) -> String {
+    match status.standbys.len() {
+        count @ Standby::MAX_LISTED => format!("{count} or more"),
+        count => count.to_string(),
+    }
+}
+
+pub(crate) fn run_json(run: &RunRecord) -> JsonObject {
+    JsonObject::new("type", "run")
+        .field("instance", run.instance.as_str())
+        .field("token", run.token)
+        .field("started_us", unix_us(run.started_at))
+        .field("ended_us", run.ended_at.map(unix_us))
+        .field("due_us", run.due.map(unix_us))
+        .field("outcome", run.outcome.as_str())
+        .field("detail", run.detail.as_str())
+        .field("output", run.output.as_str())
+}
+
+/// For example `failed (exit status 3: disk full)`, with the last line of the output.
+pub(crate) fn outcome(run: &RunRecord) -> String {
+    match (run.outcome, &*run.detail) {
+        (RunOutcome::Abandoned, "") => "abandoned (its term ended without a result)".to_owned(),
+        (outcome, "") => outcome.to_string(),
+        (outcome, _) => format!("{outcome} ({})", run.detail_with_last_line()),
+    }
+}
+
+/// RFC 3339, in whole seconds.
+pub(crate) fn timestamp(time: SystemTime) -> String {
+    format!("{:.19}Z", UtcTime(unix_us(time)).to_string())
+}
+
+/// A due time stays the next one until its run has finished.
+pub(crate) fn until_due(due: SystemTime, status: &GroupStatus) -> String {
+    match &status.last_run {
+        Some(run) if run.outcome == RunOutcome::Running && run.due == Some(due) => "running now".to_owned(),
+        _ if due < status.now => format!("overdue by {}", span(due, status.now)),
+        _ => format!("in {}", span(status.now, due)),
+    }
+}
+
+/// Aligns rows under a header, and escapes control characters.
+pub(crate) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Vec<String> {
+    /// A longer cell shifts only its own row.
+    const WIDEST: usize = 60;
+    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        rows.iter().map(|row| row[column].chars().count().min(WIDEST)).max().unwrap_or(0)
+    });
+    let line = |row: &[String; N]| {
+        let cells: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  ")).collect();
+        cells.trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}

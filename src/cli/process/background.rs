@@ -1,0 +1,98 @@
+//! For how long the processes that a crontab's shell leaves behind may run: until the job is needed again.
+
+use std::process::ExitStatus;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use super::clock::now;
+use crate::runner::Schedule;
+
+/// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
+pub(crate) const SHORT_LINGER: Duration = Duration::from_secs(3);
+
+/// Shared by the threads of one run. Its times are by [`now`].
+#[derive(Default)]
+pub(crate) struct Background {
+    /// Set only if the shell has exited by itself, and left processes behind.
+    pub(crate) exit: OnceLock<ShellExit>,
+    /// Set if the command before the line's final `&` has failed.
+    pub(crate) detached_failure: OnceLock<ShellExit>,
+    /// Whether `--notify` was run for that before the run had ended.
+    has_notified: AtomicBool,
+    /// The job's last success before this run's was recorded, if it was.
+    pub(crate) earlier_success: OnceLock<Option<SystemTime>>,
+    next_run: Mutex<Option<NextRun>>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ShellExit {
+    pub(crate) status: ExitStatus,
+    pub(crate) at: Duration,
+}
+
+/// When the processes get SIGTERM, and how long they then have until SIGKILL.
+pub(crate) struct BackgroundLimit {
+    pub(crate) stop_at: Duration,
+    pub(crate) grace: Duration,
+}
+
+#[derive(Clone, Copy)]
+struct NextRun {
+    due: Duration,
+    /// The most that the short linger and the grace period may each delay it: a third of the time until the run after it.
+    slack: Duration,
+}
+
+impl Background {
+    /// Makes the processes end at the first due time after `done_until`.
+    pub(crate) fn make_way_for(&self, schedule: &Schedule, done_until: SystemTime, server_now: SystemTime) {
+        *self.next_run() = schedule.next_after(done_until).map(|due| {
+            let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
+            NextRun {
+                due: now() + due.duration_since(server_now).unwrap_or_default(),
+                slack: interval.unwrap_or(Duration::MAX) / 3,
+            }
+        });
+    }
+
+    /// Makes the processes end now, because an operator has asked for a run.
+    pub(crate) fn make_way_now(&self) {
+        if let Some(next) = &mut *self.next_run() {
+            next.due = Duration::ZERO;
+        }
+    }
+
+    /// The failure of the command before the final `&`, once, if other processes have kept its run going for this long.
+    pub(crate) fn take_failure_after(&self, delay: Duration) -> Option<ExitStatus> {
+        let failure = self.detached_failure.get().filter(|failure| now() >= failure.at + delay)?;
+        (!self.has_notified.swap(true, Ordering::Relaxed)).then_some(failure.status)
+    }
+
+    pub(crate) fn has_notified(&self) -> bool {
+        self.has_notified.load(Ordering::Relaxed)
+    }
+
+    /// `None` while the shell runs. A job is moving if its term has ended, and its lease only waits for these processes.
+    pub(crate) fn limit(&self, grace: Duration, is_job_moving: bool) -> Option<BackgroundLimit> {
+        let exit = self.exit.get()?;
+        let next = self.next_run().unwrap_or(NextRun { due: Duration::MAX, slack: Duration::MAX });
+        let linger = SHORT_LINGER.min(next.slack);
+        let grace = grace.min(next.slack);
+
+        let needed_at = if !exit.status.success() {
+            // The retry and the notification are waiting.
+            exit.at
+        } else if is_job_moving {
+            // Release before the due time, or the next leader counts it as missed.
+            next.due.saturating_sub(grace + linger)
+        } else {
+            next.due
+        };
+        Some(BackgroundLimit { stop_at: needed_at.max(exit.at + linger), grace })
+    }
+
+    fn next_run(&self) -> MutexGuard<'_, Option<NextRun>> {
+        self.next_run.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,153 @@
+//! Executes a job's command once, and turns its ending into a result for the history.
+
+use std::cell::RefCell;
+use std::time::SystemTime;
+
+use crossbeam_channel::{Receiver, never};
+
+use super::exit::{EarlyExit, Ending};
+use super::invocation::{Invocation, SharedInput};
+use super::notifier::Notifier;
+use super::reaper::Reaper;
+use super::signals::Signals;
+use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
+use super::term::{Holder, Term};
+use crate::cli::cron::planner::RunResult;
+use crate::cli::hidden::{EndedRun, JobChange};
+use crate::cli::output::{CliError, io_error, report, report_repeated};
+use crate::election::{Error, RunLog, RunOutcome, RunRecord};
+use crate::runner::text::counted;
+
+pub(crate) struct Executor<'a> {
+    pub(crate) signals: &'a Signals,
+    pub(crate) log: RunLog,
+    pub(crate) invocation: &'a Invocation,
+    pub(crate) notifier: Notifier<'a>,
+    reaper: &'a Reaper,
+    input: RefCell<SharedInput>,
+}
+
+impl<'a> Executor<'a> {
+    /// `notify` is the shell command of `--notify`.
+    pub(crate) fn new(
+        invocation: &'a Invocation,
+        notify: Option<&'a str>,
+        reaper: &'a Reaper,
+        signals: &'a Signals,
+        log: RunLog,
+    ) -> Self {
+        let notifier = Notifier { command: notify, job: invocation, reaper };
+        Self { signals, log, invocation, notifier, reaper, input: RefCell::new(SharedInput::Unused) }
+    }
+
+    /// Runs the command to its end, and leaves the record to the caller. A message on `aborts` stops it.
+    pub(crate) fn execute(
+        &self,
+        term: &Term<'_>,
+        due: Option<SystemTime>,
+        aborts: Receiver<()>,
+    ) -> Result<(Ending, RunResult), CliError> {
+        let invocation = self.invocation.clone().with_due(due);
+        let on_demotion = match term.holder {
+            Holder::Elector(..) => OnDemotion::Stop,
+            // A crontab job's term also ends when the job should move to another machine, which waits for the run.
+            Holder::Shard { .. } => OnDemotion::Continue,
+        };
+        let supervisor = Supervisor {
+            reaper: self.reaper,
+            signals: self.signals,
+            invocation: &invocation,
+            aborts,
+            on_demotion,
+        };
+
+        let run = supervisor.run(term).map_err(|error| io_error("running the command failed", &error))?;
+        Ok((run.ending, self.result_of(run, due)))
+    }
+
+    /// For a command without a schedule: executes it, records the run, and runs `--notify` after a failure.
+    ///
+    /// The command runs even if its start cannot be recorded.
+    pub(crate) fn run_unscheduled(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
+        self.run_unscheduled_then(term, |_| {})
+    }
+
+    /// Like [`run_unscheduled`](Self::run_unscheduled), and calls `on_end` before it records the result.
+    pub(crate) fn run_unscheduled_then(
+        &self,
+        term: &Term<'_>,
+        on_end: impl FnOnce(Ending),
+    ) -> Result<Ending, EarlyExit> {
+        self.signals.check()?;
+        let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
+
+        let (ending, result) = self.execute(term, None, never())?;
+        on_end(ending);
+
+        if let Ok(record) = record {
+            self.try_record_end(term, &record, &result);
+        }
+        if ending.is_failure() {
+            self.notifier.notify(term, &result);
+        }
+        Ok(ending)
+    }
+
+    /// Makes one attempt to record the result of an unscheduled or interrupted run. It marks no due time as done.
+    pub(crate) fn try_record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
+        // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
+        if term.lease_remaining().is_zero() {
+            return;
+        }
+
+        let change = JobChange { ended: Some(ended_run(record, result)), ..JobChange::default() };
+        if let Err(error) = self.log.change(record.token, &change) {
+            report_unrecorded(&error);
+        }
+    }
+
+    /// Lets a scheduled run read this process's standard input from the start, unless the job has its own input.
+    pub(crate) fn rewind_input(&self) {
+        if self.invocation.input.is_none()
+            && let Some(warning) = self.input.borrow_mut().rewind()
+        {
+            report(warning);
+        }
+    }
+
+    /// Describes a run for the history, and reports any output that was lost.
+    fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
+        let mut detail = run.ending.to_string();
+        // Only a crontab job without `--linger` names its leftover processes in the history.
+        if matches!(run.ending, Ending::Lingered(_)) && self.invocation.background.is_some() {
+            // The keeper may have been killed before it could name the leftover processes.
+            detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
+        }
+        if run.output.dropped_lines > 0 {
+            let loss = describe_dropped(run.output.dropped_lines);
+            report(&format!("{}{loss}", self.invocation.message_prefix()));
+            detail = format!("{detail}; {loss}");
+        }
+
+        let outcome = run.ending.outcome();
+        let output = match outcome {
+            RunOutcome::Failed | RunOutcome::TimedOut => run.output.into_text(),
+            _ => String::new(),
+        };
+        RunResult { due, outcome, detail, output }
+    }
+}
+
+/// A result as the run log takes it.
+pub(crate) fn ended_run<'a>(run: &'a RunRecord, result: &'a RunResult) -> EndedRun<'a> {
+    EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output, at: None }
+}
+
+pub(crate) fn describe_dropped(lines: usize) -> String {
+    format!("dropped {} of output that nobody read in time", counted(lines, "line"))
+}
+
+fn report_unrecorded(error: &Error) {
+    let what = "the history will not show this run's result";
+    report_repeated(what, &format!("{what}: {error}"));
+}

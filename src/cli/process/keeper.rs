@@ -1,0 +1,395 @@
+//! The second process of `run`: the command's parent. It stops the command in time, whatever happens to the supervisor.
+
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{
+    Pid, Signal, getpgid, getpgrp, kill_current_process_group, kill_process, kill_process_group,
+};
+use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
+use signal_hook::low_level::{pipe, signal_name};
+
+use super::clock::now;
+use super::descendants::{self, Children, KILL_INTERVAL};
+use super::detached::{DetachSignal, SHORTEST_TRAP_TIME};
+use super::link::SupervisorLink;
+use super::protocol::{Cause, Message, Order, Report};
+use super::timer::Timer;
+use super::{launch, signals, terminal};
+use crate::cli::args::KeeperOptions;
+use crate::cli::output::exit_with;
+
+/// How often to look for a descendant that is waiting for the terminal. Only its own parent is notified of that.
+const TERMINAL_CHECK: Duration = Duration::from_millis(500);
+
+/// The entry point of `taskrunner keeper`. The command's result goes to the supervisor, not into the exit status.
+pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
+    let (mut supervisor, input) = match SupervisorLink::open() {
+        Ok(opened) => opened,
+        Err(error) => return exit_with(&format!("cannot run the command: {error}"), 1),
+    };
+    let report = keep(options, &mut supervisor, input).unwrap_or_else(|error| {
+        supervisor.send(&Message::Refused(error.to_string()));
+        Report::Failed
+    });
+    supervisor.send(&Message::Report(report));
+    ExitCode::SUCCESS
+}
+
+/// Runs the command, and returns when it and everything below it have ended.
+fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
+    descendants::adopt_orphans()?;
+    // Registered before the handlers below, so that its flag is set by the time SIGURG wakes this process.
+    let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
+
+    // This process shares the command's group, so it must survive the signals sent there. They only wake it.
+    let (signals, wake) = UnixStream::pair()?;
+    signals.set_nonblocking(true)?;
+    // `forwarded` omits signals that were ignored from the start, but these four always need a handler.
+    for signal in signals::forwarded().chain([SIGCHLD, SIGTERM, SIGTSTP, SIGURG]) {
+        pipe::register(signal, wake.try_clone()?)?;
+    }
+    let timer = Timer::new()?;
+
+    let deadline = Duration::from_nanos(options.until);
+    // The command would get SIGTERM at once.
+    if now() + options.warning >= deadline {
+        return Ok(Report::TooLate);
+    }
+
+    let mut keeper = Keeper {
+        options,
+        supervisor,
+        signals,
+        timer,
+        has_terminal: terminal::exists(),
+        command: launch::start(&options.command, input)?,
+        status: None,
+        detach_signal,
+        waiting_shell: None,
+        deadline,
+        stage: Stage::Running,
+        cause: Cause::Exit,
+        signalled: Vec::new(),
+        terminated: Vec::new(),
+    };
+    keeper.run()?;
+    // No child is left, so the command was reaped and `status` is set.
+    Ok(Report::Ended { status: keeper.status.unwrap_or_default(), cause: keeper.cause })
+}
+
+struct Keeper<'a> {
+    options: &'a KeeperOptions,
+    supervisor: &'a mut SupervisorLink,
+    /// Readable after a signal.
+    signals: UnixStream,
+    timer: Timer,
+    has_terminal: bool,
+    command: Pid,
+    /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
+    status: Option<ExitStatus>,
+    detach_signal: Option<DetachSignal>,
+    /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
+    /// `&`. It does not count as a leftover process.
+    waiting_shell: Option<Pid>,
+    /// When all processes must have ended, unless a later deadline arrives.
+    deadline: Duration,
+    stage: Stage,
+    cause: Cause,
+    /// The stop signals sent so far, each with its process group.
+    signalled: Vec<(Pid, Signal)>,
+    /// The processes that got SIGTERM individually.
+    terminated: Vec<Pid>,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    Running,
+    /// The command has exited, and the processes that it left may finish.
+    Lingering {
+        until: Duration,
+    },
+    /// The grace period.
+    Stopping {
+        until: Duration,
+    },
+    Killing,
+}
+
+/// What the keeper's loop does after a step.
+enum Next {
+    SleepUntil(Duration),
+    /// The stage has changed, so another step may be due.
+    NewStage,
+}
+
+impl Keeper<'_> {
+    /// Obeys the supervisor and advances through the stages until this process has no children left.
+    ///
+    /// On Linux it adopts orphans, so this also waits for the processes that the command left running.
+    fn run(&mut self) -> io::Result<()> {
+        // `reap` returns `true` while any child is left.
+        while self.reap()? {
+            // Orders come first: a renewal may have moved the deadline.
+            for order in self.supervisor.receive() {
+                self.obey(order);
+            }
+            if let Next::SleepUntil(wake_at) = self.advance() {
+                self.sleep(wake_at)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what is due in the present stage.
+    fn advance(&mut self) -> Next {
+        let now = now();
+        match self.stage {
+            Stage::Running | Stage::Lingering { .. } if now >= self.warn_at() => {
+                self.stop_once(Cause::Deadline);
+                Next::NewStage
+            }
+            Stage::Running => self.advance_running(now),
+            Stage::Lingering { until } => self.advance_lingering(now, until),
+            Stage::Stopping { until } => self.advance_stopping(now, until),
+            Stage::Killing => {
+                kill_all();
+                Next::SleepUntil(now + KILL_INTERVAL)
+            }
+        }
+    }
+
+    /// When the command gets SIGTERM, unless a renewal arrives.
+    fn warn_at(&self) -> Duration {
+        self.deadline - self.options.warning
+    }
+
+    /// Stops the command if one of its processes waits for the terminal, since it would wait for ever.
+    fn advance_running(&mut self, now: Duration) -> Next {
+        if !self.has_terminal {
+            return Next::SleepUntil(self.warn_at());
+        }
+
+        let descendants = descendants::below_this_one(&[]);
+        if descendants.into_iter().filter_map(descendants::suspended_by).any(is_from_terminal) {
+            self.stop_once(Cause::Terminal);
+            return Next::NewStage;
+        }
+        Next::SleepUntil(self.warn_at().min(now + TERMINAL_CHECK))
+    }
+
+    /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
+    /// supervisor stops it.
+    fn advance_lingering(&mut self, now: Duration, until: Duration) -> Next {
+        if now < until {
+            return Next::SleepUntil(until.min(self.warn_at()));
+        }
+
+        // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
+        if self.options.waits_for_background && descendants::has_background(self.waiting_shell) {
+            self.stage = Stage::Lingering { until: now + self.options.linger };
+        } else {
+            self.stop_once(Cause::Linger);
+        }
+        Next::NewStage
+    }
+
+    /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
+    fn advance_stopping(&mut self, now: Duration, until: Duration) -> Next {
+        let kill_at = until.min(self.deadline);
+        if now >= kill_at {
+            let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
+            let names = descendants::describe_all(self.waiting_shell);
+            self.supervisor.print(&format!("killing {names}, still running {when}"));
+            self.stage = Stage::Killing;
+            return Next::NewStage;
+        }
+
+        // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
+        // processes get SIGTERM when a quarter of the grace period, or of the warning before the deadline, is left.
+        let last_quarter = (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
+        if now < last_quarter {
+            return Next::SleepUntil(last_quarter);
+        }
+        self.terminate_the_rest();
+        Next::SleepUntil(kill_at)
+    }
+
+    /// Notes which processes have ended or were suspended. Returns whether any are left.
+    ///
+    /// It stops the run if a process was suspended for using the terminal.
+    fn reap(&mut self) -> io::Result<bool> {
+        let was_running = matches!(self.stage, Stage::Running);
+        loop {
+            let children = descendants::reap()?;
+
+            // For a line that ends in `&`, the shell signals us and then waits for that background command. The signal
+            // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
+            if self.status.is_none() && self.detach_signal.as_ref().is_some_and(DetachSignal::has_arrived) {
+                self.waiting_shell = Some(self.command);
+                self.command_ended(ExitStatus::default());
+            }
+
+            match children {
+                Children::Ended(pid, status) if pid == self.command && self.status.is_none() => {
+                    self.command_ended(ExitStatus::from_raw(status.as_raw()));
+                }
+                Children::Ended(pid, status) if Some(pid) == self.waiting_shell => {
+                    self.detached_command_ended(ExitStatus::from_raw(status.as_raw()));
+                }
+                Children::Ended(..) => {}
+                Children::Suspended(_, signal) if self.has_terminal && is_from_terminal(signal) => {
+                    self.stop_once(Cause::Terminal);
+                }
+                Children::Suspended(pid, signal) => self.supervisor.print(&format!(
+                    "{} was suspended by {}; this instance keeps the lease",
+                    descendants::describe(pid),
+                    signal_name(signal).unwrap_or("a signal"),
+                )),
+                Children::Alive => {
+                    // Only here is it certain that the command has left processes behind, as `Exited` says.
+                    let has_begun_lingering = was_running && matches!(self.stage, Stage::Lingering { .. });
+                    if has_begun_lingering && let Some(status) = self.status {
+                        self.supervisor.send(&Message::Exited(status));
+                    }
+                    return Ok(true);
+                }
+                Children::None => return Ok(false),
+            }
+        }
+    }
+
+    /// Lets the processes that the command has left linger. During a stop, it terminates them instead.
+    fn command_ended(&mut self, status: ExitStatus) {
+        self.status = Some(status);
+        match self.stage {
+            Stage::Running => self.stage = Stage::Lingering { until: now() + self.options.linger },
+            _ => self.terminate_the_rest(),
+        }
+    }
+
+    /// Reports a failure of the command before the final `&`, unless the keeper's own stop may have caused it.
+    ///
+    /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
+    fn detached_command_ended(&mut self, status: ExitStatus) {
+        self.waiting_shell = None;
+        if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
+            self.supervisor.send(&Message::DetachedFailed(status));
+        }
+    }
+
+    fn obey(&mut self, order: Order) {
+        match order {
+            Order::Until(deadline) => self.deadline = self.deadline.max(deadline),
+            // Only to the command: its children may not handle the signal. Once `status` is set, its id may be reused.
+            Order::Forward(signal) => {
+                if let Some(signal) = signals::from_number(signal).filter(|_| self.status.is_none()) {
+                    kill_process(self.command, signal).ok();
+                }
+            }
+            Order::StopWith(signal) => {
+                self.stop(Cause::Order, signals::from_number(signal).unwrap_or(Signal::TERM));
+            }
+            Order::Stop => self.stop_once(Cause::Order),
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        matches!(self.stage, Stage::Stopping { .. } | Stage::Killing)
+    }
+
+    /// Stops the command with SIGTERM, unless it is being stopped already.
+    ///
+    /// Many programs take a second SIGTERM to mean "exit immediately", so a second reason to stop sends none.
+    fn stop_once(&mut self, cause: Cause) {
+        if !self.is_stopping() {
+            self.stop(cause, Signal::TERM);
+        }
+    }
+
+    /// Signals this process group and the command's own, if it has created one. The first call starts the grace period,
+    /// and sets the cause.
+    fn stop(&mut self, cause: Cause, signal: Signal) {
+        if let Stage::Lingering { .. } = self.stage {
+            let advice =
+                if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
+            let names = descendants::describe_all(self.waiting_shell);
+            self.supervisor.print(&format!("terminating {names}, which the command left running{advice}"));
+            self.supervisor.send(&Message::Leftovers(names));
+        }
+        if !self.is_stopping() {
+            let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            self.stage = Stage::Stopping { until: now() + self.options.grace.max(shortest) };
+            self.cause = cause;
+        }
+
+        self.signal_group(getpgrp(), signal);
+        if self.status.is_some() {
+            self.terminate_the_rest();
+        } else if getpgid(Some(self.command)) == Ok(self.command) {
+            self.signal_group(self.command, signal);
+        }
+    }
+
+    fn signal_group(&mut self, group: Pid, signal: Signal) {
+        kill_process_group(group, signal).ok();
+        // A suspended process handles no signal.
+        kill_process_group(group, Signal::CONT).ok();
+        self.signalled.push((group, signal));
+    }
+
+    /// Sends SIGTERM to the processes that no stop signal has reached.
+    fn terminate_the_rest(&mut self) {
+        let mut rest = descendants::below_this_one(&[]);
+        rest.retain(|pid| !self.has_reached(*pid));
+
+        descendants::signal_all(&rest, Signal::TERM);
+        descendants::signal_all(&rest, Signal::CONT);
+        self.terminated.extend(rest);
+    }
+
+    /// Whether `pid` has got a stop signal that it does not ignore. A shell's background jobs ignore SIGINT and SIGQUIT.
+    fn has_reached(&self, pid: Pid) -> bool {
+        let group = getpgid(Some(pid));
+        let is_ignored = descendants::ignored_signals(pid);
+        self.terminated.contains(&pid)
+            || self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
+    }
+
+    /// Sleeps until then, or until a signal or an order arrives.
+    fn sleep(&mut self, until: Duration) -> io::Result<()> {
+        // On Linux the timer's file becomes readable. Elsewhere there is no such file, and `poll` needs a timeout.
+        let timeout = self.timer.set(until)?;
+        let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file()];
+        let mut files: Vec<_> =
+            files.into_iter().flatten().map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN)).collect();
+        match poll(&mut files, timeout.as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+
+        // These bytes only serve to wake this process.
+        while matches!((&self.signals).read(&mut [0; 64]), Ok(1..)) {}
+        Ok(())
+    }
+}
+
+/// Whether the kernel uses this signal to suspend a background process that accesses the terminal.
+fn is_from_terminal(signal: i32) -> bool {
+    [SIGTTIN, SIGTTOU].contains(&signal)
+}
+
+/// Kills everything below this process. If it finds nothing, as without `/proc`, it kills this whole process group,
+/// including this process.
+fn kill_all() {
+    let pids = descendants::below_this_one(&[]);
+    descendants::signal_all(&pids, Signal::KILL);
+    if pids.is_empty() {
+        kill_current_process_group(Signal::KILL).ok();
+    }
+}

@@ -1,0 +1,177 @@
+//! One run of the command, as the first process sees it: starts the keeper, directs it, and cleans up after it.
+
+mod observed;
+mod relay;
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use std::{io, thread};
+
+use crossbeam_channel::Receiver;
+use rustix::process::Pid;
+
+use self::relay::Relay;
+use super::capture::{Capture, Captured};
+use super::clock::now;
+use super::descendants::KILL_INTERVAL;
+use super::exit::Ending;
+use super::invocation::Invocation;
+use super::link::KeeperLink;
+use super::protocol::{Report, own_program};
+use super::reaper::Reaper;
+use super::signals::Signals;
+use super::term::Term;
+
+/// How much longer than the grace period the keeper may take to stop the command.
+pub(crate) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
+/// How long to try to kill what is left. Only a process that waits for a device, or of another user, takes longer.
+const KILL_LIMIT: Duration = Duration::from_secs(10);
+
+/// A start needs several more open files than a run, so jobs that are due together take turns.
+static STARTING: Mutex<()> = Mutex::new(());
+
+pub(crate) struct Supervisor<'a> {
+    pub(crate) reaper: &'a Reaper,
+    pub(crate) signals: &'a Signals,
+    pub(crate) invocation: &'a Invocation,
+    /// Has a message when an operator aborts the run.
+    pub(crate) aborts: Receiver<()>,
+    pub(crate) on_demotion: OnDemotion,
+}
+
+/// What the end of the term means for the command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDemotion {
+    Stop,
+    /// It runs for as long as the lease is renewed.
+    Continue,
+}
+
+pub(crate) struct SupervisedRun {
+    pub(crate) ending: Ending,
+    /// The end of the output, if that is captured.
+    pub(crate) output: Captured,
+    /// The names of the processes that outlived the command and were stopped.
+    pub(crate) leftovers: Option<String>,
+}
+
+impl Supervisor<'_> {
+    /// Returns when the command and everything that it has started have ended.
+    pub(crate) fn run(&self, term: &Term<'_>) -> io::Result<SupervisedRun> {
+        let start_lock = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(ending) = self.reason_not_to_start(term) {
+            return Ok(SupervisedRun { ending, output: Captured::default(), leftovers: None });
+        }
+
+        let deadline = term.lease_deadline();
+        let input = self.invocation.open_input()?;
+        let (our_socket, keeper_socket) = UnixStream::pair()?;
+        let (keeper, capture) = self.start_keeper(keeper_socket, term.leadership.token(), deadline)?;
+
+        // A keeper exists now, so an error has to wait until after the clean-up.
+        let prefix = self.invocation.message_prefix().to_owned();
+        let link = KeeperLink::open(our_socket, input.as_ref().map(AsFd::as_fd), prefix);
+        // The keeper has received its own copy of this file, and the next job may start.
+        drop(input);
+        drop(start_lock);
+        let observed = link.map(|link| Relay::new(self, term, keeper, &link, deadline).run());
+
+        let report = observed.as_ref().ok().and_then(|observed| observed.report);
+        self.kill_leftovers(keeper, term, report)?;
+
+        let observed = observed?;
+        Ok(SupervisedRun {
+            ending: observed.ending(self.invocation, self.signals, term)?,
+            output: capture.map(Capture::finish).unwrap_or_default(),
+            leftovers: observed.leftovers,
+        })
+    }
+
+    /// A stop signal or the end of the term may have come while the start was being recorded.
+    fn reason_not_to_start(&self, term: &Term<'_>) -> Option<Ending> {
+        if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
+            // As a raw status, a signal's number means that the signal has killed the command.
+            return Some(Ending::Stopped(ExitStatus::from_raw(signal)));
+        }
+
+        let is_demoted = self.on_demotion == OnDemotion::Stop && !term.leadership.is_valid();
+        if is_demoted || term.lease_remaining().is_zero() {
+            return Some(Ending::Demoted(term.demotion_reason()));
+        }
+        None
+    }
+
+    /// Starts `taskrunner keeper`. That waits on its socket for the command's standard input, and then starts the command.
+    ///
+    /// Returns the keeper's process id, and the capture of the output if that is enabled.
+    fn start_keeper(
+        &self,
+        socket: UnixStream,
+        token: u64,
+        deadline: Duration,
+    ) -> io::Result<(Pid, Option<Capture>)> {
+        let invocation = self.invocation;
+        let mut keeper = Command::new(own_program()?);
+
+        for (name, value) in &invocation.env {
+            match value {
+                Some(value) => keeper.env(name, value),
+                None => keeper.env_remove(name),
+            };
+        }
+        keeper.env("TASKRUNNER_TOKEN", token.to_string());
+
+        let duration = |duration: Duration| format!("{}ns", duration.as_nanos());
+        // How long before the lease's deadline the command gets SIGTERM.
+        let warning = (invocation.ttl / 10).min(invocation.grace);
+        keeper
+            .arg0("taskrunner")
+            .args([
+                "keeper",
+                "--grace",
+                &duration(invocation.grace),
+                "--linger",
+                &duration(invocation.linger),
+            ])
+            .args(["--warning", &duration(warning)])
+            .args(invocation.background.is_some().then_some("--waits-for-background"))
+            .args(invocation.detaches_last_command.then_some("--detaches-last-command"))
+            .args(["--until", &deadline.as_nanos().to_string(), "--"])
+            .args(&invocation.command)
+            .stdin(OwnedFd::from(socket))
+            // A new process group, but the same session: if this process dies while the keeper is suspended, the kernel
+            // then resumes the keeper.
+            .process_group(0);
+
+        let capture = match &invocation.output_prefix {
+            Some(prefix) => Some(Capture::start(&mut keeper, prefix)?),
+            None => None,
+        };
+        Ok((self.reaper.spawn(&mut keeper)?, capture))
+    }
+
+    /// Kills everything that the command has started, and returns when nothing is left. Fails after [`KILL_LIMIT`].
+    fn kill_leftovers(&self, keeper: Pid, term: &Term<'_>, report: Option<Report>) -> io::Result<()> {
+        let started_at = now();
+        while let Some(left) = self.reaper.kill_leftovers(keeper)? {
+            if now() > started_at + KILL_LIMIT {
+                return Err(io::Error::other(format!("{left} of its processes cannot be ended")));
+            }
+
+            if now() > started_at + KEEPER_ALLOWANCE {
+                // The keeper has seen all of this run's processes end, so the rest belongs to another run.
+                if matches!(report, Some(Report::Ended { .. })) {
+                    break;
+                }
+                // The processes may never end, and the other machines must not wait for the lease for ever.
+                term.leadership.step_down();
+            }
+            thread::sleep(KILL_INTERVAL);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! What the supervisor has seen of a run, and which ending follows from that.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use signal_hook::consts::{SIGKILL, SIGTERM};
+
+use crate::cli::output::report_repeated;
+use crate::cli::process::background::ShellExit;
+use crate::cli::process::clock::now;
+use crate::cli::process::exit::Ending;
+use crate::cli::process::invocation::Invocation;
+use crate::cli::process::protocol::{Cause, Message, Report};
+use crate::cli::process::signals::Signals;
+use crate::cli::process::term::Term;
+use crate::election::Reason;
+
+/// A service manager that signals all processes may reach the command this much earlier than this process.
+const SIGNAL_SKEW: Duration = Duration::from_millis(100);
+/// The exit code of a shell whose child has died of SIGTERM.
+const CHILD_TERMINATED: i32 = 128 + SIGTERM;
+
+#[derive(Default)]
+pub(super) struct Observed {
+    /// `None` if the keeper was killed, or must be.
+    pub(super) report: Option<Report>,
+    /// How the run ends if its timeout or an operator was the first to stop it.
+    pub(super) stopped_as: Option<Ending>,
+    /// The names of the processes that outlived the command and were stopped.
+    pub(super) leftovers: Option<String>,
+    /// The result of the command before a crontab line's final `&`, if that has failed by itself.
+    detached_failure: Option<ExitStatus>,
+    pub(super) is_demoted: bool,
+    /// Whether SIGTERM has let the run finish, and no later signal or limit has taken that back.
+    pub(super) is_finishing: bool,
+}
+
+#[derive(Clone, Copy)]
+struct CommandExit {
+    status: ExitStatus,
+    /// `None` if the keeper was killed.
+    cause: Option<Cause>,
+}
+
+impl Observed {
+    /// Takes note of a message from the keeper, and shares a shell's exits with the thread that watches the record.
+    pub(super) fn note(&mut self, message: Message, invocation: &Invocation) {
+        match message {
+            Message::Exited(status) => {
+                if let Some(background) = &invocation.background {
+                    background.exit.get_or_init(|| ShellExit { status, at: now() });
+                }
+            }
+            Message::Leftovers(names) => self.leftovers = Some(names),
+            Message::DetachedFailed(status) => {
+                self.detached_failure = Some(status);
+                // Whether SIGTERM was part of a stop is decided when the run ends.
+                if let Some(background) = &invocation.background
+                    && status.code() != Some(CHILD_TERMINATED)
+                {
+                    background.detached_failure.get_or_init(|| ShellExit { status, at: now() });
+                }
+            }
+            Message::Refused(reason) => {
+                let prefix = invocation.message_prefix();
+                report_repeated(&reason, &format!("{prefix}cannot run the command: {reason}"));
+            }
+            Message::Report(report) => self.report = Some(report),
+        }
+    }
+
+    /// How the run has ended. Several causes can apply at once, and the first one here wins.
+    pub(super) fn ending(
+        &self,
+        invocation: &Invocation,
+        signals: &Signals,
+        term: &Term<'_>,
+    ) -> io::Result<Ending> {
+        let exit = self.command_exit()?;
+        if let Some(status) = self.own_detached_failure(signals) {
+            return Ok(Ending::DetachedFailed(status));
+        }
+
+        let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
+        // A shell's success counts even if a stop signal has ended its background processes. Its failure does not.
+        if let Some(shell_status) = self.shell_before_leftovers(exit, invocation)
+            && (shell_status.success() || !is_interrupted)
+        {
+            return Ok(Ending::Lingered(shell_status));
+        }
+        if is_interrupted {
+            return Ok(Ending::Stopped(exit.status));
+        }
+
+        Ok(match (exit.cause, self.stopped_as) {
+            (Some(Cause::Exit), _) => Ending::Exited(exit.status),
+            (Some(Cause::Linger), _) => Ending::Lingered(exit.status),
+            (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
+            (Some(Cause::Order) | None, Some(ending)) => ending,
+            _ if self.is_demoted => Ending::Demoted(term.demotion_reason()),
+            // The keeper has acted on the lease's deadline before this process saw a demotion.
+            (Some(_), _) => Ending::Demoted(Reason::Expired),
+            (None, _) => Ending::KeeperKilled,
+        })
+    }
+
+    /// A command that was never started, or has lost its keeper, counts as ended by a signal.
+    fn command_exit(&self) -> io::Result<CommandExit> {
+        match self.report {
+            Some(Report::Ended { status, cause }) => Ok(CommandExit { status, cause: Some(cause) }),
+            Some(Report::TooLate) => {
+                Ok(CommandExit { status: ExitStatus::from_raw(SIGTERM), cause: Some(Cause::Deadline) })
+            }
+            Some(Report::Failed) => Err(io::Error::other("the system did not start it")),
+            None => Ok(CommandExit { status: ExitStatus::from_raw(SIGKILL), cause: None }),
+        }
+    }
+
+    /// The failure of the command before a crontab line's final `&`, unless a service manager has terminated that command
+    /// together with this process.
+    fn own_detached_failure(&self, signals: &Signals) -> Option<ExitStatus> {
+        let status = self.detached_failure?;
+        let is_part_of_stop =
+            status.code() == Some(CHILD_TERMINATED) && signals.stop_within(SIGNAL_SKEW).is_some();
+        (!is_part_of_stop).then_some(status)
+    }
+
+    /// Whether `--finish` keeps a stop signal from counting as an interruption of this run.
+    ///
+    /// It does if the command has succeeded by itself, or if it was allowed to finish. The exception is a command that has
+    /// died of SIGTERM, which a service manager may send to all processes.
+    fn has_finished(&self, exit: CommandExit, invocation: &Invocation) -> bool {
+        let has_succeeded = !invocation.finish.is_zero() && exit.is_unprompted() && exit.status.success();
+        let got_sigterm = exit.is_terminated_by_another() || exit.status.code() == Some(CHILD_TERMINATED);
+        has_succeeded || (self.is_finishing && !got_sigterm)
+    }
+
+    /// The status of a crontab's shell, if it had exited by itself and only its background processes had to be stopped.
+    fn shell_before_leftovers(&self, exit: CommandExit, invocation: &Invocation) -> Option<ExitStatus> {
+        let shell = invocation.background.as_ref()?.exit.get()?;
+        let is_aborted = self.stopped_as == Some(Ending::Aborted);
+        (exit.cause != Some(Cause::Exit) && !is_aborted).then_some(shell.status)
+    }
+}
+
+impl CommandExit {
+    /// Whether the command has ended without a signal from the keeper.
+    fn is_unprompted(self) -> bool {
+        matches!(self.cause, Some(Cause::Exit | Cause::Linger))
+    }
+
+    /// Whether the command has died of a SIGTERM that the keeper did not send.
+    fn is_terminated_by_another(self) -> bool {
+        self.is_unprompted() && self.status.signal() == Some(SIGTERM)
+    }
+}
+
+/// Whether this process has got a stop signal. If somebody else has terminated the command, this waits briefly,
+/// since the same signal may be on its way here.
+fn is_stopping(exit: CommandExit, signals: &Signals) -> bool {
+    let wait = if exit.is_terminated_by_another() { SIGNAL_SKEW } else { Duration::ZERO };
+    signals.stop_within(wait).is_some()
+}
