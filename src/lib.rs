@@ -66,35 +66,25 @@ compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux 
 
 // Only on Unix, so that no other error buries that one.
 #[cfg(unix)]
-mod causes;
+mod base;
 #[cfg(unix)]
 mod checks;
-#[cfg(unix)]
-mod clock;
-#[cfg(unix)]
-mod deferred;
 #[cfg(unix)]
 pub mod election;
 #[cfg(all(unix, doc))]
 pub mod guide;
 #[cfg(unix)]
-mod interval;
-#[cfg(unix)]
 mod jobs;
 #[cfg(unix)]
-mod log;
-#[cfg(unix)]
 mod lua;
-#[cfg(unix)]
-mod metrics;
-#[cfg(unix)]
-mod panics;
 #[cfg(unix)]
 mod records;
 #[cfg(unix)]
 mod redis;
 #[cfg(all(unix, feature = "runner"))]
 pub mod runner;
+#[cfg(unix)]
+mod schedule;
 
 #[cfg(all(unix, feature = "cli"))]
 #[doc(hidden)]

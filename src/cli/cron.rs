@@ -41,8 +41,8 @@ use super::process::executor::describe_dropped;
 use super::process::exit::EarlyExit;
 use super::process::reaper::Reaper;
 use super::process::signals::{STOP_SIGNALS, Signals};
+use crate::base::text::counted;
 use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
-use crate::runner::text::counted;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.
 const LOGIN_WAIT: Duration = Duration::from_secs(2);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log::WarningLimit;
 use crate::election::{Builder, Elector, Error, Shards, ShardsBuilder};
 pub(crate) use crate::jobs::cli::*;
-use crate::log::WarningLimit;
 
 /// Decides which repeated errors are printed, by the rule of the library's log.
 #[derive(Debug)]

@@ -13,12 +13,12 @@ use std::time::Duration;
 use self::ledger::{LastSuccess, Ledger, Next};
 use self::period::Period;
 use super::run_log::RunLog;
-use crate::causes::with_causes;
-use crate::clock::Instant;
+use crate::base::causes::with_causes;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::{locked, message_of};
 use crate::election::store::{Backend, LeaseStore};
 use crate::election::{Builder, Error, Leadership, RunScope, Setback, WorkResult};
-use crate::log;
-use crate::panics::{locked, message_of};
 use crate::records::{RunOutcome, RunRecord};
 
 /// The pause after a call that has failed. During a term, it doubles with each further failure.

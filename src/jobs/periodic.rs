@@ -4,10 +4,10 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use super::run_log::RunLog;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::election::model::name_in;
 use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
-use crate::log;
 use crate::records::store::RawRecord;
 use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;

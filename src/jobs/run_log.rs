@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
-use crate::panics::locked;
 use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};

@@ -9,9 +9,9 @@ use super::fields;
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
+use crate::base::log;
 use crate::election::store::{IntoLeaseStore, LeaseStore};
 use crate::election::{Error, Group};
-use crate::log;
 use crate::redis::{CallError, ErrorCode};
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at

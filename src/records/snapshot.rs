@@ -9,10 +9,10 @@ use super::standby::{Standby, live_standbys, standby_metrics};
 use super::store::RawRecord;
 use super::streak::FailedTerms;
 use super::value::Field;
+use crate::base::metrics::MetricsText;
 use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::KEPT;
 use crate::election::{GroupKind, Inspection, Leader};
-use crate::metrics::MetricsText;
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::store::RawRecord;
+use crate::base::metrics::{MetricsText, escaped};
 use crate::election::model::name_in;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
-use crate::metrics::{MetricsText, escaped};
 
 /// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
 ///

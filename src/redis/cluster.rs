@@ -1,14 +1,13 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
-
 use std::sync::{Mutex, MutexGuard};
 
 use redis::ServerError;
 
 use super::server::Address;
-use crate::log;
-use crate::panics::locked;
+use crate::base::log;
+use crate::base::panics::locked;
 
 /// How many slots a cluster has.
 const SLOTS: u16 = 16384;

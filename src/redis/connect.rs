@@ -21,8 +21,8 @@ use super::server_error::Usage;
 use super::stream::{Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls::Verification;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
 
 /// How many nodes are tried to find any one of a cluster: more would not leave enough time for each.
 const MAX_TRIES: usize = 4;

@@ -14,8 +14,8 @@ use super::server::{Address, Credentials, Server};
 #[cfg(feature = "tls")]
 use super::tls::{TlsSettings, Verification};
 use super::url::{SENTINEL_PORT, Url, invalid};
-use crate::deferred::defer_on_this_thread;
-use crate::log;
+use crate::base::deferred::defer_on_this_thread;
+use crate::base::log;
 
 /// How often each Sentinel is asked for the primary. Polling needs no permission beyond those for connecting, and cannot
 /// miss an announcement as a subscription can.

@@ -11,7 +11,7 @@ use super::error_code::ErrorCode;
 use super::server::{Address, Credentials, Server};
 use super::server_error::{Rights, classify, is_login_refused, is_unknown_command, shortened};
 use super::stream::Stream;
-use crate::log;
+use crate::base::log;
 
 /// What the server shows for our connections in `CLIENT LIST`.
 const CLIENT_NAME: &str = "taskrunner";

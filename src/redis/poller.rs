@@ -5,9 +5,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::deadline::{Deadline, Waker};
-use crate::clock::Instant;
-use crate::deferred::defer_on_this_thread;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::deferred::defer_on_this_thread;
+use crate::base::log;
 
 /// A thread that polls. Dropping this interrupts the thread and joins it.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use super::primary::{PrimaryCandidate, PrimaryTracker, Vote, candidates};
 use super::server::{Address, Server};
 use super::server_error::{is_unknown_command, shortened};
 use super::stream::Closer;
-use crate::clock::Instant;
-use crate::log;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
 
 /// How long a silent Sentinel is not asked if the others are enough: a failover pays for it once, and one that answers
 /// again is soon asked again.

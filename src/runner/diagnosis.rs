@@ -32,9 +32,9 @@ pub(crate) use snapshot::{
 
 use self::outcomes::Check;
 use self::queue::QueueView;
+use crate::base::text::{capitalized, counted, number};
 use crate::election::{Finding, Leader};
 use crate::runner::error::Error;
-use crate::runner::text::{capitalized, counted, number};
 
 impl Snapshot {
     /// Sets how long work may stand still before that is a problem.

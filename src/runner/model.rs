@@ -66,6 +66,6 @@ pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
-pub(crate) use time::{dispatched_at, due_time, from_unix_ms, millis, unix_ms};
+pub(crate) use time::{dispatched_at, due_time};
 pub(crate) use turns::Turns;
 pub(crate) use workflow::{Effects, FollowUp, FollowUpMark, SavedRun, Tag, batch_id, queue_of_batch};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.

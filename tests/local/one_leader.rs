@@ -234,7 +234,7 @@ fn no_lease_is_measured_with_the_wall_clock_nor_with_one_that_stands_still_in_a_
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     ["election", "redis"].iter().for_each(|layer| sources(&root.join(layer), &mut files));
-    files.push(root.join("clock.rs"));
+    files.push(root.join("base/clock.rs"));
     assert!(files.len() > 30, "only {} sources were found", files.len());
     let reads_a_clock = |file: &PathBuf| {
         let text = fs::read_to_string(file).expect("a source can be read");
@@ -243,6 +243,6 @@ fn no_lease_is_measured_with_the_wall_clock_nor_with_one_that_stands_still_in_a_
     let mut readers: Vec<_> = files.iter().filter(|file| reads_a_clock(file)).collect();
     readers.sort();
     // The first converts an instant for people. The second, like Redis, derives tokens from the time, and they only grow.
-    let expected = ["clock.rs", "election/store/memory.rs"].map(|file| root.join(file));
+    let expected = ["base/clock.rs", "election/store/memory.rs"].map(|file| root.join(file));
     assert_eq!(readers, expected.iter().collect::<Vec<_>>());
 }

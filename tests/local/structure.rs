@@ -343,8 +343,8 @@ fn only_the_store_of_the_task_queue_builds_commands_or_asks_about_a_cluster() {
 #[test]
 fn the_model_of_the_task_queue_has_no_io_clock_or_thread() {
     let paths = [
-        "crate::clock",
-        "crate::log",
+        "crate::base::clock",
+        "crate::base::log",
         "crate::redis",
         "crate::runner::threads",
         "crossbeam_channel",
@@ -368,7 +368,7 @@ fn the_model_of_the_task_queue_has_no_io_clock_or_thread() {
 #[test]
 fn the_rules_of_the_election_have_no_io_clock_thread_or_randomness() {
     let paths = [
-        "crate::log",
+        "crate::base::log",
         "crossbeam_channel",
         "Instant::now",
         "rand",

@@ -1,10 +1,10 @@
 //! `taskrunner check`: what endangers a group's lease on its server.
 
+use crate::base::text::counted;
 use crate::cli::args::ReportOptions;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::{CliError, Format, one_line, print};
 use crate::election::Finding;
-use crate::runner::text::counted;
 
 /// The exit status if there is a problem.
 const PROBLEM: u8 = 3;

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
+use crate::base::text::{instance_name, span};
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format, one_line, print_all, report};
 use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
-use crate::runner::text::{instance_name, span};
 
 enum HistoryEntry {
     Term(TermRecord),

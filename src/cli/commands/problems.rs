@@ -5,12 +5,12 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::shards::is_covered;
+use crate::base::text::{counted, span};
 use crate::cli::args::ProblemsOptions;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format, one_line, print_all, report};
 use crate::election::{Error, RunOutcome};
-use crate::runner::text::{counted, span};
 use crate::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity, Snapshot};
 
 /// The exit status if there is a problem.

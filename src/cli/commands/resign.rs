@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::base::text::span;
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, one_line, print, usage};
 use crate::election::{
     Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, resign, resign_to,
 };
-use crate::runner::text::span;
 
 /// How long the leader's work may take to stop, by default.
 const STOP_LIMIT: Duration = Duration::from_secs(90);

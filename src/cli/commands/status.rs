@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use crate::base::text::{instance_name, span};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::group_status::{
     NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
 };
 use crate::cli::output::{CliError, Format, one_line, print_all, report};
 use crate::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
-use crate::runner::text::{instance_name, span};
 
 const CHECK_FAILED: u8 = 3;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";

@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use super::crontab::{CronJob, Crontab};
 use super::planner::{Catalog, Listing, Load, LoadedFile};
+use crate::base::text::instance_name;
 use crate::cli::hidden::{
     CrontabMachine, CrontabRecord, Edition, Listed, Loads, MachineFailure, MachineState,
 };
 use crate::cli::output::report;
 use crate::cli::process::invocation::short_digest;
 use crate::election::{Error, RunLog, Shards};
-use crate::runner::text::instance_name;
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.

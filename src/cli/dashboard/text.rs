@@ -4,16 +4,15 @@ use std::borrow::Borrow;
 use std::fmt::Display;
 use std::time::SystemTime;
 
-pub(crate) use crate::runner::text::{
-    capitalized, duration, excerpt, instance_name, number, relative, span, task_name,
-};
+pub(crate) use crate::base::text::{capitalized, duration, excerpt, instance_name, number, relative, span};
+pub(crate) use crate::runner::text::task_name;
 
 /// What the runner's own errors say before they quote from a payload or a message.
 const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "could not read the entry"];
 
 /// With thousands separators.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {
-    crate::runner::text::counted(number(count), noun)
+    crate::base::text::counted(number(count), noun)
 }
 
 pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {

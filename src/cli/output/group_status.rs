@@ -5,8 +5,8 @@ use std::time::SystemTime;
 use super::json::JsonObject;
 use super::one_line;
 use super::time::{UtcTime, unix_us};
+use crate::base::text::span;
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
-use crate::runner::text::span;
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
 

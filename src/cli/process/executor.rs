@@ -12,11 +12,11 @@ use super::reaper::Reaper;
 use super::signals::Signals;
 use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
+use crate::base::text::counted;
 use crate::cli::cron::planner::RunResult;
 use crate::cli::hidden::{EndedRun, JobChange};
 use crate::cli::output::{CliError, io_error, report, report_repeated};
 use crate::election::{Error, RunLog, RunOutcome, RunRecord};
-use crate::runner::text::counted;
 
 pub(crate) struct Executor<'a> {
     pub(crate) signals: &'a Signals,

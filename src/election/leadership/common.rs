@@ -3,9 +3,9 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use crate::deferred::DeferredCalls;
+use crate::base::deferred::DeferredCalls;
+use crate::base::log::WarnOnce;
 use crate::election::model::Error;
-use crate::log::WarnOnce;
 
 pub(crate) struct CommonState {
     /// Wakes the futures of terms that have ended.

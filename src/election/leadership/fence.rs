@@ -5,10 +5,9 @@ use std::time::Duration;
 use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::Leadership;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::election::model::Error;
-
-use crate::clock::Instant;
-use crate::log;
 use crate::lua::lua;
 
 const SCRIPT: &str = lua!("election/store/redis/scripts/fenced_write.lua");

@@ -4,8 +4,8 @@ use std::thread;
 
 use super::heartbeat::Heartbeat;
 use super::{Leadership, Setback};
+use crate::base::panics::caught;
 use crate::election::model::{Error, WorkResult};
-use crate::panics::caught;
 
 const THREAD_NAME: &str = "tr-spawn";
 

@@ -16,10 +16,10 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::caught;
 use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Role, Status};
-use crate::log;
-use crate::panics::caught;
 
 /// Asks the driver who holds the lease. The answer goes to the sender.
 type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;

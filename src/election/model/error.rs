@@ -8,9 +8,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::causes::with_causes;
-use crate::redis::{CallError, ErrorClass, ErrorCode};
 use cause::Cause;
+
+use crate::base::causes::with_causes;
+use crate::redis::{CallError, ErrorClass, ErrorCode};
 
 /// What leader work returns. The `?` operator makes one of any error.
 ///

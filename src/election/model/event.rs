@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 
 /// The end of a term.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::status::Status;
-use crate::log;
-use crate::metrics::{Histogram, MetricsText};
+use crate::base::log;
+use crate::base::metrics::{Histogram, MetricsText};
 use crate::redis::ErrorClass;
 
 /// The upper bounds of the round trips, in seconds.

@@ -1,6 +1,6 @@
 //! Warns about names that look like another name.
 
-use crate::log::{self, WarnOnce};
+use crate::base::log::{self, WarnOnce};
 
 /// Logs a warning, once, if a name seems to carry stray characters from an env file or the clipboard.
 ///

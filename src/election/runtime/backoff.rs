@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 
 /// A store that restarts is usually back within this time. Until then, tries come quickly, since nobody may lead meanwhile.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);

@@ -11,10 +11,10 @@ use super::calls::{Call, CallQueue, TermCall};
 use super::clean_up::CleanUp;
 use super::commands::Command;
 use super::late_callbacks::LateCallbacks;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::caught;
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Timing};
-use crate::panics::caught;
 
 /// Gets the shard's name.
 type CallbackFunction<T> = Box<dyn FnMut(&str, T) + Send>;

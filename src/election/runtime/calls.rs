@@ -8,11 +8,11 @@ use super::callback_rules::{CallbackRules, CallbackWait};
 use super::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
 use super::handle::ElectionHandle;
 use super::running_call::{CallProgress, RunningCall};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason};
-use crate::log;
-use crate::panics::locked;
 
 /// How long the queue can be before whole terms are skipped.
 const BACKLOG: usize = 256;

@@ -36,11 +36,11 @@ use super::reports::ReportsOpen;
 use super::running_call::CallProgress;
 use super::send_queue::{Purpose, QueuedOperation, SendQueue};
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::election::model::{Answer, Error, Group, LeaseOperation, inspection};
 use crate::election::rules::machine::{Input, Moment};
 use crate::election::store::{Listener, ListenerEvent, Session};
-use crate::log;
 use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, Waker};
 
 /// How many messages may wait for the driver. Senders wait if there are more.

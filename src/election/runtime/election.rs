@@ -13,7 +13,8 @@ use super::events::EventSenders;
 use super::handle::ElectionHandle;
 use super::send_queue::{Purpose, QueuedOperation};
 use super::warnings::Topic;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::election::leadership::{Event, IfEnded, Leadership, SharedState};
 use crate::election::model::{
     Action, Answer, Demotion, EndReason, Error, ErrorKind, Group, Inspection, InstanceId, Leader,
@@ -21,7 +22,6 @@ use crate::election::model::{
 };
 use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
 use crate::election::store::CallError;
-use crate::log;
 use crate::redis::shortened;
 
 /// One election of one instance.

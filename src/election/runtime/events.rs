@@ -214,7 +214,7 @@ impl<T> LatestEntries<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Instant;
+    use crate::base::clock::Instant;
     use crate::election::model::Reason;
 
     fn demoted(token: u64) -> Event {

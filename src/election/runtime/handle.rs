@@ -7,10 +7,10 @@ use super::commands::{Command, Commands, ElectionId};
 use super::leader_work::LeaderWork;
 use super::reports::Reports;
 use super::warnings::{Topic, Warnings};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Group};
-use crate::log;
 
 pub(crate) struct ElectionHandle {
     pub(crate) number: ElectionId,

@@ -10,10 +10,10 @@ use crossbeam_channel::{Sender, bounded};
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, ThreadRole};
 use super::work_threads::WorkThreads;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::message_of;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Error, WorkResult};
-use crate::panics::message_of;
 
 /// When to report that leader work waits for `on_promote`.
 const LONG_CALLBACK: Duration = Duration::from_secs(5);

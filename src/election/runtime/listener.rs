@@ -8,11 +8,11 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unboun
 
 use super::backoff::Backoff;
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
 use crate::election::model::{Error, Group};
 use crate::election::store::{Listener, ListenerEvent};
-use crate::log;
-use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Waker};
 
 /// How much later than the next term a notification may arrive. It travels on another connection, and the successor gets

@@ -6,8 +6,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::handle::ElectionHandle;
 use super::warnings::{Topic, Warnings};
+use crate::base::panics::{caught, locked};
 use crate::election::model::{Error, Group, Leader};
-use crate::panics::{caught, locked};
 
 /// How many reports wait for slow callbacks.
 const BACKLOG: usize = 256;

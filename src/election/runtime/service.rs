@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread;
 
 use super::leader_work::WorkFunction;
-use crate::causes::with_causes;
+use crate::base::causes::with_causes;
+use crate::base::panics::message_of;
 use crate::election::leadership::Leadership;
 use crate::election::model::WorkResult;
-use crate::panics::message_of;
 
 /// The leader work that runs a service for the length of each term. `start` gets the shard's name.
 pub(crate) fn service_work<S, E, R, StartKind, StopKind>(

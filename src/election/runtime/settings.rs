@@ -3,9 +3,9 @@
 use super::callbacks::Callbacks;
 use super::leader_work::WorkFunction;
 use super::reports::ReportCallbacks;
+use crate::base::log;
 use crate::election::model::{Error, Identity, Options};
 use crate::election::store::LeaseStore;
-use crate::log;
 
 pub(crate) struct Settings {
     pub(crate) store: Result<Box<dyn LeaseStore>, Error>,

@@ -11,10 +11,10 @@ use super::callback_rules::CallbackWait;
 use super::driver::PING_LIMIT;
 use super::late_callbacks::HAS_WAITED_FOR_RELEASE;
 use super::thread::{Thread, ThreadRole};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
 use crate::election::model::{Error, ErrorKind};
-use crate::log;
-use crate::panics::locked;
 use crate::redis::Lookups;
 
 /// How much longer a call may take than the time limits that it adds up: a busy machine wakes threads late.

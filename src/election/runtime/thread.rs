@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, bounded};
 
-use crate::deferred::defer_on_this_thread;
+use crate::base::deferred::defer_on_this_thread;
 use crate::election::model::Error;
 
 thread_local! {

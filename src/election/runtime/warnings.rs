@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log::{self, WarningLimit};
+use crate::base::panics::locked;
 use crate::election::model::{Error, ErrorKind, Operation};
-use crate::log::{self, WarningLimit};
-use crate::panics::locked;
 use crate::redis::shortened;
 
 /// Errors that come closer together belong to one outage.

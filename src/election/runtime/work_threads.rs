@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use crossbeam_channel::Receiver;
 
 use super::thread::{ElectorId, Thread, ThreadRole};
+use crate::base::panics::locked;
 use crate::election::model::Error;
-use crate::panics::locked;
 
 /// The threads that are not joined yet. Clones share them.
 #[derive(Clone)]

@@ -11,13 +11,13 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 use super::builder::ShardsBuilder;
 use super::coordinator::ShardsCommand;
 use super::state::{ShardsStatus, SharedShards};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::leadership::Leadership;
 use crate::election::model::names::warn_if_odd;
 use crate::election::model::{Error, ErrorKind, Leader};
 use crate::election::runtime::{PING_LIMIT, Runtime, Stopper};
 use crate::election::store::IntoLeaseStore;
-use crate::panics::locked;
 
 /// The longest shard name, in bytes.
 const LONGEST_NAME: usize = 256;

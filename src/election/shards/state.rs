@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::balancer::Holders;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Measurements, Status};
 use crate::election::runtime::Runtime;
-use crate::panics::locked;
 
 /// The state of one instance of a sharded group.
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
+use crate::base::panics::locked;
 use crate::election::model::Error;
-use crate::panics::locked;
 
 /// How many idle sessions of each kind stay open.
 const MAX_IDLE: usize = 4;

@@ -14,11 +14,11 @@ use std::{fmt, io};
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
 use super::strict::StrictState;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::model::{
     Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
 };
-use crate::panics::locked;
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]

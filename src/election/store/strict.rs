@@ -30,7 +30,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::election::model::{Action, Answer, DataSetId, Group, LeaseOperation, ScriptReply, Strictness};
 use crate::redis::{CallError, ErrorClass, Outcome};
 

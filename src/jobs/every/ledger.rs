@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use super::period::Period;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::run_log::{EndedRun, RunLog, begin_run, next_due_updates};
-use crate::panics::locked;
 use crate::records::store::RawRecord;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord, fields};

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::election::Error;
-use crate::interval::schedule_text;
+use crate::schedule::interval::schedule_text;
 
 const SHORTEST: Duration = Duration::from_millis(1);
 const LONGEST: Duration = Duration::from_secs(3660 * 24 * 60 * 60);

@@ -11,8 +11,8 @@ use proptest::sample::select;
 
 use super::values::{encode, mutated, value};
 use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value};
+use crate::base::clock::Instant;
 use crate::cases::cases;
-use crate::clock::Instant;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::handshake::Handshake;
 use crate::redis::stream::{Socket, Stream};

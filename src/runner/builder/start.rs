@@ -1,5 +1,6 @@
 //! Starting a task runner: checking its options, building its state and spawning its threads.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
@@ -7,7 +8,7 @@ use crossbeam_channel::bounded;
 use serde_json::value::RawValue;
 
 use super::Builder;
-use crate::deferred::defer_on_this_thread;
+use crate::base::deferred::defer_on_this_thread;
 use crate::election::{self, Elector, RedisStore};
 use crate::runner::client::{Client, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
@@ -27,7 +28,6 @@ use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{fetch, heartbeat, keeper, listen, process, reclaim, settler};
-use std::collections::BTreeMap;
 
 /// What the options stand for, once they are found to be valid.
 struct CheckedOptions {
@@ -250,7 +250,7 @@ fn declare(
             )));
         }
         if let Some(warning) = &schedule.warning {
-            crate::log::warn!("schedule {:?}: {warning}", schedule.name);
+            crate::base::log::warn!("schedule {:?}: {warning}", schedule.name);
         }
         let store = store_of(task, stores)?;
         match schedules.iter_mut().find(|(other, _)| other.name == store.name) {
@@ -300,7 +300,7 @@ fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> R
     for Handler { task, .. } in handlers {
         let queue = &store_of(task, stores)?.name;
         if stores.iter().all(|store| store.name != *queue) {
-            crate::log::warn!(
+            crate::base::log::warn!(
                 "task {:?} goes to queue {queue:?}, which this instance does not serve; add it with add_queue(), with \
                  weight 0 if only other instances should serve it",
                 task.name(),

@@ -9,11 +9,12 @@ use crossbeam_channel::Receiver;
 
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
+use crate::base::time::from_unix_ms;
 use crate::election::Elector;
-use crate::panics::locked;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Effects, from_unix_ms};
+use crate::runner::model::Effects;
 use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use super::handle::Client;
 use super::monitor::Monitor;
+use crate::base::text::counted;
 use crate::election::{self, GroupKind};
 use crate::records;
 use crate::runner::diagnosis::{GroupSnapshot, QueueAction};
 use crate::runner::error::Error;
 use crate::runner::store::{BatchChange, InspectedQueue};
-use crate::runner::text::counted;
 
 impl Monitor {
     /// For the command line: deletes the records of a group or of a crontab's job, and lists them in words. That includes

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::handle::Client;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::handle::Client;
 use super::unheld::UnheldShards;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::{self, GroupKind, GroupStatus, RedisStore};
-use crate::panics::locked;
 use crate::records::GroupKeyList;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Stats;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::dispatch::StoredDispatch;
 use super::handle::Client;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::election::{Leadership, WorkResult};
-use crate::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::text::counted;
 
 /// How many new rows one pass reads.
 const ROWS: usize = 100;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use super::inspector::Inspector;
 use super::monitor::Monitor;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::{
     self, GroupKind, GroupStatus, Reason, RedisStore, RunOutcome, TermEnd, group_status, inspect_shards,
 };
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
-use crate::panics::locked;
 use crate::records;
 use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
 use crate::runner::error::Error;

@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime};
 use super::context::{Context, RunWorkflow, TaskScope};
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::clock::Instant;
-use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag, unix_ms};
+use crate::base::clock::Instant;
+use crate::base::time::unix_ms;
+use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag};
 use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 

@@ -11,12 +11,13 @@ use serde_json::value::RawValue;
 
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
+use crate::base::time::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, Fingerprint, PreparedTask, Tag,
-    TaskMessage, from_unix_ms,
+    TaskMessage,
 };
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{DueTime, duplicate};

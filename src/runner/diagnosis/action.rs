@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use crate::runner::text::{queue_options, shell_option, shell_word};
+use crate::base::text::{shell_option, shell_word};
+use crate::runner::text::queue_options;
 
 /// What to do about a group.
 #[derive(Clone, Copy)]

@@ -5,8 +5,9 @@ use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::runs::{Pace, pace, with_advice};
 use super::snapshot::HANDOVER;
+use crate::base::text::{counted, duration, number};
 use crate::runner::model::LimitInfo;
-use crate::runner::text::{counted, duration, number, task_name};
+use crate::runner::text::task_name;
 
 /// The most fundamental reason only.
 pub(super) fn problem(queue: &QueueView<'_>) -> Option<Problem> {

@@ -7,9 +7,9 @@ use super::jobs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER, QueueSnapshot};
+use crate::base::text::{instance_name, relative};
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
 use crate::runner::model::commonest_error;
-use crate::runner::text::{instance_name, relative};
 
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);

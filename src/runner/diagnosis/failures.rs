@@ -7,8 +7,9 @@ use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::NewDeadLetters;
+use crate::base::text::{counted, duration, number};
 use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
-use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, counted, duration, number, task_name};
+use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, task_name};
 
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
 /// One or two crashes can have any cause.

@@ -6,9 +6,9 @@ use super::action::GroupAction;
 use super::outcomes::{Check, MANY_FAILURES, may_be_chance};
 use super::problem::{Problem, ProblemKind, Severity};
 use super::snapshot::GroupSnapshot;
+use crate::base::text::{instance_name, relative};
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::runner::model::{Streak, commonest_error};
-use crate::runner::text::{instance_name, relative};
 
 /// Leaves time for a takeover with the default ttl of `taskrunner run`.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);

@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::HANDOVER;
+use crate::base::text::{counted, number, relative};
 use crate::election::{RunOutcome, RunRecord};
 use crate::records::FailedTerms;
 use crate::runner::model::{Streak, commonest_error};
-use crate::runner::text::{counted, number, relative};
 
 pub(super) const MANY_FAILURES: u64 = 10;
 /// Two terms that each fail after a long time can have unrelated causes.

@@ -6,8 +6,9 @@ use super::action::{GroupAction, QueueAction};
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::{IdleBatch, STUCK_AFTER};
+use crate::base::text::{counted, excerpt, instance_name, number};
 use crate::runner::model::{Missed, ScheduleInfo};
-use crate::runner::text::{counted, excerpt, instance_name, number, task_name};
+use crate::runner::text::task_name;
 
 /// How long a dispatcher may take to seal its batch.
 const UNSEALED_FOR: Duration = Duration::from_secs(10 * 60);

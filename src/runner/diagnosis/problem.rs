@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use crate::runner::text::excerpt;
+use crate::base::text::excerpt;
 
 /// How many characters of an error a problem quotes.
 const QUOTED: usize = 300;

@@ -4,9 +4,9 @@ use super::crontabs;
 use super::outcomes::Check;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, HANDOVER};
+use crate::base::text::{counted, excerpt, instance_name};
 use crate::election::ShardsInspection;
 use crate::runner::model::{Streak, commonest_error};
-use crate::runner::text::{counted, excerpt, instance_name};
 
 /// The commonest error is that of this many shards.
 const COMPARED_ERRORS: usize = 100;

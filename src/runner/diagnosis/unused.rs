@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::action::GroupAction;
 use super::problem::{Problem, ProblemKind};
 use super::snapshot::{GroupSnapshot, Snapshot};
-use crate::runner::text::{counted, instance_name, number, relative};
+use crate::base::text::{counted, instance_name, number, relative};
 
 /// An instance is in no list while it pauses after a failed term. This is twice the longest pause with the default `wait`.
 const FAILURE_PAUSE: Duration = Duration::from_secs(120);

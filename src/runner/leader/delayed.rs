@@ -11,7 +11,7 @@ use super::closures::CHECK_EVERY;
 use super::planner::{Planner, Router};
 use super::term::{Chores, LeaderTerm};
 use super::upcoming::UpcomingTasks;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::timings::RunTimes;

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::time::millis;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Missed, StoredSchedule, millis};
+use crate::runner::model::{Missed, StoredSchedule};
 use crate::runner::store::{BoundedConnection, ChoreError, ScheduleRun, ScheduleStep};
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.

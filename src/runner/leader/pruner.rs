@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Retention;
 use crate::runner::store::{BoundedConnection, ChoreError, PruneCursor};
-use crate::runner::text::counted;
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
 /// How often spared letters are counted again. Until then, each one that somebody deletes raises the limit by one.

@@ -26,13 +26,14 @@ use super::planner;
 use super::pruner::Pruner;
 use super::queues::move_retries;
 use super::term::{CapacityPolicy, Chores, LeaderTerm};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::election::{Elector, Leadership, MemoryStore, RedisStore};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    DeclaredSchedule, Load, Retention, Task, TaskMessage, TaskTiming, UniqueLock, by_name, millis,
+    DeclaredSchedule, Load, Retention, Task, TaskMessage, TaskTiming, UniqueLock, by_name,
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};

@@ -53,8 +53,8 @@ use super::counts::{Counts, GivenUp};
 use super::entry::Entry;
 use super::message::Retried;
 use super::retry::NextAttempt;
-use super::time::millis;
 use super::workflow::is_batch_of_other_group;
+use crate::base::time::millis;
 use crate::runner::error::Error;
 
 /// What [`Client::cancel`](crate::runner::Client::cancel) has done.

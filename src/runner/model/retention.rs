@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::base::text::counted;
 use crate::runner::error::Error;
-use crate::runner::text::counted;
 
 /// Limits on a queue's dead letters, for
 /// [`Builder::dead_letter_retention`](crate::runner::Builder::dead_letter_retention), or on its finished tasks, for

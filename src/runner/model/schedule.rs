@@ -14,9 +14,9 @@ use serde_json::value::RawValue;
 
 use super::message::TaskMessage;
 use super::task::AnyTask;
-use super::time::{from_unix_ms, millis, unix_ms};
-use crate::interval::{UNITS, schedule_text};
+use crate::base::time::{from_unix_ms, millis, unix_ms};
 use crate::runner::error::{Error, ErrorKind};
+use crate::schedule::interval::{UNITS, schedule_text};
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);

@@ -6,7 +6,8 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::error_pattern::error_pattern;
-use crate::runner::text::{cause, excerpt};
+use crate::base::text::excerpt;
+use crate::runner::text::cause;
 
 /// How many causes are counted. `streaks.lua` has the same number.
 const MAX_CAUSES: usize = 5;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
-use crate::clock::Instant;
-use crate::log::{self, WarningLimit};
-use crate::panics::{caught, locked};
+use crate::base::clock::Instant;
+use crate::base::log::{self, WarningLimit};
+use crate::base::panics::{caught, locked};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Measurement;
 

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use super::progress::ProgressTracker;
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
+use crate::base::time::millis;
 use crate::redis::Generation;
-use crate::runner::model::{Entry, ReturnedEntry, millis};
+use crate::runner::model::{Entry, ReturnedEntry};
 use crate::runner::threads::StopSignal;
 
 /// The shortest time between two heartbeats, whatever a message asks for.

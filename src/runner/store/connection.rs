@@ -14,11 +14,11 @@ use rustix::io::Errno;
 
 use self::pool::{Borrower, ConnectionPool, stopping};
 use super::reply::{decode, unsigned};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::redis::{
     CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Usage, slot,
 };
-use crate::runner::model::millis;
 use crate::runner::threads::StopSignal;
 
 /// What the task queue needs of its connections.

@@ -28,9 +28,10 @@ use super::keys::unique_lock;
 use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use crate::base::time::{from_unix_ms, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued, from_unix_ms, millis};
+use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued};
 
 /// Only if all keys are on one server.
 const REQUEUE: Script = script!("dead/requeue");

@@ -15,12 +15,13 @@ use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{BoundedConnection, QueueStore, Script, script};
-use crate::clock::Instant;
-use crate::log;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
+use crate::base::time::millis;
 use crate::redis::{ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask, millis};
+use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask};
 
 const DISPATCH_PLAIN: Script = script!("dispatch/plain");
 const DISPATCH_ONCE: Script = script!("dispatch/once");

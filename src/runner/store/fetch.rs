@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::reply::unsigned;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use crate::base::time::millis;
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::error::Error;
-use crate::runner::model::millis;
 
 pub(crate) const OTHER_GROUPS: Script = script!("fetch/other_groups");
 const CREATE_GROUP: Script = script!("fetch/create_group");

@@ -10,8 +10,9 @@ use serde_json::value::RawValue;
 use super::reply::{bytes, lossy, malformed};
 use super::workflow::records::READ;
 use super::{BoundedConnection, QueueKeys, QueueStore};
+use crate::base::time::{from_unix_ms, millis};
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at, from_unix_ms, millis};
+use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
 
 /// `keep.lua` has the same number.
 const KEPT_BYTES: usize = 8192;

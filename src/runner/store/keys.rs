@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use crate::base::text::shell_option;
 use crate::redis::slot;
 use crate::runner::error::Error;
-use crate::runner::text::{queue_options, shell_option};
+use crate::runner::text::queue_options;
 
 /// What the key of a unique lock has in front of its name.
 pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";

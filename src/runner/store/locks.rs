@@ -13,10 +13,11 @@ use super::connection::USAGE;
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
 use super::{BoundedConnection, QueueStore, Script, script};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::redis::{CallError, ErrorCode, Reply};
 use crate::runner::error::Error;
-use crate::runner::model::{UniqueLock, millis};
+use crate::runner::model::UniqueLock;
 
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");

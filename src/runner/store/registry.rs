@@ -13,9 +13,10 @@ use serde_json::json;
 
 use super::reply::{array, int, malformed, pairs, text};
 use super::{BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script};
+use crate::base::time::{from_unix_ms, millis};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Retention, from_unix_ms, millis};
+use crate::runner::model::Retention;
 use crate::runner::settings::{Queue, Settings};
 
 const REGISTER: Script = script!("registry/register");
@@ -153,7 +154,7 @@ impl QueueStore {
         let limit = if self.keys.is_cluster { limit / 4 } else { limit };
         match self.send_registration(connection, limit, &json!([[&*self.name, false, ""]]).to_string()) {
             Err(error) if self.keys.is_cluster || error.outcome() == Outcome::Refused => {
-                crate::log::debug!("could not register queue {:?}: {error}", self.name);
+                crate::base::log::debug!("could not register queue {:?}: {error}", self.name);
                 Ok(Registry::default())
             }
             // No task was sent, whatever became of this call.

@@ -14,10 +14,11 @@ use super::queue::key_exists;
 use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use crate::base::text::counted;
+use crate::base::time::millis;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::error::Error;
-use crate::runner::model::{COUNTS_FIELD, Counts, Entry, Field, RETRY_FIELD, Retried, UniqueLock, millis};
-use crate::runner::text::counted;
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, Field, RETRY_FIELD, Retried, UniqueLock};
 
 const SCHEDULE_RETRIES: Script = script!("retries/schedule");
 const MOVE_RETRIES: Script = script!("retries/move_due");

@@ -20,9 +20,10 @@ use sha1::{Digest, Sha1};
 use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use crate::base::time::millis;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock, millis};
+use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock};
 
 const RUN_SCHEDULE: Script = script!("schedules/run");
 const PAUSE_SCHEDULE: Script = script!("schedules/pause");

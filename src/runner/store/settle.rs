@@ -15,7 +15,7 @@ use serde_json::json;
 use super::script::id_seed;
 use super::workflow::outbox::Forwarder;
 use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
-use crate::log;
+use crate::base::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{DelayedMessage, Ending, Tag};

@@ -16,10 +16,11 @@ use super::registry::Registry;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
 use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, coalesce, script};
+use crate::base::time::from_unix_ms;
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, due_time, from_unix_ms, predicted_wait};
+use crate::runner::model::{Stats, TaskTiming, due_time, predicted_wait};
 
 const LAST_DEAD_LETTER: Script = script!("stats/last_dead_letter");
 const PAUSED_SINCE: Script = script!("stats/paused_since");

@@ -10,7 +10,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use super::TaskRunner;
 use super::page::{PageWriter, render};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::diagnosis::{QueueSnapshot, STUCK_AFTER, of_queue};
 use crate::runner::error::Error;
 use crate::runner::store::note_if_idle;

@@ -6,8 +6,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::page::{PageWriter, render};
+use crate::base::log;
 use crate::election::{self, GroupKind, join_metrics};
-use crate::log;
 use crate::runner::client::Monitor;
 use crate::runner::diagnosis::{GroupSnapshot, Problem};
 

@@ -8,7 +8,7 @@ use super::handler::Handler;
 use super::held_task::{HeldTask, TaskFailure};
 use super::limits::set_timer;
 use super::settlement::{EndedTask, Settlement, StartedTask};
-use crate::log;
+use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::redis::CallError;
 use crate::runner::store::BoundedConnection;
 

@@ -8,9 +8,10 @@ use std::time::SystemTime;
 
 use super::held_task::HeldTask;
 use super::queue::QueueState;
-use crate::log;
+use crate::base::log;
+use crate::base::time::unix_ms;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, TaskMessage, unix_ms};
+use crate::runner::model::{Entry, TaskMessage};
 use crate::runner::store::{BoundedConnection, RunUpdate};
 
 /// What its deadline means for a fetched task.

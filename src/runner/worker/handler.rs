@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::metrics::TaskMetricsByQueue;
-use crate::panics::caught;
+use crate::base::panics::caught;
 use crate::runner::client::{BareHandler, Context, Hooks, TaskResult};
 use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError};
 use crate::runner::shared::timings::RunTimes;
@@ -99,7 +99,7 @@ impl Handler {
     pub(crate) fn check_queue(&self, queue: &str) {
         if *self.queue != *queue {
             self.other_queue_warning.call_once(|| {
-                crate::log::warn!(
+                crate::base::log::warn!(
                     "task {:?} has arrived in queue {queue:?} instead of {:?}, and each queue counts its limits \
                      separately; dispatch it to one queue, and name that with Task::queue",
                     self.task.name(),
@@ -112,7 +112,7 @@ impl Handler {
     /// Warns once of a task that was admitted under limits, although it has none here.
     pub(crate) fn warn_of_missing_limits(&self) {
         self.missing_limits_warning.call_once(|| {
-            crate::log::warn!(
+            crate::base::log::warn!(
                 "task {:?} was dispatched with limits but has none on this instance, so they lapse within seconds; \
                  outside a deploy, give it the same limits in producers and workers",
                 self.task.name(),

@@ -7,12 +7,12 @@ use super::instance::Instance;
 use super::limits::{LimitUpkeep, run_timers};
 use super::queue::QueueState;
 use super::returns::recover;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::store::{BoundedConnection, Topic, on_one_server};
-use crate::runner::text::counted;
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);

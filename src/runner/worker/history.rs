@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::{QueueState, all_of};
+use crate::base::time::millis;
 use crate::runner::error::Error;
-use crate::runner::model::{RunReport, millis};
+use crate::runner::model::RunReport;
 use crate::runner::store::{BoundedConnection, EndedRuns};
 
 pub(super) const RECORD_RUNS_EVERY: Duration = Duration::from_secs(3);

@@ -14,14 +14,14 @@ use super::poll::PollState;
 use super::process::resize_pool;
 use super::queue::all_of;
 use super::upkeep::keep_up;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::election::{self, Event};
-use crate::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
-use crate::runner::text::counted;
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);

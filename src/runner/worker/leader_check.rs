@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::instance::Instance;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::store::BoundedConnection;
 

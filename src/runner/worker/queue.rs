@@ -9,8 +9,8 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::cap::WorkerCap;
 use super::custody::Custody;
 use super::settlement::Settlement;
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedBatches};
@@ -142,7 +142,7 @@ impl QueueState {
     fn log_pause(&self) {
         let store = &self.store;
         let state = if self.is_paused() { "paused" } else { "resumed" };
-        crate::log::info!("group {:?}: queue {:?} is {state}", store.keys.group, store.name);
+        crate::base::log::info!("group {:?}: queue {:?} is {state}", store.keys.group, store.name);
     }
 
     /// Must succeed before entries are taken. It fails if they could not be acknowledged, as on a server at `maxclients`,

@@ -13,7 +13,8 @@ use super::handler::Handler;
 use super::instance::{Delivery, Instance};
 use super::queue::QueueState;
 use super::returns::return_withdrawn;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::text::counted;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind};
@@ -23,7 +24,6 @@ use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
     on_one_server,
 };
-use crate::runner::text::counted;
 
 /// The longest time between two looks, in case a notification is lost.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);

@@ -4,14 +4,14 @@
 use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
-use crate::runner::text::counted;
 
 /// Hands a consumer's entries back, and reports those that were deleted meanwhile.
 pub(super) fn hand_back(

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::runner::model::{CrashRecord, SUSPECT_ROUND};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 

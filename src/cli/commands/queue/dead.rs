@@ -7,11 +7,11 @@ use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::{UNREADABLE, or_empty_notice};
 use super::{dead_letter, legacy};
+use crate::base::text::counted;
 use crate::cli::args::queue::{DeadChangeOptions, DeadListOptions};
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::{CliError, Format, one_line};
 use crate::runner::DeadLetterFilter;
-use crate::runner::text::counted;
 
 const WHY_SKIPPED: &str = "because a newer task with the same coalescing key has succeeded";
 

@@ -5,12 +5,12 @@ use std::time::SystemTime;
 use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, or_empty_notice, short, without_task};
+use crate::base::text::counted;
 use crate::cli::args::queue::{ListOptions, RetryOptions};
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format, one_line};
 use crate::runner::FailingTask;
-use crate::runner::text::counted;
 
 pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

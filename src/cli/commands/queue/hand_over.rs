@@ -2,11 +2,11 @@
 
 use super::console::Console;
 use super::target::{Target, read_error, unfinished_error};
+use crate::base::text::counted;
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::{CliError, Format};
 use crate::runner::ProblemKind;
-use crate::runner::text::counted;
 
 pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(options)?;

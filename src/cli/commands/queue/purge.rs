@@ -7,10 +7,10 @@ use serde_json::{Map, Value};
 use super::console::Console;
 use super::list::PAGE;
 use super::target::{Target, read_error, unfinished_error};
+use crate::base::text::counted;
 use crate::cli::args::queue::PurgeOptions;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::{CliError, Format, usage};
-use crate::runner::text::counted;
 use crate::runner::{Error, Stats, TaskQuery, TaskState};
 
 pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliError> {

@@ -7,12 +7,12 @@ use super::limits;
 use super::target::{Target, read_error};
 use super::text::UNREADABLE;
 use super::workflow::{self, Rows};
+use crate::base::text::span;
 use crate::cli::args::queue::ShowOptions;
 use crate::cli::output::group_status::timestamp;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format, one_line};
-use crate::runner::text::span;
 use crate::runner::{Completion, Error, FinishedTask, TaskInfo, TaskState};
 
 pub(super) fn run(options: &ShowOptions, console: &Console) -> Result<(), CliError> {

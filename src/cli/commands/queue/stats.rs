@@ -7,13 +7,13 @@ use super::summary::Summary;
 use super::target::{Target, read_error};
 use super::text::time_text;
 use super::{legacy, limits};
+use crate::base::text::counted;
 use crate::cli::args::queue::{QueueOptions, StatsOptions};
 use crate::cli::commands::status::whole_ms;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format, one_line};
 use crate::runner::Stats;
-use crate::runner::text::counted;
 
 pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

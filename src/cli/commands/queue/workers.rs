@@ -6,11 +6,11 @@ use super::console::Console;
 use super::show;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE};
+use crate::base::text::{counted, span};
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::json::JsonObject;
 use crate::cli::output::{CliError, Format, one_line};
 use crate::runner::InstanceInfo;
-use crate::runner::text::{counted, span};
 
 pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(options)?;

@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::record::Record;
+use crate::base::text::counted;
 use crate::cli::cron::timetable::Timetable;
 use crate::election::RunOutcome;
-use crate::runner::text::counted;
 use crate::runner::{Missed, Schedule};
 
 /// The resolution of due times.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::record::{Record, Write};
 use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
+use crate::base::text::instance_name;
 use crate::election::RunOutcome;
-use crate::runner::text::instance_name;
 
 /// A standby looks at the record at least this often, and repeats a disagreement more often.
 const STANDBY_PAUSE: Duration = Duration::from_secs(60);

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use askama::Template;
 
 use super::{Frame, PageResult, render};
+use crate::base::text::{instance_name, span};
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
 use crate::cli::dashboard::source::Source;
@@ -13,7 +14,6 @@ use crate::cli::dashboard::text;
 use crate::cli::http::Response;
 use crate::cli::output::group_status;
 use crate::election::{GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, TermEnd, TermRecord, history};
-use crate::runner::text::{instance_name, span};
 
 /// The narrowest bar, in percent of the timeline.
 const MIN_WIDTH: f64 = 0.6;

@@ -9,14 +9,14 @@ use std::thread;
 use crossbeam_channel::bounded;
 
 use super::*;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::election::leadership::Event;
 use crate::election::model::{Group, Options};
 use crate::election::runtime::{ElectionHandle, EventReceivers, EventSenders, Runtime, Settings, Started};
 use crate::election::store::sealed::Open;
 use crate::election::store::{Backend, LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
-use crate::panics::locked;
 use crate::rounds::rounds;
 use crate::server::wait::{CAP, wait_until};
 use crate::server::{Admin, Server};

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
+use crate::base::log::{self, WarnOnce};
 use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, parse_token,
 };
-use crate::log::{self, WarnOnce};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use redis::{FromRedisValue, Value};
 
-use crate::log::{self, WarnOnce};
+use crate::base::log::{self, WarnOnce};
 use crate::redis::shortened;
 
 /// Takes the policy out of the reply to an acquire that has read it, and logs the warning.

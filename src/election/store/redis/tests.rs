@@ -9,12 +9,11 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-
 use redis::Value;
 
 use super::codec::*;
 use super::*;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::election::model::*;
 use crate::election::model::{Group, InstanceId};
 use crate::election::store::ListenerEvent;

@@ -9,9 +9,10 @@ use serde::Serialize;
 
 use super::receipt::Dispatched;
 use super::send::{Dispatcher, SendOptions, due_at, fail_all};
+use crate::base::time::unix_ms;
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
-use crate::runner::model::{AnyTask, IdempotencyKey, Task, unix_ms};
+use crate::runner::model::{AnyTask, IdempotencyKey, Task};
 use crate::runner::store::DueTime;
 
 /// A dispatch with options, from [`Task::prepare`] or [`Client::prepare`]. It can send any number of tasks.

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::Serialize;
 
 use super::receipt::Dispatched;
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
 use crate::runner::error::Error;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::log;
+use crate::base::log;
 use crate::runner::client::dispatch::{Dispatch, Dispatcher, SendOptions};
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::random_bytes;

@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use crate::clock::Instant;
-use crate::log;
-
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::panics::locked;
 use crate::redis::{CallError, ErrorClass, Outcome};
 use crate::runner::error::Error;
 use crate::runner::shared::wakeups::Wakeup;

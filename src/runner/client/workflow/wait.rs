@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::backoff::Backoff;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::error::{Error, ErrorKind};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
+use crate::base::time::unix_ms;
 use crate::election::GroupKind;
 use crate::records::FailedTerms;
 use crate::runner::diagnosis::{
@@ -11,7 +12,7 @@ use crate::runner::diagnosis::{
 };
 use crate::runner::model::{
     BatchInfo, DeadLetter, HistoryPoint, LimitInfo, LongRun, QueueHistory, RunReport, Stats, Streak,
-    TaskHistory, TaskInfo, TaskState, TaskStreaks, unix_ms,
+    TaskHistory, TaskInfo, TaskState, TaskStreaks,
 };
 use crate::runner::text::UNREADABLE_PAYLOAD;
 

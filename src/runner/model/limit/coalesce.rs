@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use super::{Limit, LimitInfo, Limits};
+use crate::base::time::millis;
 use crate::runner::model::task::{Task, key_function};
-use crate::runner::model::time::millis;
 
 /// Like the delay of a batch's member, it has to end before the batch expires.
 const LONGEST_DEBOUNCE: Duration = Duration::from_secs(28 * 24 * 60 * 60);

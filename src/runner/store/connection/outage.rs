@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::redis::CallError;
 
 /// Until then every call makes its own attempt, so that nothing delays the recovery after a restart.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::USAGE;
 use super::outage::FailedConnects;
-use crate::clock::Instant;
-use crate::panics::locked;
+use crate::base::clock::Instant;
+use crate::base::panics::locked;
 use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
 use crate::runner::threads::StopSignal;
 

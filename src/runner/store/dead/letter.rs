@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use crate::base::time::from_unix_ms;
 use crate::runner::model::{
     CauseKey, DeadLetter, DelayedMessage, Entry, Field, Retried, TaskMessage, UniqueLock, error_pattern,
-    from_unix_ms,
 };
 use crate::runner::store::QueueKeys;
 use crate::runner::store::reply::lossy;

@@ -2,7 +2,8 @@
 
 use redis::Value;
 
-use crate::runner::model::{Retention, millis};
+use crate::base::time::millis;
+use crate::runner::model::Retention;
 use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
 

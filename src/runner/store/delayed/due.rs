@@ -6,15 +6,16 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use super::micros_of;
+use crate::base::text::counted;
+use crate::base::time::millis;
 use crate::runner::error::Error;
-use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock, millis};
+use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{decode, list, malformed, text};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{
     BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
 };
-use crate::runner::text::counted;
 
 const MOVE_DUE: Script = script!("delayed/move_due");
 const READ_DUE: Script = script!("delayed/read_due");

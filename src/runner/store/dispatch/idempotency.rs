@@ -1,6 +1,7 @@
 //! The keys and the window that `idempotency.lua` takes.
 
-use crate::runner::model::{Fingerprint, millis};
+use crate::base::time::millis;
+use crate::runner::model::Fingerprint;
 use crate::runner::store::QueueKeys;
 
 impl QueueKeys {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::redis::{Outcome, Reply, Request};
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};

@@ -7,8 +7,9 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use super::missing_group::check_groups;
+use crate::base::time::millis;
 use crate::redis::{CallError, Request};
-use crate::runner::model::{Entry, Fields, millis};
+use crate::runner::model::{Entry, Fields};
 use crate::runner::settings::MAX_PLAIN_READ;
 use crate::runner::store::reply::{bytes, list, malformed, pairs, text, unexpected, unsigned};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};

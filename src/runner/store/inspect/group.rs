@@ -4,8 +4,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::queue::InspectedQueue;
+use crate::base::log;
 use crate::election::Leader;
-use crate::log;
 use crate::runner::diagnosis::QueueSnapshot;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};

@@ -5,8 +5,9 @@ use std::time::Duration;
 use redis::Value;
 
 use super::queue::InspectedQueue;
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Ending, TaskState};
@@ -14,7 +15,6 @@ use crate::runner::settings::Queue;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::{BoundedConnection, Script, script};
-use crate::runner::text::counted;
 
 const PURGE: Script = script!("settle/purge");
 const PURGE_SHARED: Script = script!("delayed/purge_shared");

@@ -5,10 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use redis::{Cmd, Value};
 
 use super::queue::InspectedQueue;
+use crate::base::time::from_unix_ms;
 use crate::redis::CallError;
 use crate::runner::model::{
     DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,
-    from_unix_ms,
 };
 use crate::runner::store::BoundedConnection;
 use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};

@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use redis::cmd;
 
+use crate::base::time::from_unix_ms;
 use crate::election::Leader;
 use crate::runner::diagnosis::{
     CRASHES, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
 };
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time, from_unix_ms};
+use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time};
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
-use crate::log;
+use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::reply::bytes;

@@ -2,7 +2,8 @@
 
 use redis::Cmd;
 
-use crate::runner::model::{PreparedTask, millis};
+use crate::base::time::millis;
+use crate::runner::model::PreparedTask;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{QueueStore, Script, coalesce, script};
 

@@ -7,13 +7,12 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, cmd};
 
 use super::keys::Migration;
+use crate::base::text::{counted, shell_option};
+use crate::base::time::millis;
 use crate::runner::error::Error;
-use crate::runner::model::millis;
 use crate::runner::store::keys::replication;
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::{BoundedConnection, Script, script};
-use crate::runner::text::counted;
-use crate::runner::text::shell_option;
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
 ///

@@ -10,14 +10,15 @@ use redis::Value;
 
 use super::keys::{Migration, Part};
 use super::survey::Survey;
+use crate::base::text::counted;
+use crate::base::time::millis;
 use crate::runner::error::Error;
-use crate::runner::model::{TaskMessage, millis};
+use crate::runner::model::TaskMessage;
 use crate::runner::store::keys::{beside, unique_lock};
 use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{decode, malformed, unsigned};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{Script, script};
-use crate::runner::text::counted;
 
 /// What [`Client::migrate`](crate::runner::Client::migrate) added to the group's queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

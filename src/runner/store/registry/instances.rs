@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
+use crate::base::time::millis;
 use crate::runner::error::Error;
-use crate::runner::model::millis;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{malformed, time_and_hash};

@@ -9,9 +9,9 @@ use redis::Value;
 
 use super::instances::INSTANCE_LASTS;
 use super::{Registry, parse_registry_reply};
+use crate::base::time::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
-use crate::runner::model::millis;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::keys::replication;
 use crate::runner::store::notifications::Topic;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::base::time::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
-use crate::runner::model::{UniqueLock, millis};
+use crate::runner::model::UniqueLock;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::{BoundedConnection, Script, script};
 

@@ -15,10 +15,11 @@ use std::collections::BTreeMap;
 use redis::cmd;
 use serde_json::json;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::{DeclaredSchedule, millis};
+use crate::runner::model::DeclaredSchedule;
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
 use crate::runner::store::reply::{text, text_pairs};
 use crate::runner::store::{BoundedConnection, FencedStore, QueueStore, Script, script};

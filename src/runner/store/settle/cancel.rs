@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use crate::log;
+use crate::base::log;
+use crate::base::time::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, DelayedMessage, millis, queue_of_batch};
+use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
 use crate::runner::store::reply::{bytes, malformed, parse_id};
 use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
 

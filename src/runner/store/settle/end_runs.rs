@@ -6,9 +6,10 @@
 use std::slice;
 use std::time::Duration;
 
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::redis::CallError;
-use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock, millis};
+use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
 use crate::runner::store::delayed::micros_of;
 use crate::runner::store::finished::kept_message;
 use crate::runner::store::keys::unique_lock;

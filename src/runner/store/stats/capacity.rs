@@ -2,10 +2,10 @@
 
 use redis::{Value, cmd};
 
+use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{int, list, text};
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
-use crate::runner::text::counted;
 
 const PUBLISH_CAPACITY: Script = script!("stats/publish_capacity");
 

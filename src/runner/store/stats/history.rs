@@ -19,10 +19,11 @@ use redis::cmd;
 
 use super::backlog_arguments;
 use super::streaks::{from_unix_seconds, parse_streaks};
+use crate::base::time::from_unix_ms;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     HistoryPoint, HistorySpan, LongRun, OutcomeReport, QueueHistory, RunReport, Streak, TaskHistory,
-    TaskInfo, TaskState, TaskStreaks, from_unix_ms,
+    TaskInfo, TaskState, TaskStreaks,
 };
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
 use crate::runner::store::reply::{malformed, time_and_hash};

@@ -5,7 +5,8 @@ use std::time::SystemTime;
 
 use serde::Deserialize;
 
-use crate::runner::model::{ErrorTally, Streak, TaskStreaks, from_unix_ms};
+use crate::base::time::from_unix_ms;
+use crate::runner::model::{ErrorTally, Streak, TaskStreaks};
 
 #[derive(Deserialize)]
 struct StoredStreaks {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use redis::Value;
 
 use super::parse_metrics_field;
+use crate::base::time::millis;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{TaskTiming, millis};
+use crate::runner::model::TaskTiming;
 use crate::runner::store::keys::beside;
 use crate::runner::store::reply::{list, malformed, text, unsigned};
 use crate::runner::store::{

@@ -1,7 +1,7 @@
 //! Changing and reading a batch, in the queue of its final task.
 
 use super::records::RecordName;
-use crate::log;
+use crate::base::log;
 use crate::redis::Request;
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};

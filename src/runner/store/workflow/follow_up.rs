@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use redis::Cmd;
 
-use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock, millis};
+use crate::base::time::millis;
+use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock};
 use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use crate::clock::Instant;
-use crate::log;
+use crate::base::clock::Instant;
+use crate::base::log;
+use crate::base::time::millis;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{UniqueLock, millis, queue_of_batch};
+use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::settings::Queue;
 use crate::runner::store::connection::on_one_server;
 use crate::runner::store::keys::unique_lock;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Counts, Entry, FailureKind, TaskMessage, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
-use crate::runner::text::counted;
 use crate::runner::worker::admission::{FAILURE_PAUSE, LimitCheck, check_limits, hand_back_unchecked};
 use crate::runner::worker::confirm::confirm_for_start;
 use crate::runner::worker::crashes::{CrashCheck, check_suspect, count_start, limits_of};

@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::settle::{end, end_without_effects};
-use crate::log;
+use crate::base::log;
+use crate::base::time::millis;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Counts, Effects, Ending, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TextError,
-    Transition, default_backoff, millis, stored_error,
+    Transition, default_backoff, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::store::{PendingDeadLetter, fits_script};

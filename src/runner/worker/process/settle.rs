@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::log;
+use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Effects, Ending, MIN_CRASHES};
 use crate::runner::shared::fetched::FetchedEntry;

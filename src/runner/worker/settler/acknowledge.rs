@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
+use crate::base::text::counted;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Acknowledged, is_denied};
-use crate::runner::text::counted;
 use crate::runner::worker::settlement::Acknowledgement;
 
 impl Operation for Acknowledgement {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::log;
+use crate::base::log;
+use crate::base::text::counted;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
 use crate::runner::settings::FAR_BATCH;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{BoundedConnection, is_denied, on_one_server};
-use crate::runner::text::counted;
 use crate::runner::worker::confirm::confirm;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::limits::charge_starts;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::operation::{CAPACITY, Operation, OperationContext, TURN};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
 use crate::runner::backoff::Backoff;
 
 /// Operations of one kind, the oldest first. After a failure they all pause.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::operation::{Operation, OperationContext, TURN, clear_and_end_heartbeats};
-use crate::clock::Instant;
+use crate::base::clock::Instant;
+use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::text::counted;
 use crate::runner::worker::returns::hand_back;
 use crate::runner::worker::settlement::Reassignment;
 

@@ -2,7 +2,7 @@
 //!
 //! A logger that uses `println!` panics when standard output is closed. That would end one of our threads, or abort the
 //! process if it happened in a `drop` during another panic. And any logger blocks when its pipe is full. So use these
-//! macros instead of the crate's: a file that logs has `use crate::log;`.
+//! macros instead of the crate's: a file that logs has `use crate::base::log;`.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use crate::clock::Instant;
-use crate::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
-use crate::panics::locked;
+use super::clock::Instant;
+use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
+use super::panics::locked;
 
 /// A process has one logger, so it has one queue for it.
 static MESSAGES: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-log"));
@@ -24,43 +24,43 @@ static UNMENTIONED: AtomicU64 = AtomicU64::new(0);
 macro_rules! log_at {
     ($level:ident, $($message:tt)+) => {{
         if ::log::Level::$level <= ::log::STATIC_MAX_LEVEL.min(::log::max_level()) {
-            const TARGET: &str = $crate::log::target_of(module_path!());
+            const TARGET: &str = $crate::base::log::target_of(module_path!());
             // Expanded here, so that the record has the caller's module and line.
             let write = |text: &str| ::log::log!(target: TARGET, ::log::Level::$level, "{text}");
             // The program's panic hook has shown the panic.
-            $crate::panics::caught(|| $crate::log::deliver(&format!($($message)+), TARGET, write)).ok();
+            $crate::base::panics::caught(|| $crate::base::log::deliver(&format!($($message)+), TARGET, write)).ok();
         }
     }};
 }
 
 macro_rules! log_error {
-    ($($message:tt)+) => { $crate::log::log_at!(Error, $($message)+) };
+    ($($message:tt)+) => { $crate::base::log::log_at!(Error, $($message)+) };
 }
 
 macro_rules! log_warn {
-    ($($message:tt)+) => { $crate::log::log_at!(Warn, $($message)+) };
+    ($($message:tt)+) => { $crate::base::log::log_at!(Warn, $($message)+) };
 }
 
 macro_rules! log_info {
-    ($($message:tt)+) => { $crate::log::log_at!(Info, $($message)+) };
+    ($($message:tt)+) => { $crate::base::log::log_at!(Info, $($message)+) };
 }
 
 macro_rules! log_debug {
-    ($($message:tt)+) => { $crate::log::log_at!(Debug, $($message)+) };
+    ($($message:tt)+) => { $crate::base::log::log_at!(Debug, $($message)+) };
 }
 
 macro_rules! log_trace {
-    ($($message:tt)+) => { $crate::log::log_at!(Trace, $($message)+) };
+    ($($message:tt)+) => { $crate::base::log::log_at!(Trace, $($message)+) };
 }
 
 /// Logs an error as [`WarningLimit::count`] says. Separate, because no lock may be held while the logger runs.
 macro_rules! log_repeated {
     ($warning:expr, $error:expr) => {
         match $warning {
-            None => $crate::log::log_at!(Debug, "{}", $error),
-            Some(0) => $crate::log::log_at!(Warn, "{}", $error),
+            None => $crate::base::log::log_at!(Debug, "{}", $error),
+            Some(0) => $crate::base::log::log_at!(Warn, "{}", $error),
             Some(count) => {
-                $crate::log::log_at!(Warn, "{}; {count} more errors since the last warning", $error)
+                $crate::base::log::log_at!(Warn, "{}; {count} more errors since the last warning", $error)
             }
         }
     };

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
-use crate::panics::{caught, locked};
+use super::panics::{caught, locked};
 
 /// How many bytes the waiting calls of one queue may hold.
 const CAPACITY: usize = 4 << 20;
