@@ -78,10 +78,12 @@ pub use error::{Error, ErrorKind};
 pub use model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeadLetter, DeadLetterCause, DeadLetterFilter,
     DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, FinalState, FinishedTask, HistoryPoint,
-    HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Missed, Progress, QueueHistory, QueueInfo,
-    Requeued, Retention, Retry, Schedule, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup,
-    TaskPage, TaskQuery, TaskState, TaskTiming,
+    HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Progress, QueueHistory, QueueInfo, Requeued,
+    Retention, Retry, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup, TaskPage, TaskQuery,
+    TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};
 pub use task_runner::{Activity, TaskRunner};
+
+pub use crate::schedule::{Missed, Schedule};

@@ -16,11 +16,12 @@ use super::client::{
 };
 use super::error::Error;
 use super::leader::term::CapacityPolicy;
-use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Schedule, Task};
+use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Task};
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::EventCallbacks;
 use super::worker::handler::Handler;
 use crate::election::{self, RedisStore};
+use crate::schedule::Schedule;
 
 /// Configures a [`TaskRunner`](super::TaskRunner); see [`TaskRunner::builder`](super::TaskRunner::builder).
 ///

@@ -36,7 +36,7 @@ pub use limit::LimitInfo;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
 pub use retention::Retention;
 pub use retry::Retry;
-pub use schedule::{Missed, Schedule, ScheduleInfo};
+pub use schedule::ScheduleInfo;
 pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use summary::{DeadLetterCause, DeadLetterSummary};
 pub use task::{AnyTask, FailedTask, Task};

@@ -8,7 +8,7 @@ use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::cron::timetable::{Timetable, zone_warning};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, log_targets, usage};
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];

@@ -23,7 +23,7 @@ use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::detached::REPORT_DETACHED;
 use crate::cli::process::invocation::{is_program, short_digest};
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 const MAX_BYTES: u64 = 4 << 20;
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -472,5 +472,5 @@ fn unquote(text: &str) -> &str {
 }
 
 fn check_zone(zone: &str) -> Result<(), String> {
-    Schedule::cron("* * * * *", zone).validate(SystemTime::now()).map(drop).map_err(|error| error.to_string())
+    Schedule::cron("* * * * *", zone).validate(SystemTime::now()).map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 /// When a job runs, and what happens if it cannot.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use super::clock::now;
-use crate::runner::Schedule;
+use crate::schedule::Schedule;
 
 /// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
 pub(crate) const SHORT_LINGER: Duration = Duration::from_secs(3);

@@ -14,7 +14,7 @@ use crate::runner::client::{Client, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::leader::closures::ClosureThread;
 use crate::runner::leader::term::Chores;
-use crate::runner::model::{AnyTask, Schedule, TasksByName, by_name};
+use crate::runner::model::{AnyTask, DeclaredSchedule, TasksByName, by_name};
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
@@ -28,6 +28,7 @@ use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
 use crate::runner::worker::{fetch, heartbeat, keeper, listen, process, reclaim, settler};
+use crate::schedule::Schedule;
 
 /// What the options stand for, once they are found to be valid.
 struct CheckedOptions {
@@ -242,7 +243,7 @@ fn declare(
                 Error::with(ErrorKind::Permanent, what, error)
             })?;
         }
-        let schedule = schedule.declare(task, &payload, SystemTime::now())?;
+        let schedule = DeclaredSchedule::new(&schedule, task, &payload, SystemTime::now())?;
         if schedules.iter().flat_map(|(_, others)| others).any(|other| other.name == schedule.name) {
             let name = &schedule.name;
             return Err(Error::options(format!(

@@ -7,8 +7,9 @@ use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::snapshot::{IdleBatch, STUCK_AFTER};
 use crate::base::text::{counted, excerpt, instance_name, number};
-use crate::runner::model::{Missed, ScheduleInfo};
+use crate::runner::model::ScheduleInfo;
 use crate::runner::text::task_name;
+use crate::schedule::Missed;
 
 /// How long a dispatcher may take to seal its batch.
 const UNSEALED_FOR: Duration = Duration::from_secs(10 * 60);

@@ -14,8 +14,9 @@ use crate::base::log;
 use crate::base::time::millis;
 use crate::runner::backoff::Backoff;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Missed, StoredSchedule};
+use crate::runner::model::StoredSchedule;
 use crate::runner::store::{BoundedConnection, ChoreError, ScheduleRun, ScheduleStep};
+use crate::schedule::Missed;
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);

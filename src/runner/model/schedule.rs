@@ -1,178 +1,17 @@
-//! Periodic tasks, and when they are due.
+//! The schedules of periodic tasks, as they are stored.
 
-mod cron;
-#[cfg(test)]
-mod tests;
+use std::time::SystemTime;
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-
-use croner::Cron;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use serde_json::value::RawValue;
 
 use super::message::TaskMessage;
 use super::task::AnyTask;
-use crate::base::time::{from_unix_ms, millis, unix_ms};
+use crate::base::time::from_unix_ms;
 use crate::runner::error::{Error, ErrorKind};
-use crate::schedule::interval::{UNITS, schedule_text};
+use crate::schedule::{Missed, Schedule, ScheduleTiming};
 
-const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// The longest message of a periodic task. The leader reads all of them each time when one is due.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
-/// An occurrence that is this many ms late counts as missed even if there was a leader: the server's clock has jumped, or
-/// the machine was suspended.
-const CLOCK_JUMP: u64 = 60_000;
-/// A schedule that is further ahead of the clock than this many ms, and than its own interval, restarts from now. After a
-/// smaller correction it waits, and so repeats nothing.
-const MAX_AHEAD: u64 = 300_000;
-
-/// When a task is dispatched again and again; see [`Builder::periodic`](crate::runner::Builder::periodic).
-///
-/// # Examples
-///
-/// ```
-/// use std::time::Duration;
-/// use taskrunner::runner::{Missed, Schedule};
-///
-/// let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin");
-/// let weekdays = Schedule::cron("30 8 * * MON-FRI", "America/New_York").name("before work");
-/// let often = Schedule::every(Duration::from_secs(30)).missed(Missed::Skip);
-/// ```
-#[derive(Clone, Debug)]
-pub struct Schedule {
-    name: Option<String>,
-    /// Or what is wrong with it.
-    timing: Result<ScheduleTiming, String>,
-    missed: Missed,
-}
-
-/// What happens with the times that a periodic task has missed because its group had no leader.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Missed {
-    /// The task runs once, however many times it has missed.
-    #[default]
-    Once,
-    /// It runs again when it is next due.
-    Skip,
-    /// It runs once for each of them, the earliest first.
-    All,
-}
-
-impl Schedule {
-    /// At the times of a cron expression, in a time zone such as `Europe/Berlin` or `UTC`.
-    ///
-    /// The expression has minute, hour, day of the month, month and day of the week, and can begin with seconds. `L`, `W`,
-    /// `#`, `@daily` and `@every 5m` work, too; the [guide](crate::guide::periodic) describes the dialect.
-    ///
-    /// When the clocks change, each fixed time of day runs once: the first time if it repeats, or right after the change
-    /// if it is skipped. An expression with `*` or `/` in its time of day runs whenever the clock matches.
-    #[must_use]
-    pub fn cron(expression: &str, zone: &str) -> Self {
-        Self::new(ScheduleTiming::cron(expression, zone))
-    }
-
-    /// Again and again after this time, from 10 ms to 366 days, in whole milliseconds.
-    ///
-    /// The times are multiples of the interval since 1970, so a restart does not move them: an hour begins at minute 0,
-    /// and a day at 0:00 UTC.
-    #[must_use]
-    pub fn every(interval: Duration) -> Self {
-        Self::new(ScheduleTiming::every(interval))
-    }
-
-    fn new(timing: Result<ScheduleTiming, String>) -> Self {
-        Self { name: None, timing, missed: Missed::default() }
-    }
-
-    /// The schedule's name, of which a group has one each.
-    ///
-    /// Defaults to the name of the task.
-    #[must_use]
-    pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
-        self
-    }
-
-    /// What happens with the times that the task has missed because its group had no leader.
-    ///
-    /// Defaults to [`Missed::Once`].
-    #[must_use]
-    pub fn missed(mut self, missed: Missed) -> Self {
-        self.missed = missed;
-        self
-    }
-
-    /// The first occurrence after `time`. `None` if there is none, or the schedule is invalid.
-    #[must_use]
-    pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
-        self.timing.as_ref().ok()?.next_after(unix_ms(time)).and_then(from_unix_ms)
-    }
-
-    /// For the command line: checks that the schedule is valid and due after `now`. Returns a warning if it is ambiguous.
-    #[doc(hidden)]
-    pub fn validate(&self, now: SystemTime) -> Result<Option<String>, Error> {
-        self.checked_timing(now).map(|timing| timing.warning.clone()).map_err(Error::options)
-    }
-
-    /// For the command line: its timing, as in [`ScheduleInfo::timing`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn timing(&self) -> &str {
-        self.timing.as_ref().map_or("", |timing| &timing.text)
-    }
-
-    /// For the command line: the occurrence to run now, if any, and the value of `done_until` once it has run.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn plan(
-        &self,
-        done_until: SystemTime,
-        leads_since: SystemTime,
-        now: SystemTime,
-    ) -> (Option<SystemTime>, SystemTime) {
-        let Ok(timing) = &self.timing else { return (None, done_until) };
-        let missed_until = Missed::until(unix_ms(leads_since), unix_ms(now));
-        let (due, done) = timing.plan(self.missed, unix_ms(done_until), missed_until, unix_ms(now), 1);
-        (due.first().copied().and_then(from_unix_ms), from_unix_ms(done).unwrap_or(done_until))
-    }
-
-    fn checked_timing(&self, now: SystemTime) -> Result<&ScheduleTiming, String> {
-        let timing = self.timing.as_ref()?;
-        if timing.next_after(unix_ms(now)).is_none() {
-            return Err(format!("{:?} is never due", timing.text));
-        }
-        Ok(timing)
-    }
-
-    /// Checks the schedule, and prepares what is stored in Redis.
-    pub(crate) fn declare(
-        self,
-        task: &AnyTask,
-        payload: &RawValue,
-        now: SystemTime,
-    ) -> Result<DeclaredSchedule, Error> {
-        let name = self.name.clone().unwrap_or_else(|| task.name().to_string());
-        let refused = |what: String| Error::options(format!("schedule {name:?}: {what}"));
-        if name.is_empty() || name.contains(char::is_control) {
-            return Err(refused("a name must not be empty, and have no control characters".to_owned()));
-        }
-        let ScheduleTiming { text: timing, warning, .. } = self.checked_timing(now).map_err(refused)?.clone();
-        // Each run takes a lock of its own.
-        let lock = task.lock(payload)?;
-        let message = task.message(lock.as_ref().map(|(name, _)| (name.as_str(), "")), payload).to_json();
-        if message.len() > MAX_MESSAGE_BYTES {
-            return Err(refused(format!(
-                "its message has {} bytes, and must not have more than {MAX_MESSAGE_BYTES}; store the data elsewhere, and put \
-                 its name into the payload",
-                message.len()
-            )));
-        }
-        Ok(DeclaredSchedule { timing, missed: self.missed.as_str(), message, name, warning })
-    }
-}
 
 /// A schedule as instances write it into Redis.
 #[derive(Debug)]
@@ -186,134 +25,33 @@ pub(crate) struct DeclaredSchedule {
     pub(crate) warning: Option<String>,
 }
 
-impl Missed {
-    pub(crate) const ALL: [Self; 3] = [Self::Once, Self::Skip, Self::All];
-
-    /// The time up to which occurrences count as missed, for a schedule that has been able to run `since`. In Unix ms.
-    pub(crate) fn until(since: u64, now: u64) -> u64 {
-        since.max(now.saturating_sub(CLOCK_JUMP))
-    }
-
-    /// `once`, `skip` or `all`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Once => "once",
-            Self::Skip => "skip",
-            Self::All => "all",
+impl DeclaredSchedule {
+    /// Checks a schedule, and prepares what is stored in Redis.
+    pub(crate) fn new(
+        schedule: &Schedule,
+        task: &AnyTask,
+        payload: &RawValue,
+        now: SystemTime,
+    ) -> Result<Self, Error> {
+        let name = schedule.name.clone().unwrap_or_else(|| task.name().to_string());
+        let refused = |what: String| Error::options(format!("schedule {name:?}: {what}"));
+        if name.is_empty() || name.contains(char::is_control) {
+            return Err(refused("a name must not be empty, and have no control characters".to_owned()));
         }
-    }
-}
-
-/// When a schedule is due.
-#[derive(Clone, Debug)]
-pub(crate) struct ScheduleTiming {
-    /// A cron expression and its time zone, such as `0 3 * * * Europe/Berlin`, or an interval, such as `every 30s`.
-    text: String,
-    rule: Rule,
-    /// Why the expression may not mean what its author expects.
-    warning: Option<String>,
-}
-
-#[derive(Clone, Debug)]
-enum Rule {
-    Cron(Arc<Cron>, TimeZone),
-    /// Milliseconds.
-    Every(u64),
-}
-
-impl ScheduleTiming {
-    fn cron(expression: &str, zone: &str) -> Result<Self, String> {
-        let expression = cron::normalize(expression, zone)?;
-        let time_zone = TimeZone::get(zone).map_err(|_| {
-            format!("there is no time zone {zone:?}; use a name like \"Europe/Berlin\" or \"UTC\"")
-        })?;
-        if let Some(interval) = expression.strip_prefix("@every ") {
-            return Self::every(parse_interval(interval)?);
+        let ScheduleTiming { text: timing, warning, .. } =
+            schedule.checked_timing(now).map_err(refused)?.clone();
+        // Each run takes a lock of its own.
+        let lock = task.lock(payload)?;
+        let message = task.message(lock.as_ref().map(|(name, _)| (name.as_str(), "")), payload).to_json();
+        if message.len() > MAX_MESSAGE_BYTES {
+            return Err(refused(format!(
+                "its message has {} bytes, and must not have more than {MAX_MESSAGE_BYTES}; store the data elsewhere, and put \
+                 its name into the payload",
+                message.len()
+            )));
         }
-        let cron = cron::parse(&expression)?;
-        let warning = cron::warning(&expression, &cron);
-        Ok(Self {
-            text: format!("{expression} {zone}"),
-            rule: Rule::Cron(Arc::new(cron), time_zone),
-            warning,
-        })
+        Ok(Self { timing, missed: schedule.missed.as_str(), message, name, warning })
     }
-
-    fn every(interval: Duration) -> Result<Self, String> {
-        if interval < SHORTEST_INTERVAL || interval > LONGEST_INTERVAL {
-            return Err(format!(
-                "the interval ({interval:?}) must be from {SHORTEST_INTERVAL:?} to 366 days"
-            ));
-        }
-        let ms = millis(interval);
-        Ok(Self { text: schedule_text(ms), rule: Rule::Every(ms), warning: None })
-    }
-
-    /// Reads what is stored in Redis.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let Some(interval) = text.strip_prefix("every ") else {
-            let (expression, zone) = text.rsplit_once(' ').unwrap_or((text, ""));
-            return Self::cron(expression, zone);
-        };
-        Self::every(parse_interval(interval)?)
-    }
-
-    /// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.
-    pub(crate) fn plan(
-        &self,
-        missed: Missed,
-        done_until: u64,
-        missed_until: u64,
-        now: u64,
-        most: usize,
-    ) -> (Vec<u64>, u64) {
-        let mut due = Vec::new();
-        let interval =
-            || self.next_after(now).and_then(|next| Some(self.next_after(next)? - next)).unwrap_or(0);
-        let ahead = done_until.saturating_sub(now);
-        let mut done_until = if ahead > MAX_AHEAD && ahead > interval() { now } else { done_until };
-        while let Some(next) = self.next_after(done_until).filter(|next| *next <= now && due.len() < most) {
-            done_until = match missed {
-                Missed::Once | Missed::Skip if next <= missed_until => missed_until,
-                _ => next,
-            };
-            if missed != Missed::Skip || next > missed_until {
-                due.push(next);
-            }
-        }
-        (due, done_until)
-    }
-
-    /// The first time after this one, in Unix ms. `None` if no time follows.
-    pub(crate) fn next_after(&self, ms: u64) -> Option<u64> {
-        match &self.rule {
-            Rule::Every(interval) => (ms / interval + 1).checked_mul(*interval),
-            Rule::Cron(cron, zone) => {
-                let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
-                let next = cron.find_next_occurrence(&at.to_zoned_datetime(zone.clone()), false).ok()?;
-                u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > ms)
-            }
-        }
-    }
-}
-
-/// Parses an interval such as `30s` or `1h30m`.
-fn parse_interval(text: &str) -> Result<Duration, String> {
-    let sum = || {
-        let (mut rest, mut ms) = (text, 0_u64);
-        while !rest.is_empty() {
-            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-            let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-            let (_, length) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
-            ms = ms.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
-            rest = tail;
-        }
-        Some(Duration::from_millis(ms))
-    };
-    sum().ok_or_else(|| {
-        format!("{text:?} is not an interval; use whole numbers of d, h, m, s or ms, like \"1h30m\"")
-    })
 }
 
 /// A schedule as it is in Redis.
@@ -393,5 +131,47 @@ impl From<StoredSchedule> for ScheduleInfo {
             name: stored.name,
             timing: stored.timing,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_schedule_that_cannot_run_is_refused_with_its_name_and_the_reason() {
+        let payload = RawValue::from_string("1".to_owned()).expect("JSON");
+        let large = RawValue::from_string(format!("{:?}", "x".repeat(MAX_MESSAGE_BYTES))).expect("JSON");
+        let refused = |schedule: Schedule, payload| {
+            let error = DeclaredSchedule::new(&schedule, &"report".into(), payload, SystemTime::now())
+                .expect_err("refused");
+            assert_eq!(error.kind(), ErrorKind::Permanent);
+            error.to_string()
+        };
+        let cases = [
+            (
+                Schedule::cron("0 25 * * *", "UTC"),
+                "schedule \"report\": \"0 25 * * *\" is not a cron expression",
+            ),
+            (Schedule::cron("0 3 * *", "UTC"), "5"),
+            (Schedule::cron("0 0 30 2 *", "UTC"), "\"0 0 30 2 * UTC\" is never due"),
+            (
+                Schedule::cron("0 3 * * *", "Europe/Berln").name("n"),
+                "schedule \"n\": there is no time zone \"Europe/Berln\"",
+            ),
+            (Schedule::cron("0 3 * * *", ""), "time zone \"\""),
+            (Schedule::every(Duration::ZERO), "the interval (0ns) must be from 10ms"),
+            (Schedule::every(Duration::MAX), "must be from 10ms"),
+            (Schedule::every(Duration::from_secs(1)).name(""), "must not be empty"),
+        ];
+        for (schedule, expected) in cases {
+            let error = refused(schedule, &payload);
+            assert!(error.contains(expected), "{error} / {expected}");
+        }
+        assert!(
+            refused(Schedule::every(Duration::from_secs(1)), &large).contains("store the data elsewhere")
+        );
     }
 }

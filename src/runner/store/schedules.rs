@@ -23,7 +23,8 @@ use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, scri
 use crate::base::time::millis;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Missed, StoredSchedule, TaskMessage, UniqueLock};
+use crate::runner::model::{StoredSchedule, TaskMessage, UniqueLock};
+use crate::schedule::Missed;
 
 const RUN_SCHEDULE: Script = script!("schedules/run");
 const PAUSE_SCHEDULE: Script = script!("schedules/pause");

@@ -8,7 +8,8 @@ use rand::{random_bool, random_range};
 use serde::{Deserialize, Serialize};
 
 use crate::election::RedisStore;
-use crate::runner::{self, Client, Context, Queue, Retry, Schedule, Task, TaskRunner};
+use crate::runner::{self, Client, Context, Queue, Retry, Task, TaskRunner};
+use crate::schedule::Schedule;
 
 pub(super) const GROUP: &str = "shop";
 /// How often to call [`Shop::tick`].

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::runner::Schedule;
+use crate::schedule::Schedule;
 
 const WEEKDAYS: &str = "sunday monday tuesday wednesday thursday friday saturday";
 const MONTHS: &str = "january february march april may june july august september october november december";

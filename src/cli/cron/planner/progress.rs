@@ -6,7 +6,7 @@ use super::record::Record;
 use crate::base::text::counted;
 use crate::cli::cron::timetable::Timetable;
 use crate::election::RunOutcome;
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 /// The resolution of due times.
 pub(super) const TICK: Duration = Duration::from_millis(1);

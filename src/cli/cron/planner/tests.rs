@@ -10,7 +10,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use self::world::{Bug, Event, File, MACHINES, World};
 use super::*;
 use crate::cli::hidden::Listed;
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 const FILE: File = File { name: Some("a"), is_frequent: false };
 

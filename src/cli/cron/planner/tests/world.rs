@@ -13,7 +13,7 @@ use crate::cli::hidden::{Edition, Listed};
 use crate::cli::process::exit::Ending;
 use crate::election::RunOutcome;
 use crate::jobs::crontab::JobMismatch;
-use crate::runner::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule};
 
 pub(super) const MACHINES: usize = 3;
 

@@ -84,35 +84,6 @@ fn a_timing_is_read_as_it_was_written() {
     }
 }
 
-#[test]
-fn a_schedule_that_cannot_run_is_refused_with_its_name_and_the_reason() {
-    let payload = RawValue::from_string("1".to_owned()).expect("JSON");
-    let large = RawValue::from_string(format!("{:?}", "x".repeat(MAX_MESSAGE_BYTES))).expect("JSON");
-    let refused = |schedule: Schedule, payload| {
-        let error = schedule.declare(&"report".into(), payload, SystemTime::now()).expect_err("refused");
-        assert_eq!(error.kind(), ErrorKind::Permanent);
-        error.to_string()
-    };
-    let cases = [
-        (Schedule::cron("0 25 * * *", "UTC"), "schedule \"report\": \"0 25 * * *\" is not a cron expression"),
-        (Schedule::cron("0 3 * *", "UTC"), "5"),
-        (Schedule::cron("0 0 30 2 *", "UTC"), "\"0 0 30 2 * UTC\" is never due"),
-        (
-            Schedule::cron("0 3 * * *", "Europe/Berln").name("n"),
-            "schedule \"n\": there is no time zone \"Europe/Berln\"",
-        ),
-        (Schedule::cron("0 3 * * *", ""), "time zone \"\""),
-        (Schedule::every(Duration::ZERO), "the interval (0ns) must be from 10ms"),
-        (Schedule::every(Duration::MAX), "must be from 10ms"),
-        (Schedule::every(Duration::from_secs(1)).name(""), "must not be empty"),
-    ];
-    for (schedule, expected) in cases {
-        let error = refused(schedule, &payload);
-        assert!(error.contains(expected), "{error} / {expected}");
-    }
-    assert!(refused(Schedule::every(Duration::from_secs(1)), &large).contains("store the data elsewhere"));
-}
-
 /// What is planned for a schedule of every 10 s, in seconds.
 fn planned(missed: Missed, done_until: u64, leads_since: u64, now: u64, most: usize) -> (Vec<u64>, u64) {
     let timing = ScheduleTiming::every(Duration::from_secs(10)).expect("a valid interval");

@@ -1,0 +1,133 @@
+//! The due times of a cron expression or an interval.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use croner::Cron;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::cron;
+use super::interval::{UNITS, schedule_text};
+use super::missed::Missed;
+use crate::base::time::millis;
+
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);
+/// A schedule that is further ahead of the clock than this many ms, and than its own interval, restarts from now. After a
+/// smaller correction it waits, and so repeats nothing.
+const MAX_AHEAD: u64 = 300_000;
+
+/// When a schedule is due.
+#[derive(Clone, Debug)]
+pub(crate) struct ScheduleTiming {
+    /// A cron expression and its time zone, such as `0 3 * * * Europe/Berlin`, or an interval, such as `every 30s`.
+    pub(crate) text: String,
+    rule: Rule,
+    /// Why the expression may not mean what its author expects.
+    pub(crate) warning: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+enum Rule {
+    Cron(Arc<Cron>, TimeZone),
+    /// Milliseconds.
+    Every(u64),
+}
+
+impl ScheduleTiming {
+    pub(super) fn cron(expression: &str, zone: &str) -> Result<Self, String> {
+        let expression = cron::normalize(expression, zone)?;
+        let time_zone = TimeZone::get(zone).map_err(|_| {
+            format!("there is no time zone {zone:?}; use a name like \"Europe/Berlin\" or \"UTC\"")
+        })?;
+        if let Some(interval) = expression.strip_prefix("@every ") {
+            return Self::every(parse_interval(interval)?);
+        }
+        let cron = cron::parse(&expression)?;
+        let warning = cron::warning(&expression, &cron);
+        Ok(Self {
+            text: format!("{expression} {zone}"),
+            rule: Rule::Cron(Arc::new(cron), time_zone),
+            warning,
+        })
+    }
+
+    pub(super) fn every(interval: Duration) -> Result<Self, String> {
+        if interval < SHORTEST_INTERVAL || interval > LONGEST_INTERVAL {
+            return Err(format!(
+                "the interval ({interval:?}) must be from {SHORTEST_INTERVAL:?} to 366 days"
+            ));
+        }
+        let ms = millis(interval);
+        Ok(Self { text: schedule_text(ms), rule: Rule::Every(ms), warning: None })
+    }
+
+    /// Reads what is stored in Redis.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let Some(interval) = text.strip_prefix("every ") else {
+            let (expression, zone) = text.rsplit_once(' ').unwrap_or((text, ""));
+            return Self::cron(expression, zone);
+        };
+        Self::every(parse_interval(interval)?)
+    }
+
+    /// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.
+    pub(crate) fn plan(
+        &self,
+        missed: Missed,
+        done_until: u64,
+        missed_until: u64,
+        now: u64,
+        most: usize,
+    ) -> (Vec<u64>, u64) {
+        let mut due = Vec::new();
+        let interval =
+            || self.next_after(now).and_then(|next| Some(self.next_after(next)? - next)).unwrap_or(0);
+        let ahead = done_until.saturating_sub(now);
+        let mut done_until = if ahead > MAX_AHEAD && ahead > interval() { now } else { done_until };
+        while let Some(next) = self.next_after(done_until).filter(|next| *next <= now && due.len() < most) {
+            done_until = match missed {
+                Missed::Once | Missed::Skip if next <= missed_until => missed_until,
+                _ => next,
+            };
+            if missed != Missed::Skip || next > missed_until {
+                due.push(next);
+            }
+        }
+        (due, done_until)
+    }
+
+    /// The first time after this one, in Unix ms. `None` if no time follows.
+    pub(crate) fn next_after(&self, ms: u64) -> Option<u64> {
+        match &self.rule {
+            Rule::Every(interval) => (ms / interval + 1).checked_mul(*interval),
+            Rule::Cron(cron, zone) => {
+                let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
+                let next = cron.find_next_occurrence(&at.to_zoned_datetime(zone.clone()), false).ok()?;
+                u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > ms)
+            }
+        }
+    }
+}
+
+/// Parses an interval such as `30s` or `1h30m`.
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let sum = || {
+        let (mut rest, mut ms) = (text, 0_u64);
+        while !rest.is_empty() {
+            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+            let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+            let (_, length) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
+            ms = ms.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
+            rest = tail;
+        }
+        Some(Duration::from_millis(ms))
+    };
+    sum().ok_or_else(|| {
+        format!("{text:?} is not an interval; use whole numbers of d, h, m, s or ms, like \"1h30m\"")
+    })
+}
