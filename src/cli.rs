@@ -18,7 +18,6 @@ mod args;
 mod commands;
 mod cron;
 mod dashboard;
-mod hidden;
 mod http;
 mod output;
 mod process;

@@ -1,17 +1,25 @@
-//! Scheduled runs: their log, an operator's requests, `once_per` and `every`.
+//! Scheduled jobs: what runs next, and the record of what has run.
 //!
-//! This folder writes what `records` reads. It may use an election, and nothing of `runner`.
+//! | Module | Job |
+//! |---|---|
+//! | `planner` | decides the runs of `taskrunner cron` and `run --cron`, which `cli/cron` carries out |
+//! | `crontab` | what the machines of a crontab share: its catalog of jobs, and whose file is the newest |
+//! | `run_log` | records runs and due times |
+//! | `control` | an operator's requests, such as a pause |
+//! | `once_per`, `every` | jobs in a program |
+//!
+//! This folder writes what `records` reads, and `monitor/diagnosis` judges. It may use an election and a schedule, and
+//! nothing of `runner`. It starts no process.
 
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub(crate) mod cli;
 mod control;
 #[cfg(feature = "runner")]
 pub(crate) mod crontab;
 mod every;
-mod periodic;
-mod run_log;
+mod once_per;
+#[cfg(feature = "cli")]
+pub(crate) mod planner;
+pub(crate) mod run_log;
 
 pub use control::{JobControl, control_job};
-pub use periodic::{PastRun, PeriodicRun, once_per};
+pub use once_per::{PastRun, PeriodicRun, once_per};
 pub use run_log::RunLog;

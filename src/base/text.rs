@@ -44,6 +44,12 @@ pub(crate) fn relative(time: impl Borrow<SystemTime>, now: impl Borrow<SystemTim
     }
 }
 
+/// A UTC time such as `2027-03-28T01:00:00Z`, with milliseconds only if there are any.
+#[cfg(feature = "cli")]
+pub(crate) fn rfc3339(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string().replace(".000Z", "Z")
+}
+
 pub(crate) fn capitalized(text: impl Display) -> String {
     let mut text = text.to_string();
     if let Some(first) = text.get_mut(..1) {

@@ -36,7 +36,7 @@ mod properties;
 pub(crate) mod queue;
 mod resign;
 mod run;
-mod schedule;
+pub(crate) mod schedule;
 mod shards;
 mod status;
 #[cfg(test)]

@@ -14,11 +14,9 @@ mod job_thread;
 mod lint;
 mod local_zone;
 mod open_files;
-pub(super) mod planner;
 pub(super) mod scheduled_job;
 mod shell;
 mod syntax;
-pub(super) mod timetable;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -31,7 +29,6 @@ use signal_hook::consts::{SIGHUP, SIGTERM};
 use self::file::CrontabFile;
 use self::job_table::JobTable;
 use self::job_thread::JobEvent;
-use self::planner::Load;
 use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, io_error, report};
@@ -43,6 +40,7 @@ use super::process::reaper::Reaper;
 use super::process::signals::{STOP_SIGNALS, Signals};
 use crate::base::text::counted;
 use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
+use crate::jobs::crontab::edition::Load;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.
 const LOGIN_WAIT: Duration = Duration::from_secs(2);

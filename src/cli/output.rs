@@ -8,7 +8,7 @@ pub(super) mod time;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
-use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
@@ -19,7 +19,9 @@ use log::{Level, Record};
 
 use self::secrets::{is_secret, redact};
 use self::time::{TimeOfDay, unix_us};
-use super::hidden::RepeatedErrors;
+use crate::base::clock::Instant;
+use crate::base::log::WarningLimit;
+use crate::base::panics::locked;
 use crate::election::{Error, ErrorKind};
 
 /// How the lines are written.
@@ -159,8 +161,9 @@ pub(crate) fn report(message: &str) {
 
 /// Prints an error that many jobs can have, or one job many times: the first of its kind, and then one a minute with a count.
 pub(crate) fn report_repeated(kind: &str, message: &str) {
-    static ERRORS: LazyLock<Mutex<RepeatedErrors>> = LazyLock::new(Mutex::default);
-    let unprinted = ERRORS.lock().unwrap_or_else(PoisonError::into_inner).count(kind);
+    static ERRORS: LazyLock<Mutex<WarningLimit<String>>> =
+        LazyLock::new(|| Mutex::new(WarningLimit::new(Duration::from_secs(60))));
+    let unprinted = locked(&ERRORS).count(kind.to_owned(), Instant::now());
     match unprinted {
         None => log::debug!(target: log_targets::OUTPUT, "{message}"),
         Some(0) => report(message),

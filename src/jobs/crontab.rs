@@ -1,7 +1,17 @@
 //! What the machines of a crontab share, besides its jobs' records.
+//!
+//! `catalog` says which jobs there are, `edition` whose file is the newest, and `evidence` whether a machine is broken. They
+//! decide without I/O, for `cli/cron/catalog_sync.rs`.
 
-// Only `cli` exports these types.
+// Without `cli`, no public method returns these types.
 #![cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
+
+#[cfg(feature = "cli")]
+pub(crate) mod catalog;
+#[cfg(feature = "cli")]
+pub(crate) mod edition;
+#[cfg(feature = "cli")]
+pub(crate) mod evidence;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -17,23 +27,23 @@ const ENTRY_LASTS: Duration = Duration::from_secs(30);
 /// For how long the files may differ.
 const DEPLOY: Duration = Duration::from_secs(60);
 
-/// For the command line: the record of a crontab.
+/// The record of a crontab. Some of it is public only because the tests of releases use it.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "a monitor reads only some fields"))]
 pub struct CrontabRecord {
     pub now: SystemTime,
     /// When one of its jobs last got a request.
-    pub requested: Option<SystemTime>,
+    pub(crate) requested: Option<SystemTime>,
     /// Changes with the catalog.
-    pub edition: Option<Edition>,
+    pub(crate) edition: Option<Edition>,
     /// It is large, so it is read and written only on demand.
     pub catalog: Option<Vec<CatalogEntry>>,
     /// Read with the catalog.
-    pub loads: Option<Loads>,
+    pub(crate) loads: Option<Loads>,
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
-    pub failures: Vec<MachineFailure>,
+    pub(crate) failures: Vec<MachineFailure>,
     pub(super) revision: String,
 }
 
@@ -67,8 +77,7 @@ pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<Cront
 }
 
 impl CrontabRecord {
-    #[must_use]
-    pub fn is_newest(&self, file: &str) -> bool {
+    pub(crate) fn is_newest(&self, file: &str) -> bool {
         self.edition.as_ref().is_some_and(|edition| edition.file == file)
     }
 
@@ -77,8 +86,7 @@ impl CrontabRecord {
     }
 
     /// Whether the newest file has lost its precedence, as when its machines have stopped cleanly.
-    #[must_use]
-    pub fn is_newest_withdrawn(&self) -> bool {
+    pub(crate) fn is_newest_withdrawn(&self) -> bool {
         self.edition.as_ref().is_some_and(|edition| edition.changed_at.is_none())
     }
 

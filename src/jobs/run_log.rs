@@ -1,5 +1,10 @@
 //! Writes a job's runs and due times to its group's record.
 
+#[cfg(feature = "cli")]
+mod change;
+#[cfg(feature = "cli")]
+mod crontab;
+
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
@@ -12,6 +17,9 @@ use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
 use crate::redis::{CallError, ErrorClass, Outcome};
+
+#[cfg(feature = "cli")]
+pub(crate) use self::change::JobChange;
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
@@ -60,16 +68,14 @@ pub struct RunLog {
     pub(super) group: Group,
 }
 
-#[doc(hidden)]
-#[cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 #[derive(Clone, Copy, Debug)]
-pub struct EndedRun<'a> {
-    pub run: &'a RunRecord,
-    pub outcome: RunOutcome,
-    pub detail: &'a str,
-    pub output: &'a str,
+pub(crate) struct EndedRun<'a> {
+    pub(crate) run: &'a RunRecord,
+    pub(crate) outcome: RunOutcome,
+    pub(crate) detail: &'a str,
+    pub(crate) output: &'a str,
     /// When it ended, if not just now.
-    pub at: Option<SystemTime>,
+    pub(crate) at: Option<SystemTime>,
 }
 
 pub(super) struct SharedSession {

@@ -13,15 +13,14 @@ use super::value::{Parse, words};
 const MAX_LOADS: usize = 1000;
 
 /// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Edition {
+pub(crate) struct Edition {
     /// A digest of its jobs.
-    pub file: String,
-    pub recorded_at: SystemTime,
+    pub(crate) file: String,
+    pub(crate) recorded_at: SystemTime,
     /// A machine that starts with an older file does not replace it. `None` if an older release has recorded it, or if its
     /// last machine has stopped, which may be a rollback.
-    pub changed_at: Option<SystemTime>,
+    pub(crate) changed_at: Option<SystemTime>,
 }
 
 /// A job in a file, with digests of its command and its schedule.
@@ -55,12 +54,11 @@ pub struct CrontabMachine {
     pub file: String,
     pub loaded_at: SystemTime,
     pub seen_at: SystemTime,
-    pub state: MachineState,
+    pub(crate) state: MachineState,
 }
 
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MachineState {
+pub(crate) enum MachineState {
     Running,
     /// Its runs fail, and the same jobs succeed on other machines.
     Failing,
@@ -69,35 +67,31 @@ pub enum MachineState {
 }
 
 /// The first job that has failed only on this machine. Stored as a line `SINCE JOB MACHINE`, a tab and the error.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct MachineFailure {
-    pub machine: String,
-    pub since: SystemTime,
-    pub job: String,
-    pub error: String,
+pub(crate) struct MachineFailure {
+    pub(crate) machine: String,
+    pub(crate) since: SystemTime,
+    pub(crate) job: String,
+    pub(crate) error: String,
 }
 
 /// Which files the machines have had, oldest first. Stored as lines `FILE NAME`, since an id does not outlast a restart.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
-pub struct Loads(Vec<(String, String)>);
+pub(crate) struct Loads(Vec<(String, String)>);
 
 #[cfg(feature = "runner")]
 impl Loads {
-    #[must_use]
-    pub fn last_file(&self, name: &str) -> Option<&str> {
+    pub(crate) fn last_file(&self, name: &str) -> Option<&str> {
         self.0.iter().rfind(|(_, it)| it == name).map(|(file, _)| &**file)
     }
 
     /// Whether a machine has gone from this file to another. Otherwise the machines may differ on purpose.
-    #[must_use]
-    pub fn is_replaced(&self, file: &str) -> bool {
+    pub(crate) fn is_replaced(&self, file: &str) -> bool {
         self.0.iter().any(|(it, name)| it == file && self.last_file(name) != Some(file))
     }
 
     #[cfg(feature = "cli")]
-    pub fn add(&mut self, name: &str, file: &str) {
+    pub(crate) fn add(&mut self, name: &str, file: &str) {
         let load = (file.to_owned(), name.to_owned());
         self.0.retain(|it| *it != load);
         self.0.push(load);

@@ -95,9 +95,8 @@ pub enum RunOutcome {
 }
 
 impl RunRecord {
-    /// For the command line: the detail of a success that was recorded before its background processes had ended.
-    #[doc(hidden)]
-    pub const IN_BACKGROUND: &str = "exit status 0; background processes were still running";
+    /// The detail of a success that was recorded before its background processes had ended.
+    pub(crate) const IN_BACKGROUND: &str = "exit status 0; background processes were still running";
 }
 
 impl TermEnd {

@@ -9,26 +9,25 @@ use crate::election::Leader;
 /// A standby repeats its disagreement three times as often.
 const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
 
-/// For the command line: the rest of a job's record.
+/// The rest of a job's record. Some of it is public only because the tests of releases use it.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobState {
     /// The next due time, which an unscheduled run does not clear.
-    pub announced: Option<SystemTime>,
+    pub(crate) announced: Option<SystemTime>,
     /// A digest of the command, and the id of the leader that has declared it and the schedule.
     pub declared: Option<(String, String)>,
-    pub resumed_at: Option<SystemTime>,
+    pub(crate) resumed_at: Option<SystemTime>,
     pub is_run_requested: bool,
     /// Whether its leader has found that the last run hangs.
-    pub is_hung: bool,
+    pub(crate) is_hung: bool,
     pub is_abort_requested: bool,
 }
 
 impl JobState {
     /// Whether the schedule is that of `Builder::every`. Such a job takes no requests.
-    #[must_use]
-    pub fn is_embedded(&self) -> bool {
+    pub(crate) fn is_embedded(&self) -> bool {
         self.declared.as_ref().is_some_and(|(_, id)| id.is_empty())
     }
 

@@ -17,10 +17,8 @@ use crate::election::{Error, Group, ShardInspection};
 const BATCH: usize = 500;
 
 impl GroupStatus {
-    /// For the command line: a [disagreement](Self::disagreement) that has outlasted a deploy's minute.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
+    /// A [disagreement](Self::disagreement) that has outlasted a deploy's minute.
+    pub(crate) fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
         self.disagreement.as_ref().filter(|(since, _)| *since + Duration::from_secs(60) <= self.now)
     }
 

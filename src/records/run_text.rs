@@ -2,14 +2,12 @@
 
 use super::entries::RunRecord;
 
-#[doc(hidden)]
 impl RunRecord {
     /// Follows the exit status in the detail. Under `cron` without `--linger`, a colon and the names of the processes follow.
-    pub const LEFTOVERS: &str = "leftover processes were terminated";
+    pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
 
     /// The detail and the last line of the output, as in `exit status 3: disk full`.
-    #[must_use]
-    pub fn detail_with_last_line(&self) -> String {
+    pub(crate) fn detail_with_last_line(&self) -> String {
         match self.plain_output().lines().map(str::trim).rfind(|line| !line.is_empty()) {
             Some(line) => format!("{}: {line:.100}", self.detail),
             None => self.detail.clone(),
@@ -17,8 +15,7 @@ impl RunRecord {
     }
 
     /// The output without the escape sequences of a terminal, such as colours.
-    #[must_use]
-    pub fn plain_output(&self) -> String {
+    pub(crate) fn plain_output(&self) -> String {
         let mut parts = self.output.split('\x1b');
         parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
     }

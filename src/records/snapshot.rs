@@ -78,10 +78,8 @@ impl GroupStatus {
         self.job_metrics() + &self.standby_metrics()
     }
 
-    /// For the command line: the same without the standbys, which a job of a crontab does not record.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn job_metrics(&self) -> String {
+    /// The same without the standbys, which a job of a crontab does not record.
+    pub(crate) fn job_metrics(&self) -> String {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         let mut text = MetricsText::new(self.label());
         let (help, success) =

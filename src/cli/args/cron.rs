@@ -70,16 +70,17 @@ impl CronOptions {
     /// It has no shards until the jobs are loaded.
     pub(crate) fn shards(&self, store: RedisStore, group: &str) -> ShardsBuilder {
         let lease = &self.lease;
-        let builder =
-            crate::cli::hidden::supervised_shards(Shards::builder(store, group, Vec::<String>::new()))
-                .ttl(lease.ttl)
-                .wait(lease.wait)
-                .jitter(lease.jitter)
-                .renew_error(lease.on_renew_error.into())
-                .safety_margin(lease.safety_margin.unwrap_or(lease.ttl / 10))
-                .name(lease.name.clone().unwrap_or_else(host_name))
-                // A job that should move to another machine first finishes its run, however long that takes.
-                .grace_period(Duration::MAX);
+        let builder = Shards::builder(store, group, Vec::<String>::new())
+            // The keepers stop the commands before the lease ends.
+            .ignore_late_work()
+            .ttl(lease.ttl)
+            .wait(lease.wait)
+            .jitter(lease.jitter)
+            .renew_error(lease.on_renew_error.into())
+            .safety_margin(lease.safety_margin.unwrap_or(lease.ttl / 10))
+            .name(lease.name.clone().unwrap_or_else(host_name))
+            // A job that should move to another machine first finishes its run, however long that takes.
+            .grace_period(Duration::MAX);
         lease.strict_mode().into_iter().fold(builder, ShardsBuilder::strict)
     }
 }

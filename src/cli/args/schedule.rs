@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 use clap::{ArgGroup, ValueEnum};
 
 use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
-use crate::cli::cron::timetable::{Timetable, zone_warning};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, log_targets, usage};
+use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
@@ -97,4 +97,13 @@ impl ScheduleOptions {
         let Self { max_late, retries, retry_delay, .. } = *self;
         Ok(Some(Timetable { schedule, missed, max_late, retries, retry_delay }))
     }
+}
+
+/// A warning if the zone looks as if it would shift an interval's due times.
+pub(crate) fn zone_warning(schedule: &Schedule, zone: &str) -> Option<String> {
+    let interval = humantime::parse_duration(schedule.timing().strip_prefix("every ")?).ok()?;
+    let offset = jiff::Timestamp::now().in_tz(zone).ok()?.offset().seconds().unsigned_abs();
+    (!(u128::from(offset) * 1000).is_multiple_of(interval.as_millis())).then(|| {
+        format!("@every counts from the Unix epoch in UTC, and ignores {zone}; for local times, write five time fields")
+    })
 }

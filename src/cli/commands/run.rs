@@ -12,24 +12,24 @@ use self::candidate::Candidate;
 use self::modes::once::{self, Period};
 use self::modes::{restart, scheduled};
 use crate::cli::args::RunOptions;
-use crate::cli::cron::planner::{Definition, Listing};
 use crate::cli::cron::scheduled_job::ScheduledJob;
-use crate::cli::cron::timetable::Timetable;
 use crate::cli::http::BoundAddress;
 use crate::cli::output::{io_error, report};
 use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::exit::{EarlyExit, exit_after};
 use crate::cli::process::invocation::{Invocation, command_digest, is_program};
 use crate::cli::process::reaper::Reaper;
 use crate::cli::process::signals::Signals;
 use crate::election::RunLog;
+use crate::jobs::crontab::catalog::Listing;
+use crate::jobs::planner::{Definition, RunEnding, Timetable};
 
 pub(crate) fn run(options: &RunOptions) -> ExitCode {
-    contend(options).map_or_else(EarlyExit::exit, Ending::exit)
+    contend(options).map_or_else(EarlyExit::exit, exit_after)
 }
 
 /// Returns how the last run ended.
-fn contend(options: &RunOptions) -> Result<Ending, EarlyExit> {
+fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
     // Every option is checked before Redis is contacted.
     let store = options.target.store()?;
     let group = options.target.group.as_str();

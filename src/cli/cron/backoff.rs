@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::planner::POLL_INTERVAL;
+use crate::jobs::planner::POLL_INTERVAL;
 
 /// The pause after each of the first failed Redis calls in a row.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use super::crontab::{CronJob, Crontab};
-use super::planner::{Catalog, Listing, Load, LoadedFile};
 use crate::base::text::instance_name;
-use crate::cli::hidden::{
-    CrontabMachine, CrontabRecord, Edition, Listed, Loads, MachineFailure, MachineState,
-};
 use crate::cli::output::report;
 use crate::cli::process::invocation::short_digest;
 use crate::election::{Error, RunLog, Shards};
+use crate::jobs::crontab::CrontabRecord;
+use crate::jobs::crontab::catalog::{Catalog, Listing};
+use crate::jobs::crontab::edition::{Load, LoadedFile};
+use crate::records::crontab::{CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.

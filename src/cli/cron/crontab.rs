@@ -17,12 +17,13 @@ use self::variables::Variables;
 use super::local_zone::local_zone;
 use super::shell::is_known_shell;
 use super::syntax::{ends_in_background, in_foreground, mask_quoted};
-use super::timetable::{Timetable, zone_warning};
 use crate::cli::args::CronOptions;
+use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::detached::REPORT_DETACHED;
 use crate::cli::process::invocation::{is_program, short_digest};
+use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
 const MAX_BYTES: u64 = 4 << 20;

@@ -18,7 +18,6 @@ use self::slot::{Slot, SlotState};
 use super::catalog_sync::CatalogSync;
 use super::crontab::{CronJob, Crontab};
 use super::job_thread::{JobEvent, JobThread};
-use super::planner::{Definition, FailuresElsewhere, HandOver, Listing, NextStep, Work};
 use crate::cli::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::cli::process::background::SHORT_LINGER;
 use crate::cli::process::clock::now;
@@ -26,6 +25,9 @@ use crate::cli::process::invocation::{Invocation, command_digest};
 use crate::cli::process::reaper::Reaper;
 use crate::cli::process::term::{Holder, Term};
 use crate::election::{Leadership, RunLog, Shards};
+use crate::jobs::crontab::catalog::Listing;
+use crate::jobs::crontab::evidence::FailuresElsewhere;
+use crate::jobs::planner::{Definition, HandOver, NextStep, Work};
 
 /// How long one round of visits may keep signals and events waiting.
 const ROUND: Duration = Duration::from_millis(100);
@@ -190,7 +192,7 @@ impl<'a> JobTable<'a> {
         let is_last_resort = self.is_stopping() || self.is_last_resort || job.planner.avoids_job();
         if slot.is_last_resort != Some(is_last_resort) {
             slot.is_last_resort = Some(is_last_resort);
-            crate::cli::hidden::set_last_resort(self.shards, name, is_last_resort);
+            self.shards.set_last_resort(name, is_last_resort);
         }
 
         let pause = match slot.leadership.clone().filter(Leadership::is_valid) {

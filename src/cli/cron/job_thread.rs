@@ -5,7 +5,6 @@ use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 
-use super::planner::Work;
 use super::scheduled_job::ScheduledJob;
 use crate::cli::output::CliError;
 use crate::cli::process::executor::Executor;
@@ -15,6 +14,7 @@ use crate::cli::process::reaper::Reaper;
 use crate::cli::process::signals::Signals;
 use crate::cli::process::term::Term;
 use crate::election::Leadership;
+use crate::jobs::planner::Work;
 
 /// What other threads tell the main thread.
 pub(super) enum JobEvent {

@@ -1,4 +1,4 @@
-//! One scheduled job on one machine. It does the I/O of the [planner](super::planner): it reads the job's record, asks the
+//! One scheduled job on one machine. It does the I/O of the [planner](crate::jobs::planner): it reads the job's record, asks the
 //! planner, and writes what that has decided.
 //!
 //! This file has the quick steps between runs. [perform] takes a run from its start to its record, and [watch] follows the
@@ -10,13 +10,13 @@ mod watch;
 use std::time::Duration;
 
 use super::backoff;
-use super::planner::{
-    Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Record, Run, Work, Write,
-};
-use crate::cli::hidden::JobChange;
 use crate::cli::output::{report, report_repeated};
 use crate::cli::process::clock::now;
 use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
+use crate::jobs::planner::{
+    Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Run, StoredJob, Work, Write,
+};
+use crate::jobs::run_log::JobChange;
 
 #[derive(Clone)]
 pub(crate) struct ScheduledJob {
@@ -94,7 +94,7 @@ impl ScheduledJob {
     /// For a standby: reads the record, and returns how long to wait before the next read.
     pub(crate) fn observe(&mut self, own_id: &str) -> Duration {
         let Ok(status) = self.log.status() else { return POLL_INTERVAL };
-        self.decide(|planner| planner.observe(&Record::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
+        self.decide(|planner| planner.observe(&StoredJob::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
     }
 
     /// Reads the records of the job and of its aliases, and lets the planner decide the leader's next step.
@@ -114,15 +114,15 @@ impl ScheduledJob {
         let record = self.read_record(&status)?;
         let mut alias_records = Vec::new();
         for name in self.planner.aliases() {
-            alias_records.push(Record::from(&self.log.sibling(name)?.status()?));
+            alias_records.push(StoredJob::from(&self.log.sibling(name)?.status()?));
         }
 
         self.decide(|planner| planner.lead(&record, &alias_records))
     }
 
     /// The planner's view of a status. This reads the history too, if the planner needs it.
-    fn read_record(&self, status: &GroupStatus) -> Result<Record, Error> {
-        let mut record = Record::from(status);
+    fn read_record(&self, status: &GroupStatus) -> Result<StoredJob, Error> {
+        let mut record = StoredJob::from(status);
         if self.planner.needs_history(&record) {
             record.history = self.read_history()?;
         }

@@ -31,8 +31,3 @@ impl fmt::Display for TimeOfDay {
         write!(f, "{}Z", &time[11..23])
     }
 }
-
-/// A UTC time such as `2027-03-28T01:00:00Z`, with milliseconds only if there are any.
-pub(crate) fn rfc3339(time: SystemTime) -> String {
-    humantime::format_rfc3339_millis(time).to_string().replace(".000Z", "Z")
-}

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, never};
 
-use super::exit::{EarlyExit, Ending};
+use super::exit::EarlyExit;
 use super::invocation::{Invocation, SharedInput};
 use super::notifier::Notifier;
 use super::reaper::Reaper;
@@ -13,10 +13,10 @@ use super::signals::Signals;
 use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
 use crate::base::text::counted;
-use crate::cli::cron::planner::RunResult;
-use crate::cli::hidden::{EndedRun, JobChange};
 use crate::cli::output::{CliError, io_error, report, report_repeated};
 use crate::election::{Error, RunLog, RunOutcome, RunRecord};
+use crate::jobs::planner::{RunEnding, RunResult};
+use crate::jobs::run_log::{EndedRun, JobChange};
 
 pub(crate) struct Executor<'a> {
     pub(crate) signals: &'a Signals,
@@ -46,7 +46,7 @@ impl<'a> Executor<'a> {
         term: &Term<'_>,
         due: Option<SystemTime>,
         aborts: Receiver<()>,
-    ) -> Result<(Ending, RunResult), CliError> {
+    ) -> Result<(RunEnding, RunResult), CliError> {
         let invocation = self.invocation.clone().with_due(due);
         let on_demotion = match term.holder {
             Holder::Elector(..) => OnDemotion::Stop,
@@ -68,7 +68,7 @@ impl<'a> Executor<'a> {
     /// For a command without a schedule: executes it, records the run, and runs `--notify` after a failure.
     ///
     /// The command runs even if its start cannot be recorded.
-    pub(crate) fn run_unscheduled(&self, term: &Term<'_>) -> Result<Ending, EarlyExit> {
+    pub(crate) fn run_unscheduled(&self, term: &Term<'_>) -> Result<RunEnding, EarlyExit> {
         self.run_unscheduled_then(term, |_| {})
     }
 
@@ -76,8 +76,8 @@ impl<'a> Executor<'a> {
     pub(crate) fn run_unscheduled_then(
         &self,
         term: &Term<'_>,
-        on_end: impl FnOnce(Ending),
-    ) -> Result<Ending, EarlyExit> {
+        on_end: impl FnOnce(RunEnding),
+    ) -> Result<RunEnding, EarlyExit> {
         self.signals.check()?;
         let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
 
@@ -119,7 +119,7 @@ impl<'a> Executor<'a> {
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
         // Only a crontab job without `--linger` names its leftover processes in the history.
-        if matches!(run.ending, Ending::Lingered(_)) && self.invocation.background.is_some() {
+        if matches!(run.ending, RunEnding::Lingered(_)) && self.invocation.background.is_some() {
             // The keeper may have been killed before it could name the leftover processes.
             detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
         }

@@ -13,7 +13,7 @@ use std::{env, thread};
 use sha1::{Digest, Sha1};
 
 use super::background::Background;
-use crate::cli::output::time::rfc3339;
+use crate::base::text::rfc3339;
 
 #[derive(Clone)]
 pub(crate) struct Invocation {

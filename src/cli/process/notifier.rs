@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use crossbeam_channel::never;
 
-use super::exit::Ending;
 use super::invocation::Invocation;
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::supervisor::{OnDemotion, Supervisor};
 use super::term::Term;
-use crate::cli::cron::planner::RunResult;
 use crate::cli::output::report;
 use crate::election::RunOutcome;
+use crate::jobs::planner::{RunEnding, RunResult};
 
 const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
 
@@ -43,7 +42,7 @@ impl Notifier<'_> {
 
         let failure = match supervisor.run(term).map(|run| run.ending) {
             Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return,
-            Ok(Ending::TimedOut(limit)) => format!("it took more than {limit:?}"),
+            Ok(RunEnding::TimedOut(limit)) => format!("it took more than {limit:?}"),
             Ok(ending) => ending.to_string(),
             Err(error) => error.to_string(),
         };

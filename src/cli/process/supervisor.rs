@@ -18,13 +18,13 @@ use self::relay::Relay;
 use super::capture::{Capture, Captured};
 use super::clock::now;
 use super::descendants::KILL_INTERVAL;
-use super::exit::Ending;
 use super::invocation::Invocation;
 use super::link::KeeperLink;
 use super::protocol::{Report, own_program};
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::term::Term;
+use crate::jobs::planner::RunEnding;
 
 /// How much longer than the grace period the keeper may take to stop the command.
 pub(crate) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub(crate) enum OnDemotion {
 }
 
 pub(crate) struct SupervisedRun {
-    pub(crate) ending: Ending,
+    pub(crate) ending: RunEnding,
     /// The end of the output, if that is captured.
     pub(crate) output: Captured,
     /// The names of the processes that outlived the command and were stopped.
@@ -92,15 +92,15 @@ impl Supervisor<'_> {
     }
 
     /// A stop signal or the end of the term may have come while the start was being recorded.
-    fn reason_not_to_start(&self, term: &Term<'_>) -> Option<Ending> {
+    fn reason_not_to_start(&self, term: &Term<'_>) -> Option<RunEnding> {
         if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
             // As a raw status, a signal's number means that the signal has killed the command.
-            return Some(Ending::Stopped(ExitStatus::from_raw(signal)));
+            return Some(RunEnding::Stopped(ExitStatus::from_raw(signal)));
         }
 
         let is_demoted = self.on_demotion == OnDemotion::Stop && !term.leadership.is_valid();
         if is_demoted || term.lease_remaining().is_zero() {
-            return Some(Ending::Demoted(term.demotion_reason()));
+            return Some(RunEnding::Demoted(term.demotion_reason()));
         }
         None
     }

@@ -45,7 +45,7 @@ impl Term<'_> {
     pub(crate) fn hand_over(self, failure: &str, pause: Duration) {
         let Holder::Elector(elector, work) = self.holder else { return };
         drop(work);
-        if let Err(error) = crate::cli::hidden::step_down_failed(elector, failure, pause) {
+        if let Err(error) = elector.step_down_after(Some(failure), pause) {
             report_unless_logged(&error);
         }
     }

@@ -63,14 +63,16 @@ impl Client {
         self.with_store(|store, connection| store.count_dead_letters(connection, filter))
     }
 
-    /// For the command line: like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a
+    /// Like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a
     /// requeue would skip as superseded.
     ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
-    #[doc(hidden)]
-    pub fn preview_requeue(&self, filter: &DeadLetterFilter) -> Result<(BTreeMap<String, u64>, u64), Error> {
+    pub(crate) fn preview_requeue(
+        &self,
+        filter: &DeadLetterFilter,
+    ) -> Result<(BTreeMap<String, u64>, u64), Error> {
         self.with_store(|store, connection| store.preview_requeue(connection, filter))
     }
 

@@ -54,9 +54,8 @@ pub struct GroupSnapshot {
     pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
     /// Why the group could not be read in full.
     pub(crate) error: Option<String>,
-    /// For the command line: whether the time ran out before more than its status was read.
-    #[doc(hidden)]
-    pub is_skipped: bool,
+    /// Whether the time ran out before more than its status was read.
+    pub(crate) is_skipped: bool,
     /// Read only if nobody leads or the last run has not succeeded.
     pub(crate) last_term: Option<TermRecord>,
     /// The newest first. Read only if the last run has not succeeded, or goes on in the background.

@@ -132,10 +132,8 @@ pub struct TaskInfo {
 }
 
 impl TaskInfo {
-    /// For the command line: how often its instance has died or lost Redis while it held the task, and where.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn describe_crashes(&self) -> Option<String> {
+    /// How often its instance has died or lost Redis while it held the task, and where.
+    pub(crate) fn describe_crashes(&self) -> Option<String> {
         let count = match self.crashes {
             0 => return None,
             1 => "1 crash".to_owned(),

@@ -33,7 +33,9 @@ impl<'a> Candidate<'a> {
         signals: &'a Signals,
     ) -> Result<Self, EarlyExit> {
         let (sender, terms) = bounded(0);
-        let elector = crate::cli::hidden::supervised_elector(builder)
+        let elector = builder
+            // The keeper stops the command before the lease ends.
+            .ignore_late_work()
             .grace_period(options.grace + 2 * KEEPER_ALLOWANCE)
             .lead(move |leadership| {
                 let (work, done) = bounded(0);

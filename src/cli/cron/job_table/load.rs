@@ -6,9 +6,10 @@ use super::JobTable;
 use super::slot::{Slot, SlotState};
 use crate::cli::cron::crontab::{CronJob, Crontab};
 use crate::cli::cron::open_files::make_room;
-use crate::cli::cron::planner::{Listing, Load};
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report;
+use crate::jobs::crontab::catalog::Listing;
+use crate::jobs::crontab::edition::Load;
 
 impl JobTable<'_> {
     /// The file takes effect with the first poll that has recorded it in Redis.

@@ -5,11 +5,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::slot::SlotState;
 use super::{JobTable, PollResult, ROUND};
 use crate::cli::cron::backoff;
-use crate::cli::cron::planner::{Evidence, POLL_INTERVAL, failing_since};
-use crate::cli::hidden::{CrontabRecord, MachineFailure, MachineState};
 use crate::cli::output::report_repeated;
 use crate::cli::process::clock::now;
 use crate::election::Error;
+use crate::jobs::crontab::CrontabRecord;
+use crate::jobs::crontab::evidence::{Evidence, failing_since};
+use crate::jobs::planner::POLL_INTERVAL;
+use crate::records::crontab::{MachineFailure, MachineState};
 
 /// If the server's clock moves this many seconds against ours, all jobs are planned again.
 const CLOCK_TOLERANCE: f64 = 0.5;

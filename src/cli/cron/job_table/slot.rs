@@ -8,12 +8,13 @@ use crossbeam_channel::Sender;
 
 use crate::cli::cron::crontab::CronJob;
 use crate::cli::cron::job_thread::ThreadChannels;
-use crate::cli::cron::planner::{Evidence, Listing};
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report_repeated;
 use crate::cli::process::background::Background;
 use crate::cli::process::clock::now;
 use crate::election::Leadership;
+use crate::jobs::crontab::catalog::Listing;
+use crate::jobs::crontab::evidence::Evidence;
 
 /// The pause after a job's command or thread could not be started.
 const FAILED_START_PAUSE: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use signal_hook::consts::SIGTERM;
 
 use super::JobTable;
 use super::slot::SlotState;
-use crate::cli::hidden::MachineState;
 use crate::cli::process::clock::now;
+use crate::records::crontab::MachineState;
 
 /// For how long a failed record of the stop is retried, and the pause between the attempts.
 const RECORD_LIMIT: Duration = Duration::from_millis(300);
@@ -49,7 +49,7 @@ impl JobTable<'_> {
         self.poll_at = Duration::ZERO;
 
         for (name, slot) in &mut self.slots {
-            crate::cli::hidden::set_last_resort(self.shards, name, true);
+            self.shards.set_last_resort(name, true);
             slot.is_changed = true;
         }
         self.drop_jobs_removed_elsewhere();

@@ -7,17 +7,17 @@ use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
 use super::{ScheduledJob, job_change};
+use crate::base::text::rfc3339;
 use crate::cli::cron::backoff::RETRY_PAUSE;
-use crate::cli::cron::planner::{DueRun, FinishedRun, RunResult, Start, Work};
-use crate::cli::hidden::{EndedRun, JobChange};
-use crate::cli::output::time::rfc3339;
 use crate::cli::output::{CliError, io_error};
 use crate::cli::process::background::Background;
 use crate::cli::process::clock::now;
 use crate::cli::process::executor::{Executor, ended_run};
-use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::term::Term;
 use crate::election::{RunOutcome, RunRecord};
+use crate::jobs::planner::{DueRun, FinishedRun, RunEnding, RunResult, Start, Work};
+use crate::jobs::run_log::{EndedRun, JobChange};
 
 /// What became of the write of a run's result.
 enum ResultWrite {
@@ -33,7 +33,7 @@ impl ScheduledJob {
         work: Work,
         term: &Term<'_>,
         executor: &Executor<'_>,
-    ) -> Result<Option<Ending>, EarlyExit> {
+    ) -> Result<Option<RunEnding>, EarlyExit> {
         match work {
             Work::Run(planned) => self.run(planned, term, executor),
             Work::Notify(result) => {
@@ -50,7 +50,7 @@ impl ScheduledJob {
         planned: Option<DueRun>,
         term: &Term<'_>,
         executor: &Executor<'_>,
-    ) -> Result<Option<Ending>, EarlyExit> {
+    ) -> Result<Option<RunEnding>, EarlyExit> {
         let due = planned.map(|run| run.due);
         let Some(record) = self.record_start(due, term, executor)? else { return Ok(None) };
         let active = ActiveRun {
@@ -131,7 +131,7 @@ impl ScheduledJob {
         active: &ActiveRun<'_>,
         term: &Term<'_>,
         executor: &Executor<'_>,
-    ) -> Result<(Ending, RunResult), CliError> {
+    ) -> Result<(RunEnding, RunResult), CliError> {
         thread::scope(|scope| {
             let (abort, aborts) = bounded(1);
             // Dropped when this closure returns, which ends the watch before the scope waits for it.
@@ -233,7 +233,7 @@ fn record_interruption(
     executor: &Executor<'_>,
 ) -> Result<(), EarlyExit> {
     executor.try_record_end(term, active.record, &finished.result);
-    if !matches!(finished.ending, Some(Ending::Stopped(_))) {
+    if !matches!(finished.ending, Some(RunEnding::Stopped(_))) {
         executor.signals.wait(term.leadership.lost(), RETRY_PAUSE)?;
     }
     Ok(())
@@ -243,12 +243,12 @@ fn record_interruption(
 fn result_change<'a>(active: &ActiveRun<'a>, finished: &'a FinishedRun) -> JobChange<'a> {
     let ended_at = match finished.ending {
         // Processes that had to be stopped say nothing about how long the job takes.
-        Some(Ending::Lingered(_)) => active.succeeded_at(),
+        Some(RunEnding::Lingered(_)) => active.succeeded_at(),
         _ => None,
     };
     let last_success = match finished.ending {
         // The watch may have recorded this run as a success, which is taken back.
-        Some(Ending::DetachedFailed(_)) => active.earlier_success(),
+        Some(RunEnding::DetachedFailed(_)) => active.earlier_success(),
         _ => None,
     };
 

@@ -6,11 +6,10 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 
 use super::ScheduledJob;
-use crate::cli::cron::planner::{DueRun, POLL_INTERVAL, RunResult};
-use crate::cli::hidden::{EndedRun, JobChange};
 use crate::cli::process::background::Background;
-use crate::cli::process::exit::Ending;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
+use crate::jobs::planner::{DueRun, POLL_INTERVAL, RunEnding, RunResult};
+use crate::jobs::run_log::{EndedRun, JobChange};
 
 /// A success is recorded after this long, even if its background processes go on.
 const RECORD_AFTER: Duration = Duration::from_secs(5);
@@ -47,7 +46,7 @@ impl ActiveRun<'_> {
     /// Its notification must not wait for them, so it has no output.
     fn take_early_failure(&self) -> Option<RunResult> {
         let status = self.background?.take_failure_after(POLL_INTERVAL)?;
-        let detail = Ending::DetachedFailed(status).to_string();
+        let detail = RunEnding::DetachedFailed(status).to_string();
         Some(RunResult { due: self.record.due, outcome: RunOutcome::Failed, detail, output: String::new() })
     }
 }

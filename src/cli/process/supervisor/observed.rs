@@ -10,12 +10,12 @@ use signal_hook::consts::{SIGKILL, SIGTERM};
 use crate::cli::output::report_repeated;
 use crate::cli::process::background::ShellExit;
 use crate::cli::process::clock::now;
-use crate::cli::process::exit::Ending;
 use crate::cli::process::invocation::Invocation;
 use crate::cli::process::protocol::{Cause, Message, Report};
 use crate::cli::process::signals::Signals;
 use crate::cli::process::term::Term;
 use crate::election::Reason;
+use crate::jobs::planner::RunEnding;
 
 /// A service manager that signals all processes may reach the command this much earlier than this process.
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ pub(super) struct Observed {
     /// `None` if the keeper was killed, or must be.
     pub(super) report: Option<Report>,
     /// How the run ends if its timeout or an operator was the first to stop it.
-    pub(super) stopped_as: Option<Ending>,
+    pub(super) stopped_as: Option<RunEnding>,
     /// The names of the processes that outlived the command and were stopped.
     pub(super) leftovers: Option<String>,
     /// The result of the command before a crontab line's final `&`, if that has failed by itself.
@@ -77,10 +77,10 @@ impl Observed {
         invocation: &Invocation,
         signals: &Signals,
         term: &Term<'_>,
-    ) -> io::Result<Ending> {
+    ) -> io::Result<RunEnding> {
         let exit = self.command_exit()?;
         if let Some(status) = self.own_detached_failure(signals) {
-            return Ok(Ending::DetachedFailed(status));
+            return Ok(RunEnding::DetachedFailed(status));
         }
 
         let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
@@ -88,21 +88,21 @@ impl Observed {
         if let Some(shell_status) = self.shell_before_leftovers(exit, invocation)
             && (shell_status.success() || !is_interrupted)
         {
-            return Ok(Ending::Lingered(shell_status));
+            return Ok(RunEnding::Lingered(shell_status));
         }
         if is_interrupted {
-            return Ok(Ending::Stopped(exit.status));
+            return Ok(RunEnding::Stopped(exit.status));
         }
 
         Ok(match (exit.cause, self.stopped_as) {
-            (Some(Cause::Exit), _) => Ending::Exited(exit.status),
-            (Some(Cause::Linger), _) => Ending::Lingered(exit.status),
-            (Some(Cause::Terminal), _) => Ending::NeedsTerminal,
+            (Some(Cause::Exit), _) => RunEnding::Exited(exit.status),
+            (Some(Cause::Linger), _) => RunEnding::Lingered(exit.status),
+            (Some(Cause::Terminal), _) => RunEnding::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,
-            _ if self.is_demoted => Ending::Demoted(term.demotion_reason()),
+            _ if self.is_demoted => RunEnding::Demoted(term.demotion_reason()),
             // The keeper has acted on the lease's deadline before this process saw a demotion.
-            (Some(_), _) => Ending::Demoted(Reason::Expired),
-            (None, _) => Ending::KeeperKilled,
+            (Some(_), _) => RunEnding::Demoted(Reason::Expired),
+            (None, _) => RunEnding::KeeperKilled,
         })
     }
 
@@ -140,7 +140,7 @@ impl Observed {
     /// The status of a crontab's shell, if it had exited by itself and only its background processes had to be stopped.
     fn shell_before_leftovers(&self, exit: CommandExit, invocation: &Invocation) -> Option<ExitStatus> {
         let shell = invocation.background.as_ref()?.exit.get()?;
-        let is_aborted = self.stopped_as == Some(Ending::Aborted);
+        let is_aborted = self.stopped_as == Some(RunEnding::Aborted);
         (exit.cause != Some(Cause::Exit) && !is_aborted).then_some(shell.status)
     }
 }

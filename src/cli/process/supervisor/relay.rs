@@ -13,11 +13,11 @@ use crate::cli::output::report;
 use crate::cli::process::background::BackgroundLimit;
 use crate::cli::process::clock::now;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
-use crate::cli::process::exit::Ending;
 use crate::cli::process::link::KeeperLink;
 use crate::cli::process::protocol::Order;
 use crate::cli::process::signals::{CHECK_INTERVAL, STOP_SIGNALS};
 use crate::cli::process::term::Term;
+use crate::jobs::planner::RunEnding;
 
 /// The shortest pause between two checks of the lease.
 const LEASE_CHECK: Duration = Duration::from_millis(2);
@@ -213,7 +213,7 @@ impl<'a> Relay<'a> {
     fn handle_abort(&mut self) {
         if self.kill_at.is_none() {
             self.stop(Order::Stop);
-            self.observed.stopped_as = Some(Ending::Aborted);
+            self.observed.stopped_as = Some(RunEnding::Aborted);
         }
     }
 
@@ -226,7 +226,7 @@ impl<'a> Relay<'a> {
         self.stop(Order::Stop);
         match self.supervisor.invocation.timeout {
             Some(timeout) if self.timeout_at <= self.finish_by => {
-                self.observed.stopped_as = Some(Ending::TimedOut(timeout));
+                self.observed.stopped_as = Some(RunEnding::TimedOut(timeout));
             }
             // `--finish` has run out first, so the run counts as interrupted by the SIGTERM.
             _ => self.observed.is_finishing = false,

@@ -7,16 +7,17 @@ use crate::cli::args::{OnFailure, RunOptions};
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
 use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::signals::Signals;
 use crate::election::{PeriodicRun, Reason, RedisStore, RunOutcome};
+use crate::jobs::planner::RunEnding;
 
 pub(crate) fn run(
     candidate: &Candidate<'_>,
     executor: &Executor<'_>,
     options: &RunOptions,
     period: Option<&Period>,
-) -> Result<Ending, EarlyExit> {
+) -> Result<RunEnding, EarlyExit> {
     loop {
         let term = candidate.next_term(|| period.map_or(Ok(()), |_| skip_if_scheduled(executor)))?;
         if let Some(period) = period {
@@ -36,7 +37,8 @@ pub(crate) fn run(
         if options.priority != 0 && ending.may_succeed_elsewhere() {
             term.leadership.fail(format!("the command has ended ({ending})"));
         }
-        if ending != Ending::Demoted(Reason::Resigned) || options.tries_once() || options.try_for.is_some() {
+        if ending != RunEnding::Demoted(Reason::Resigned) || options.tries_once() || options.try_for.is_some()
+        {
             return Ok(ending);
         }
         report(&format!("the command was stopped: {ending}; waiting to lead again"));

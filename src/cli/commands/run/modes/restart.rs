@@ -7,7 +7,8 @@ use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
 use crate::cli::process::clock::now;
 use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::exit::EarlyExit;
+use crate::jobs::planner::RunEnding;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// A command that fails sooner than this has failed to start.
@@ -20,7 +21,7 @@ pub(crate) fn run(
     candidate: &Candidate<'_>,
     executor: &Executor<'_>,
     options: &RunOptions,
-) -> Result<Ending, EarlyExit> {
+) -> Result<RunEnding, EarlyExit> {
     let mut failed_starts = FailedStarts::default();
     loop {
         let term = candidate.next_term(|| Ok(()))?;
@@ -28,7 +29,7 @@ pub(crate) fn run(
             let started = now();
             let ending = executor.run_unscheduled(&term)?;
             failed_starts.record(ending, now() - started);
-            if let Ending::Stopped(_) = ending {
+            if let RunEnding::Stopped(_) = ending {
                 return Ok(ending);
             }
             if let Some(pause) = failed_starts.backoff(options.lease.wait) {
@@ -40,7 +41,7 @@ pub(crate) fn run(
                 break;
             }
             match ending {
-                Ending::Demoted(_) => {
+                RunEnding::Demoted(_) => {
                     report(&format!("the command was stopped: {ending}; waiting to lead again"));
                 }
                 _ => report(&format!("the command has ended ({ending}), and is run again")),
@@ -55,7 +56,7 @@ pub(crate) fn run(
 struct FailedStarts(u32);
 
 impl FailedStarts {
-    fn record(&mut self, ending: Ending, ran_for: Duration) {
+    fn record(&mut self, ending: RunEnding, ran_for: Duration) {
         self.0 =
             if ending.may_succeed_elsewhere() && ran_for < STARTUP { self.0.saturating_add(1) } else { 0 };
     }
@@ -78,7 +79,7 @@ mod tests {
     fn the_backoff_doubles_up_to_a_minute_and_a_good_start_resets_it() {
         let mut starts = FailedStarts::default();
         let mut backoff_after = |code: i32, seconds| {
-            starts.record(Ending::Exited(ExitStatus::from_raw(code << 8)), Duration::from_secs(seconds));
+            starts.record(RunEnding::Exited(ExitStatus::from_raw(code << 8)), Duration::from_secs(seconds));
             starts.backoff(Duration::from_secs(6)).map_or(0, |pause| pause.as_secs())
         };
         for (code, seconds) in [(0, 0), (1, 10), (0, 10)] {

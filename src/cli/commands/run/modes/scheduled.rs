@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::cli::commands::run::candidate::Candidate;
-use crate::cli::cron::planner::{NextStep, POLL_INTERVAL};
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::process::clock::now;
 use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::{EarlyExit, Ending};
+use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::term::Term;
+use crate::jobs::planner::{NextStep, POLL_INTERVAL, RunEnding};
 
 /// `wait` is the longest that this machine stays out of the election after a failure.
 pub(crate) fn run(
@@ -16,7 +16,7 @@ pub(crate) fn run(
     executor: &Executor<'_>,
     mut job: ScheduledJob,
     wait: Duration,
-) -> Result<Ending, EarlyExit> {
+) -> Result<RunEnding, EarlyExit> {
     loop {
         let term = stand_by(candidate, executor, &mut job)?;
         while term.leadership.is_valid() {
@@ -26,7 +26,7 @@ pub(crate) fn run(
                     executor.signals.wait(term.leadership.lost(), pause.min(POLL_INTERVAL))?;
                 }
                 NextStep::Work(work) => {
-                    if let Some(ending @ Ending::Stopped(_)) = job.perform(work, &term, executor)? {
+                    if let Some(ending @ RunEnding::Stopped(_)) = job.perform(work, &term, executor)? {
                         return Ok(ending);
                     }
                 }

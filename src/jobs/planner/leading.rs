@@ -4,11 +4,11 @@ use std::mem;
 use std::time::{Duration, SystemTime};
 
 use super::progress::{DueStep, Progress, SkipReason, TICK};
-use super::record::{Change, Record, Write};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
-use crate::cli::output::time::rfc3339;
-use crate::election::RunOutcome;
+use super::stored::{Change, StoredJob, Write};
+use crate::base::text::rfc3339;
+use crate::records::RunOutcome;
 
 pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
@@ -45,7 +45,7 @@ impl Planner {
     }
 
     /// The leader is free, and has read the record and then those of the [`aliases`](Self::aliases).
-    pub(crate) fn lead(&mut self, record: &Record, aliases: &[Record]) -> Decision<NextStep> {
+    pub(crate) fn lead(&mut self, record: &StoredJob, aliases: &[StoredJob]) -> Decision<NextStep> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
@@ -61,8 +61,8 @@ impl Planner {
     /// Returns `None` if this name has the job and the latest record already.
     fn follow_rename(
         &mut self,
-        record: &Record,
-        aliases: &[Record],
+        record: &StoredJob,
+        aliases: &[StoredJob],
         effects: &mut Effects,
     ) -> Option<NextStep> {
         let aliases = self.definition.listing.aliases.iter().zip(aliases);
@@ -88,7 +88,7 @@ impl Planner {
     }
 
     /// Decides whether to run, skip or await the next due time. With nothing else to do, it grants a requested run.
-    fn follow_schedule(&mut self, record: &Record, effects: &mut Effects) -> NextStep {
+    fn follow_schedule(&mut self, record: &StoredJob, effects: &mut Effects) -> NextStep {
         let progress = self.restore_progress(record, effects);
         if !self.term.is_declared {
             self.term.is_declared = true;
@@ -109,7 +109,7 @@ impl Planner {
     }
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
-    fn restore_progress(&mut self, record: &Record, effects: &mut Effects) -> Progress {
+    fn restore_progress(&mut self, record: &StoredJob, effects: &mut Effects) -> Progress {
         let known = *self.memory.progress.get_or_insert_with(|| record.into());
 
         let is_lost = record.is_blank() || known.is_ahead_of(record);
@@ -134,7 +134,7 @@ impl Planner {
     /// Decides whether a due time runs here now, waits for its retry, or goes to another machine after a failure here.
     fn attempt(
         &mut self,
-        record: &Record,
+        record: &StoredJob,
         due: SystemTime,
         done_until: SystemTime,
         effects: &mut Effects,
@@ -202,7 +202,7 @@ impl Planner {
     }
 
     /// Announces the next due time. The next step is to sleep until just after it, or to hand over after a failure here.
-    fn wait(&mut self, record: &Record, done_until: SystemTime, effects: &mut Effects) -> NextStep {
+    fn wait(&mut self, record: &StoredJob, done_until: SystemTime, effects: &mut Effects) -> NextStep {
         // `done_until` goes back only if the clock has. Less than a tick is rounding: a stored time can be more precise.
         if record.last_due >= Some(done_until + TICK) {
             effects.messages.push(

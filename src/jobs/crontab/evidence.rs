@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 /// Failures on different machines that are this close may have one cause, such as a database that is down.
 const SAME_OUTAGE: Duration = Duration::from_secs(5 * 60);
 /// One job's failures count as a new outage at most this often, or a flaky job would excuse every other failure.
-pub(super) const OUTAGES_APART: Duration = Duration::from_secs(60 * 60);
+pub(crate) const OUTAGES_APART: Duration = Duration::from_secs(60 * 60);
 const MAX_REMEMBERED: usize = 10_000;
 
 /// What a job says about the health of this machine, with the start of its run here.

@@ -2,13 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::catalog::Listing;
-use super::evidence::{Evidence, OUTAGES_APART};
 use super::progress::Progress;
-use super::record::{Change, Pause, Record, Run, Write};
-use crate::cli::cron::timetable::Timetable;
-use crate::cli::process::exit::Ending;
-use crate::election::RunOutcome;
+use super::stored::{Change, Pause, Run, StoredJob, Write};
+use super::{RunEnding, Timetable};
+use crate::jobs::crontab::catalog::Listing;
+use crate::jobs::crontab::evidence::{Evidence, OUTAGES_APART};
+use crate::records::RunOutcome;
 
 /// How often a job looks for an operator's requests.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,7 +110,7 @@ pub(crate) struct DueRun {
 #[derive(Clone)]
 pub(crate) struct FinishedRun {
     /// `None` if the command was not started for this result.
-    pub(crate) ending: Option<Ending>,
+    pub(crate) ending: Option<RunEnding>,
     pub(crate) result: RunResult,
     /// To be written together with the result.
     pub(crate) change: Change,
@@ -163,7 +162,7 @@ impl Planner {
     }
 
     /// Takes note of a record that was just read.
-    pub(super) fn remember(&mut self, record: &Record, effects: &mut Effects) {
+    pub(super) fn remember(&mut self, record: &StoredJob, effects: &mut Effects) {
         self.memory.note_progress(record);
         self.memory.note_successes(record);
         self.memory.note_failure_elsewhere(record);
@@ -184,7 +183,7 @@ impl Planner {
 
 impl Memory {
     /// Copies the record's progress, unless Redis has lost some of it.
-    fn note_progress(&mut self, record: &Record) {
+    fn note_progress(&mut self, record: &StoredJob) {
         if record.is_blank() || self.progress.is_some_and(|known| known.is_ahead_of(record)) {
             return;
         }
@@ -197,7 +196,7 @@ impl Memory {
         self.progress = Some(progress);
     }
 
-    fn note_successes(&mut self, record: &Record) {
+    fn note_successes(&mut self, record: &StoredJob) {
         if record.last_success > self.last_success {
             self.later_successes = self.later_successes.saturating_add(1);
         }
@@ -205,7 +204,7 @@ impl Memory {
     }
 
     /// Notes when the job begins to fail on another machine.
-    fn note_failure_elsewhere(&mut self, record: &Record) {
+    fn note_failure_elsewhere(&mut self, record: &StoredJob) {
         if let Some(run) = record.last_run.filter(Run::has_failed) {
             let is_elsewhere = Some(run.started_at) > self.failed_at;
             let has_recovered_since_last = self.failed_elsewhere_at <= record.last_success;
@@ -217,7 +216,7 @@ impl Memory {
     }
 
     /// Lets this machine take a job again that has long succeeded elsewhere.
-    fn end_avoidance_if_due(&mut self, record: &Record) {
+    fn end_avoidance_if_due(&mut self, record: &StoredJob) {
         if let Some(failed_at) = self.failed_at
             && self.later_successes >= AVOID_RUNS
             && record.last_success > Some(failed_at + AVOID_FOR)
@@ -227,7 +226,7 @@ impl Memory {
     }
 
     /// Copies the record's pause, or restores a pause or its end that Redis has lost.
-    fn note_pause(&mut self, record: &Record, effects: &mut Effects) {
+    fn note_pause(&mut self, record: &StoredJob, effects: &mut Effects) {
         // A time in the future means that the clock was set back.
         let known_at = self.pause.decided_at().filter(|at| *at <= record.now);
         if known_at <= record.pause.decided_at() {

@@ -6,13 +6,14 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
-use crate::cli::cron::planner::record::Pause;
-use crate::cli::cron::planner::*;
-use crate::cli::cron::timetable::Timetable;
-use crate::cli::hidden::{Edition, Listed};
-use crate::cli::process::exit::Ending;
-use crate::election::RunOutcome;
 use crate::jobs::crontab::JobMismatch;
+use crate::jobs::crontab::catalog::Catalog;
+use crate::jobs::crontab::edition::{Load, LoadedFile};
+use crate::jobs::planner::stored::Pause;
+use crate::jobs::planner::*;
+use crate::jobs::planner::{RunEnding, Timetable};
+use crate::records::RunOutcome;
+use crate::records::crontab::{Edition, Listed};
 use crate::schedule::{Missed, Schedule};
 
 pub(super) const MACHINES: usize = 3;
@@ -43,7 +44,7 @@ pub(super) enum Event {
     Retire,
 }
 
-pub(super) type Bug = fn(&mut Planner, &mut Record);
+pub(super) type Bug = fn(&mut Planner, &mut StoredJob);
 
 /// A machine, and a name of the job.
 type Slot = (usize, &'static str);
@@ -62,7 +63,7 @@ pub(super) struct World {
     files: [File; MACHINES],
     is_alive: [bool; MACHINES],
     planners: BTreeMap<Slot, Planner>,
-    records: BTreeMap<&'static str, Record>,
+    records: BTreeMap<&'static str, StoredJob>,
     running: Option<Slot>,
     is_paused: bool,
     /// When the job was in no file.
@@ -89,7 +90,7 @@ impl File {
 impl World {
     pub(super) fn new(start: &str, missed: Missed, file: File) -> Self {
         let now = humantime::parse_rfc3339(start).expect("a time");
-        let blank = Record {
+        let blank = StoredJob {
             now,
             leader: None,
             term: None,
@@ -170,7 +171,7 @@ impl World {
         self.newest.0.name.is_none() && (0..MACHINES).all(|machine| self.name_on(machine).is_none())
     }
 
-    pub(super) fn record(&mut self, name: &str) -> &mut Record {
+    pub(super) fn record(&mut self, name: &str) -> &mut StoredJob {
         let record = self.records.get_mut(name).expect("a known name");
         (record.now, record.next_due, record.last_run) =
             (self.now, record.announced, record.history.last().copied());
@@ -341,7 +342,7 @@ impl World {
         else {
             return;
         };
-        let ending = Ending::Exited(ExitStatus::from_raw(i32::from(!succeeds) << 8));
+        let ending = RunEnding::Exited(ExitStatus::from_raw(i32::from(!succeeds) << 8));
         let due = self.record(slot.1).last_run.and_then(|run| run.due);
         let run = planner.ended(
             ending,
@@ -375,9 +376,9 @@ impl World {
                 Write::Progress(change) => self.change(name, &change),
                 Write::Pause(pause) => record.pause = pause,
                 Write::Adopt(other) => {
-                    let (Record { leader, term, declared, .. }, source) =
+                    let (StoredJob { leader, term, declared, .. }, source) =
                         (record.clone(), self.record(&other));
-                    let moved = Record { leader, term, declared, ..source.clone() };
+                    let moved = StoredJob { leader, term, declared, ..source.clone() };
                     (source.schedule, source.last_due, source.announced) = (None, None, None);
                     *self.record(name) = moved;
                 }

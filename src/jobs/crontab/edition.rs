@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::catalog::Catalog;
-use crate::cli::hidden::{Edition, Listed};
+use crate::records::crontab::{Edition, Listed};
 
 /// The file that this machine has loaded.
 #[derive(Clone)]

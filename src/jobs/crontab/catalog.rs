@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::SystemTime;
 
-use crate::cli::hidden::{CatalogEntry as Entry, Listed};
+use crate::records::crontab::{CatalogEntry as Entry, Listed};
 
 /// How many names that have left the file are remembered.
 const MAX_REMOVED: usize = 1000;
@@ -12,13 +12,13 @@ const MAX_REMOVED: usize = 1000;
 /// What the catalog says about a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
-    pub(super) is_in_crontab: bool,
+    pub(crate) is_in_crontab: bool,
     /// Whether the newest file lacks this name.
     pub(crate) is_removed: bool,
     /// When it was last added. `None` if that was before the catalog began.
-    pub(super) since: Option<SystemTime>,
+    pub(crate) since: Option<SystemTime>,
     /// Its names in other versions of the file.
-    pub(super) aliases: Vec<String>,
+    pub(crate) aliases: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl Catalog {
     }
 
     /// Adds the unknown names of a file that is not the newest, as removed. `None` if there are none.
-    pub(super) fn with_older_file(&self, file: &[Listed], now: SystemTime) -> Option<Self> {
+    pub(crate) fn with_older_file(&self, file: &[Listed], now: SystemTime) -> Option<Self> {
         let names: HashSet<_> = self.0.iter().map(|entry| &entry.line.name).collect();
         let unknown = self.with_file(file, now).0.into_iter().filter(|it| !names.contains(&it.line.name));
         let added = Vec::from_iter(unknown.map(|it| Entry { removed_at: Some(now), ..it }));

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::election::{GroupStatus, RunOutcome, RunRecord};
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct StoredJob {
     /// When it was read. All times are by the clock of Redis.
     pub(super) now: SystemTime,
     pub(super) leader: Option<String>,
@@ -67,7 +67,7 @@ pub(crate) struct Change {
     pub(crate) next_due: Option<Option<SystemTime>>,
 }
 
-impl Record {
+impl StoredJob {
     /// Whether the job is new, or Redis has lost it.
     pub(super) fn is_blank(&self) -> bool {
         self.last_due.is_none() && self.declared.is_none()
@@ -95,7 +95,7 @@ impl Pause {
     }
 }
 
-impl From<&GroupStatus> for Record {
+impl From<&GroupStatus> for StoredJob {
     fn from(status: &GroupStatus) -> Self {
         Self {
             now: status.now,

@@ -4,12 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use humantime::format_duration;
 
+use super::ending::RunEnding;
 use super::progress::SkipReason;
-use super::record::{Change, Record, Run, Write};
 use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
-use crate::cli::output::time::rfc3339;
-use crate::cli::process::exit::Ending;
-use crate::election::RunOutcome;
+use super::stored::{Change, Run, StoredJob, Write};
+use crate::base::text::rfc3339;
+use crate::records::RunOutcome;
 
 /// A due time fails once this many of its runs have lost their machine, since the job may be what takes it down.
 pub(super) const MAX_ABANDONED: usize = 5;
@@ -42,7 +42,7 @@ enum DueOutcome {
 
 impl Planner {
     /// Whether the leader's next decision depends on the earlier runs.
-    pub(crate) fn needs_history(&self, record: &Record) -> bool {
+    pub(crate) fn needs_history(&self, record: &StoredJob) -> bool {
         let Some(last_run) = record.last_run else { return false };
         if self.term.run.started_at.is_some() {
             // Earlier successes say when this run counts as hung.
@@ -91,7 +91,7 @@ impl Planner {
     }
 
     /// The leader has read the record during a run. Returns a notification, once, if the run hangs.
-    pub(crate) fn watch(&mut self, record: &Record) -> Decision<Option<RunResult>> {
+    pub(crate) fn watch(&mut self, record: &StoredJob) -> Decision<Option<RunResult>> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
@@ -129,7 +129,7 @@ impl Planner {
     }
 
     /// The command has ended. Decides whether its due time is done, and whether to notify.
-    pub(crate) fn ended(&mut self, ending: Ending, mut result: RunResult) -> FinishedRun {
+    pub(crate) fn ended(&mut self, ending: RunEnding, mut result: RunResult) -> FinishedRun {
         let run = std::mem::take(&mut self.term.run);
         // See `shell_succeeded`. If this is `None`, the leader counts as free from its next decision.
         self.term.idle_since = run.succeeded_at;
@@ -143,7 +143,7 @@ impl Planner {
         let is_failure = ending.is_failure() || kills_its_keeper;
         // After a detached command's failure, the due time may be recorded as done since its shell succeeded.
         let can_retry = run.planned.is_some_and(|planned| planned.has_retry)
-            && !matches!(ending, Ending::DetachedFailed(_));
+            && !matches!(ending, RunEnding::DetachedFailed(_));
 
         let due_outcome = if result.outcome == RunOutcome::Interrupted {
             DueOutcome::Repeat
@@ -201,7 +201,7 @@ impl Planner {
     }
 
     /// Marks a run as hung if it is far too long and blocks a due time. Only the first report returns a notification.
-    fn report_hang(&mut self, record: &Record, effects: &mut Effects) -> Option<RunResult> {
+    fn report_hang(&mut self, record: &StoredJob, effects: &mut Effects) -> Option<RunResult> {
         let run = record.last_run.filter(|run| run.outcome == RunOutcome::Running)?;
         let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
 
@@ -232,7 +232,7 @@ impl Planner {
     }
 
     /// Updates what this machine knows about how the job fares here.
-    fn remember_ending(&mut self, ending: Ending, started_at: Option<SystemTime>) {
+    fn remember_ending(&mut self, ending: RunEnding, started_at: Option<SystemTime>) {
         let memory = &mut self.memory;
         if ending.may_succeed_elsewhere() {
             memory.failed_at = started_at;
@@ -242,11 +242,16 @@ impl Planner {
         }
 
         memory.killed_keepers =
-            if ending == Ending::KeeperKilled { memory.killed_keepers.saturating_add(1) } else { 0 };
+            if ending == RunEnding::KeeperKilled { memory.killed_keepers.saturating_add(1) } else { 0 };
     }
 
     /// The message about a run that did not succeed.
-    fn describe_ending(&self, ending: Ending, result: &RunResult, due_outcome: DueOutcome) -> Option<String> {
+    fn describe_ending(
+        &self,
+        ending: RunEnding,
+        result: &RunResult,
+        due_outcome: DueOutcome,
+    ) -> Option<String> {
         if result.outcome == RunOutcome::Succeeded {
             return None;
         }

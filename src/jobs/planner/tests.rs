@@ -9,7 +9,9 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use self::world::{Bug, Event, File, MACHINES, World};
 use super::*;
-use crate::cli::hidden::Listed;
+use crate::jobs::crontab::catalog::Catalog;
+use crate::jobs::crontab::evidence::{Evidence, FailuresElsewhere, failing_since};
+use crate::records::crontab::Listed;
 use crate::schedule::{Missed, Schedule};
 
 const FILE: File = File { name: Some("a"), is_frequent: false };
@@ -131,9 +133,9 @@ fn no_finished_run_is_repeated_when_redis_returns_with_an_older_record() {
     for next_leader in [0, 1] {
         let mut world = World::new("2027-01-01T00:00:00Z", Missed::Once, FILE);
         world.apply([Event::Visit(0)]);
-        let snapshot = Record { leader: None, term: None, ..world.record("a").clone() };
+        let snapshot = StoredJob { leader: None, term: None, ..world.record("a").clone() };
         world.apply([Event::Minutes(30), Event::Visit(0), Event::End { succeeds: true }, Event::Visit(1)]);
-        let lost: Record = std::mem::replace(world.record("a"), snapshot);
+        let lost: StoredJob = std::mem::replace(world.record("a"), snapshot);
         world.apply([Event::Visit(next_leader)]);
         assert!(world.record("a").last_due >= lost.last_due);
         world.apply([Event::Minutes(60), Event::Visit(next_leader)]);

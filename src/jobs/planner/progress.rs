@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::record::Record;
+use super::stored::StoredJob;
+use super::timetable::Timetable;
 use crate::base::text::counted;
-use crate::cli::cron::timetable::Timetable;
-use crate::election::RunOutcome;
+use crate::records::RunOutcome;
 use crate::schedule::{Missed, Schedule};
 
 /// The resolution of due times.
@@ -66,8 +66,8 @@ impl SkipReason {
     }
 }
 
-impl From<&Record> for Progress {
-    fn from(record: &Record) -> Self {
+impl From<&StoredJob> for Progress {
+    fn from(record: &StoredJob) -> Self {
         let succeeded = record.last_run.filter(|run| run.outcome == RunOutcome::Succeeded);
         let unfinished = record.last_run.filter(|run| run.outcome != RunOutcome::Succeeded);
         Self {
@@ -84,7 +84,7 @@ impl From<&Record> for Progress {
 
 impl Progress {
     /// Whether Redis has lost this progress, as in a failover or a restart from a snapshot.
-    pub(super) fn is_ahead_of(&self, record: &Record) -> bool {
+    pub(super) fn is_ahead_of(&self, record: &StoredJob) -> bool {
         // A time in the future means that the clock was set back.
         let known: Option<SystemTime> = self.done_until.filter(|at| *at <= record.now);
         // A difference of less than a tick is only rounding.

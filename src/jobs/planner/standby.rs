@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::record::{Record, Write};
 use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
+use super::stored::{StoredJob, Write};
 use crate::base::text::instance_name;
-use crate::election::RunOutcome;
+use crate::records::RunOutcome;
 
 /// A standby looks at the record at least this often, and repeats a disagreement more often.
 const STANDBY_PAUSE: Duration = Duration::from_secs(60);
@@ -13,7 +13,7 @@ const DISAGREE_EVERY: Duration = Duration::from_secs(10);
 
 impl Planner {
     /// A standby has read the record. Returns when to read it again.
-    pub(crate) fn observe(&mut self, record: &Record, own_id: &str) -> Decision<Duration> {
+    pub(crate) fn observe(&mut self, record: &StoredJob, own_id: &str) -> Decision<Duration> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
@@ -43,7 +43,7 @@ impl Planner {
     }
 
     /// How the leader's schedule or command differs from this machine's, if it does.
-    fn difference(&self, record: &Record, own_name: &str) -> Option<String> {
+    fn difference(&self, record: &StoredJob, own_name: &str) -> Option<String> {
         // A crontab's leader follows a reload or a stop only after its run.
         let may_follow = self.definition.listing.is_in_crontab
             && self.memory.disagrees_since.is_none()
