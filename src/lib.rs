@@ -77,6 +77,8 @@ pub mod guide;
 mod jobs;
 #[cfg(unix)]
 mod lua;
+#[cfg(all(unix, feature = "runner"))]
+mod monitor;
 #[cfg(unix)]
 mod records;
 #[cfg(unix)]

@@ -48,16 +48,16 @@
 //! | wrap handlers, and handle failures | [`Next`], [`FailedTask`], [`DeadLetter`], [`DeadLetterFilter`], [`Retention`] |
 //! | inspect and monitor | [`Stats`], [`Inspector`], [`TaskQuery`], [`TaskInfo`], [`Monitor`], [`Problem`] |
 
-// The layers, from the bottom: `model`, `diagnosis`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`, then the
-// builder and the runner. Errors, text and thread utilities are below them all.
+// From the bottom up, the layers are `model`, `diagnosis`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`,
+// and then the builder and the runner. The queue knows no record, job or crontab.
 mod backoff;
 mod builder;
 mod client;
 mod deprecated;
-mod diagnosis;
+pub(crate) mod diagnosis;
 mod error;
 mod leader;
-mod model;
+pub(crate) mod model;
 mod settings;
 mod shared;
 mod store;
@@ -68,22 +68,29 @@ mod worker;
 
 pub use builder::Builder;
 pub use client::{
-    Batch, Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Monitor, Next,
-    TaskResult, TaskWithResult, TestClient,
+    Batch, Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Next, TaskResult,
+    TaskWithResult, TestClient,
 };
 #[doc(hidden)]
 pub use deprecated::*;
-pub use diagnosis::{GroupSnapshot, Problem, ProblemKind, QueueSnapshot, Severity, Snapshot};
+pub use diagnosis::{Problem, ProblemKind, Severity};
 pub use error::{Error, ErrorKind};
 pub use model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeadLetter, DeadLetterCause, DeadLetterFilter,
     DeadLetterSummary, DelayedTaskInfo, FailedTask, FailingTask, FinalState, FinishedTask, HistoryPoint,
-    HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Progress, QueueHistory, QueueInfo, Requeued,
-    Retention, Retry, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup, TaskPage, TaskQuery,
-    TaskState, TaskTiming,
+    HistorySpan, InstanceInfo, LimitInfo, Load, Measurement, Progress, QueueHistory, QueueInfo,
+    QueueSnapshot, Requeued, Retention, Retry, ScheduleInfo, Stats, Task, TaskHistory, TaskInfo, TaskLookup,
+    TaskPage, TaskQuery, TaskState, TaskTiming,
 };
 pub use settings::Queue;
 pub use store::{LegacyQueue, Migrated};
 pub use task_runner::{Activity, TaskRunner};
 
 pub use crate::schedule::{Missed, Schedule};
+
+// For `monitor`.
+pub(crate) use client::{GroupOrphans, ServerQueues};
+pub(crate) use task_runner::page::{PageWriter, render};
+
+// That folder builds on this one, and only this file may name it.
+pub use crate::monitor::{GroupSnapshot, Monitor, Snapshot};

@@ -83,6 +83,8 @@ pub(crate) const fn target_of(module: &'static str) -> &'static str {
     {
         // It exports `RedisStore`, `groups` and `once_per`.
         "taskrunner::election"
+    } else if is_within(module, "taskrunner::monitor::metrics") {
+        "taskrunner::runner::task_runner::server_metrics"
     } else {
         panic!("this module has no log target; give it one in log::target_of")
     }

@@ -15,3 +15,8 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
 pub(crate) fn from_unix_ms(ms: u64) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
+
+/// Zero if the times are in the wrong order.
+pub(crate) fn between(from: SystemTime, to: SystemTime) -> Duration {
+    to.duration_since(from).unwrap_or_default()
+}

@@ -1,141 +1,25 @@
-//! What is wrong with a group, since when, why, and what fixes it. The guide's page on problems lists these rules.
+//! What is wrong with a queue, since when, why, and what fixes it. `monitor/diagnosis` adds the rules for all other work, and
+//! shares [`Problem`], the [commands](action) and the judging of [streaks](outcomes).
 //!
-//! Nothing here does I/O or reads a clock: the store and the client fill a [`Snapshot`], and every rule is a function of it.
+//! Nothing here does I/O or reads a clock: every rule is a function of a [`QueueSnapshot`].
 
-mod action;
+pub(crate) mod action;
 mod backlog;
-mod crontabs;
-mod elections;
 mod failures;
-mod jobs;
-mod outcomes;
+pub(crate) mod outcomes;
 mod overdue;
 mod problem;
 mod queue;
 mod runs;
-mod shards;
-mod snapshot;
-#[cfg(test)]
-mod tests;
-mod unused;
 
 use std::time::Duration;
 
 pub use problem::{Problem, ProblemKind, Severity};
-pub use snapshot::{GroupSnapshot, QueueSnapshot, Snapshot};
 
-pub(crate) use action::QueueAction;
-pub(crate) use failures::{CRASHES, NAMED_SUSPECTS, NEW_DEAD_LETTER};
-pub(crate) use snapshot::{
-    Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, STUCK_AFTER, WaitingSet,
-};
-
-use self::outcomes::Check;
 use self::queue::QueueView;
-use crate::base::text::{capitalized, counted, number};
-use crate::election::{Finding, Leader};
+use crate::election::Leader;
 use crate::runner::error::Error;
-
-impl Snapshot {
-    /// Sets how long work may stand still before that is a problem.
-    ///
-    /// Defaults to a minute.
-    #[must_use]
-    pub fn stuck_after(self, stuck_after: Duration) -> Self {
-        Self { stuck_after, ..self }
-    }
-
-    /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
-    ///
-    /// # Work that keeps failing
-    ///
-    /// All work is judged by its *streak*: its failures since it last recovered, as the table below defines that. A
-    /// retry, a replacement, a new term or a deploy does not restart a streak, and earlier successes do not count
-    /// against it. The problem quotes its commonest error.
-    ///
-    /// A streak is a problem in either case:
-    ///
-    /// - It has ten more failures than successes. A task name that has just succeeded gets a minute† to recover.
-    /// - The work has failed at least twice, and has gone on for five minutes without a success. For this rule, a
-    ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
-    ///
-    /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
-    /// and fewer than ten failures, or while a command without a schedule runs again after one failure, or after two of
-    /// which the second took five minutes.
-    ///
-    /// | Work | A failure is | Its streak ends with |
-    /// |---|---|---|
-    /// | a task name | a run that fails, panics or times out | a success, unless most runs still fail |
-    /// | a coalescing key | the same | a success of that key |
-    /// | leader work, a shard | a term whose job fails or hangs | a term that lasts a minute†, and twice as long as the failed one, up to an hour; for leader work, also a step-down or a drain |
-    /// | a scheduled command | a run that fails or times out; an abandoned run that nobody takes over, or the second in a row | a success |
-    /// | any other command | the same | a success, or a run that lasts a minute†, and twice as long as the failed one, up to an hour |
-    ///
-    /// Except for commands, work that is no longer tried stops being a problem after five minutes, or after twice its
-    /// usual time between failures, up to a day. A task name stays one while its tasks wait for a retry or are new dead
-    /// letters.
-    ///
-    /// [`stuck_after`](Self::stuck_after) replaces the times marked †.
-    ///
-    /// # Suggested commands
-    ///
-    /// Only two lose tasks or records. `queue cancel` is for an unusually slow run without progress that has outlasted a
-    /// [`hung_after`](crate::runner::Builder::hung_after) below the default, and for a batch whose members are gone.
-    /// `queue purge` asks first. `forget` appears only in the advice, since a group that has crashed looks like one that is gone.
-    ///
-    /// A requeue covers one task name, back through its streak and then to an hour without a dead letter with the latest one's
-    /// error. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
-    ///
-    /// # Sampling
-    ///
-    /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
-    /// 200 longest runs of each instance and queue, and a queue's next four retries, about 200 schedules and 1,500
-    /// records. Stored results can crowd a batch out of those records, and 1,000 superseded dead letters hide earlier ones.
-    #[must_use]
-    pub fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(of_server));
-        let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
-        problems.extend(self.skipped_groups());
-        for group in &self.groups {
-            let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
-            let check = Check { now: group.status.now, stuck_after: self.stuck_after };
-            let own = match (&group.error, &group.shards) {
-                (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
-                // Its status says this much.
-                _ if group.is_skipped => {
-                    jobs::failed(group, check).into_iter().chain(jobs::overdue(group)).collect()
-                }
-                (None, Some(found)) => shards::problems(group, found, &self.groups, check),
-                (None, None) => elections::problems(group, check),
-            };
-            let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));
-            problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
-
-            // A deploy that stops all instances first leaves tasks behind that may have waited for long.
-            // Instances that exit and restart in a loop look the same each time.
-            let is_deploy =
-                group.is_between_leaders(check.handover()) && group.status.unstable_terms.is_none();
-            for (queue, read) in &group.queues {
-                let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
-                problems
-                    .extend(found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers)));
-            }
-        }
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
-        problems
-    }
-
-    fn skipped_groups(&self) -> Option<Problem> {
-        let skipped = Vec::from_iter(self.groups.iter().filter(|group| group.is_skipped));
-        let first = skipped.first()?.name();
-        let summary = format!("The check did not reach {}", counted(number(skipped.len()), "group"));
-        let cause = format!(
-            "The other groups took all its time, so only the failed and overdue jobs among these are reported. The first is {first}."
-        );
-        let advice = "Check one with taskrunner problems --group, and delete those that are gone for good with taskrunner forget.";
-        Some(Problem::warning(ProblemKind::Unreadable, summary).cause(cause).advice(advice))
-    }
-}
+use crate::runner::model::QueueSnapshot;
 
 /// The problems of one queue of the group with this name and leader, the most fundamental first.
 pub(crate) fn of_queue(
@@ -158,22 +42,9 @@ pub(crate) fn of_queue(
     problems.into_iter().map(place).collect()
 }
 
-fn unreadable(subject: &str, error: &str) -> Problem {
+pub(crate) fn unreadable(subject: &str, error: &str) -> Problem {
     Problem::critical(ProblemKind::Unreadable, format!("{subject} cannot be read"))
         .cause("Its problems are unknown.")
         .error(error)
         .advice("Check that its Redis node is up, that the user may read its keys, and that no other program uses them.")
-}
-
-fn of_server(finding: &Finding) -> Option<Problem> {
-    // A missing permission to read the settings is no fault of the server.
-    let advice = finding.advice.as_ref().filter(|_| finding.subject != "info")?;
-    let problem = match finding.subject {
-        "memory" => Problem::critical(ProblemKind::Server, "Redis is at or near its memory limit"),
-        "writes" => Problem::critical(ProblemKind::Server, "Redis cannot write to disk"),
-        "quorum" => Problem::critical(ProblemKind::Server, "A strict group has too few or too many replicas"),
-        subject => Problem::warning(ProblemKind::Server, format!("Redis has an unsafe {subject} setting")),
-    };
-    let advice = capitalized(advice.replace("(--strict", "(taskrunner run --strict"));
-    Some(problem.cause(capitalized(&finding.text) + ".").advice(advice + "."))
 }

@@ -19,6 +19,7 @@ mod message;
 mod retention;
 mod retry;
 mod schedule;
+mod snapshot;
 mod stats;
 mod streak;
 mod summary;
@@ -37,6 +38,7 @@ pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Re
 pub use retention::Retention;
 pub use retry::Retry;
 pub use schedule::ScheduleInfo;
+pub use snapshot::QueueSnapshot;
 pub use stats::{Load, Measurement, Stats, TaskTiming};
 pub use summary::{DeadLetterCause, DeadLetterSummary};
 pub use task::{AnyTask, FailedTask, Task};
@@ -60,6 +62,10 @@ pub(crate) use message::{
 };
 pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
+pub(crate) use snapshot::{
+    CRASHES, Holder, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, NewDeadLetters, Outage, QueueDetails,
+    QueueSnapshots, WaitingSet, note_if_idle,
+};
 pub(crate) use stats::predicted_wait;
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};
 pub(crate) use summary::{CauseKey, LetterTally};

@@ -69,7 +69,6 @@ pub(crate) use fetch::read_new::{READ_BYTES, ReadRequest, read_new};
 pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::queue::InspectedQueue;
-pub(crate) use inspect::snapshot::note_if_idle;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
 pub(crate) use migration::keys::Migration;

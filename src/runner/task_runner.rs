@@ -2,8 +2,7 @@
 
 mod health;
 mod metrics;
-mod page;
-mod server_metrics;
+pub(super) mod page;
 mod stop;
 
 use std::fmt;

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use super::handle::Client;
 use crate::base::clock::Instant;
+use crate::election::{Leader, RedisStore};
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
+use crate::runner::model::QueueSnapshots;
 use crate::runner::model::{
     FinishedTask, InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
 };
@@ -212,6 +214,22 @@ impl Inspector {
     /// Those of [`admit_all`](Self::admit_all); call it again for the remaining tasks.
     pub fn hand_over(&self, queue: &str) -> Result<u64, Error> {
         self.with_queue(queue, InspectedQueue::hand_over)
+    }
+
+    /// The group's server and its name.
+    pub(crate) fn server_and_group(&self) -> Result<(&RedisStore, &str), Error> {
+        let store = self.client.store()?;
+        Ok((store.redis(), &store.keys.group))
+    }
+
+    /// Reads the queues of [`queue_names`](Self::queue_names), and the default queue if that can be read.
+    pub(crate) fn queue_snapshots(&self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
+        self.client.with_store(|store, connection| store.queue_snapshots(connection, leader))
+    }
+
+    /// Deletes what is left of the group's queues once they are empty.
+    pub(crate) fn forget_group(&self) -> Result<(), Error> {
+        self.client.with_store(|store, connection| store.forget_group(connection))
     }
 
     pub(super) fn with_queue<T>(

@@ -10,7 +10,7 @@ use crate::runner::text::queue_options;
 
 /// What to do about a group.
 #[derive(Clone, Copy)]
-pub(super) enum GroupAction {
+pub(crate) enum GroupAction {
     // These lose nothing.
     ShowHistory,
     ResumeJob,
@@ -72,7 +72,7 @@ pub(crate) enum QueueAction<'a> {
 }
 
 impl GroupAction {
-    pub(super) fn command(self, group: &str) -> String {
+    pub(crate) fn command(self, group: &str) -> String {
         let words = match self {
             Self::ShowHistory => "history",
             Self::ResumeJob => "job resume",

@@ -1,10 +1,10 @@
 //! Why a queue's tasks wait for a worker.
 
 use super::action::QueueAction;
+use super::outcomes::HANDOVER;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::runs::{Pace, pace, with_advice};
-use super::snapshot::HANDOVER;
 use crate::base::text::{counted, duration, number};
 use crate::runner::model::LimitInfo;
 use crate::runner::text::task_name;

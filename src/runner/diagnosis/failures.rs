@@ -6,17 +6,14 @@ use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::snapshot::NewDeadLetters;
 use crate::base::text::{counted, duration, number};
-use crate::runner::model::{TaskHistory, TaskInfo, TaskStreaks, dispatched_at};
+use crate::runner::model::{
+    NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks, dispatched_at,
+};
 use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, task_name};
 
-pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
-/// One or two crashes can have any cause.
-pub(crate) const CRASHES: u64 = 3;
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
-pub(crate) const NAMED_SUSPECTS: usize = 20;
 /// Among very many keys, an instance can miss the success between two failures.
 const MIN_KEY_FAILURES: u64 = 5;
 

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use super::action::{GroupAction, QueueAction};
+use super::outcomes::STUCK_AFTER;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::snapshot::{IdleBatch, STUCK_AFTER};
 use crate::base::text::{counted, excerpt, instance_name, number};
-use crate::runner::model::ScheduleInfo;
+use crate::runner::model::{IdleBatch, ScheduleInfo};
 use crate::runner::text::task_name;
 use crate::schedule::Missed;
 

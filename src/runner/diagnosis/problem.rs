@@ -8,7 +8,7 @@ use crate::base::text::excerpt;
 /// How many characters of an error a problem quotes.
 const QUOTED: usize = 300;
 
-/// Something that needs attention, from [`Snapshot::problems`](super::Snapshot::problems). Branch on its kind and
+/// Something that needs attention, from [`Snapshot::problems`](crate::monitor::snapshot::Snapshot::problems). Branch on its kind and
 /// severity; the words may change in later versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -169,7 +169,7 @@ impl fmt::Display for ProblemKind {
 }
 
 impl Problem {
-    pub(super) fn warning(kind: ProblemKind, summary: impl Into<String>) -> Self {
+    pub(crate) fn warning(kind: ProblemKind, summary: impl Into<String>) -> Self {
         Self {
             kind,
             severity: Severity::Warning,
@@ -185,35 +185,35 @@ impl Problem {
         }
     }
 
-    pub(super) fn critical(kind: ProblemKind, summary: impl Into<String>) -> Self {
+    pub(crate) fn critical(kind: ProblemKind, summary: impl Into<String>) -> Self {
         Self::warning(kind, summary).critical_if(true)
     }
 
-    pub(super) fn critical_if(self, is_critical: bool) -> Self {
+    pub(crate) fn critical_if(self, is_critical: bool) -> Self {
         Self { severity: if is_critical { Severity::Critical } else { self.severity }, ..self }
     }
 
-    pub(super) fn since(self, since: impl Into<Option<SystemTime>>) -> Self {
+    pub(crate) fn since(self, since: impl Into<Option<SystemTime>>) -> Self {
         Self { since: since.into(), ..self }
     }
 
-    pub(super) fn task(self, id: &str) -> Self {
+    pub(crate) fn task(self, id: &str) -> Self {
         Self { task_id: Some(id.to_owned()), ..self }
     }
 
-    pub(super) fn cause(self, cause: impl Into<String>) -> Self {
+    pub(crate) fn cause(self, cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), ..self }
     }
 
-    pub(super) fn error(self, error: &str) -> Self {
+    pub(crate) fn error(self, error: &str) -> Self {
         Self { error: (!error.is_empty()).then(|| excerpt(error, QUOTED)), ..self }
     }
 
-    pub(super) fn advice(self, advice: impl Into<String>) -> Self {
+    pub(crate) fn advice(self, advice: impl Into<String>) -> Self {
         Self { advice: advice.into(), ..self }
     }
 
-    pub(super) fn command(self, command: String) -> Self {
+    pub(crate) fn command(self, command: String) -> Self {
         Self { command: Some(command), ..self }
     }
 }

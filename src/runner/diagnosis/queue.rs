@@ -4,10 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::action::QueueAction;
 use super::outcomes::Check;
-use super::snapshot::QueueDetails;
 use crate::base::text::{counted, number};
 use crate::election::Leader;
-use crate::runner::model::Stats;
+use crate::runner::model::{QueueDetails, Stats};
 
 pub(super) struct QueueView<'a> {
     pub(super) group: &'a str,

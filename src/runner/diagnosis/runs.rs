@@ -7,10 +7,9 @@ use std::time::{Duration, SystemTime};
 use super::action::QueueAction;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use super::snapshot::{Holder, Line};
 use crate::base::text::{counted, duration, relative, span};
 use crate::base::time::millis;
-use crate::runner::model::{DEFAULT_HUNG_AFTER, LimitInfo, LongRun};
+use crate::runner::model::{DEFAULT_HUNG_AFTER, Holder, LimitInfo, Line, LongRun};
 use crate::runner::text::task_name;
 
 /// A run may take this many times as long as its task's longest recent success.

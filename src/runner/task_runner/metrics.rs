@@ -1,6 +1,5 @@
 //! A task runner's Prometheus page.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,9 +10,10 @@ use prometheus_client::encoding::DescriptorEncoder;
 use super::TaskRunner;
 use super::page::{PageWriter, render};
 use crate::base::clock::Instant;
-use crate::runner::diagnosis::{QueueSnapshot, STUCK_AFTER, of_queue};
+use crate::runner::diagnosis::of_queue;
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 use crate::runner::error::Error;
-use crate::runner::store::note_if_idle;
+use crate::runner::model::{QueueSnapshots, note_if_idle};
 use crate::runner::worker::instance::Instance;
 
 /// How many queues that only other processes name get series. Any producer can add a queue.
@@ -36,7 +36,7 @@ impl TaskRunner {
         self.instance.elector.metrics() + &render(&self.instance.store.keys.group, scrape)
     }
 
-    fn read_queues(&self) -> BTreeMap<String, Result<QueueSnapshot, Error>> {
+    fn read_queues(&self) -> QueueSnapshots {
         let Instance { store, monitored, settings, exiting, .. } = &*self.instance;
         let deadline = Instant::now() + settings.call_limit * 2;
         let connect = || {
@@ -69,7 +69,7 @@ impl TaskRunner {
 /// The sources of one page.
 struct Scrape {
     instance: Arc<Instance>,
-    queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
+    queues: QueueSnapshots,
     hung: usize,
 }
 

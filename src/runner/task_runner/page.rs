@@ -8,13 +8,12 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::runner::diagnosis::{Problem, QueueSnapshot};
-use crate::runner::error::Error;
-use crate::runner::model::{Stats, TaskState};
+use crate::runner::diagnosis::Problem;
+use crate::runner::model::{QueueSnapshots, Stats, TaskState};
 use crate::runner::worker::metrics::AtomicHistogram;
 
 /// The collector's metrics, each with the group in its `name` label.
-pub(super) fn render(group: &str, collector: impl Collector) -> String {
+pub(crate) fn render(group: &str, collector: impl Collector) -> String {
     let mut registry = Registry::with_labels([("name".into(), group.to_owned().into())].into_iter());
     registry.register_collector(Box::new(collector));
     let mut page = String::new();
@@ -26,11 +25,11 @@ pub(super) fn render(group: &str, collector: impl Collector) -> String {
 type Labels<'a, const N: usize> = [(&'a str, &'a str); N];
 
 /// Writes one metric at a time, with all its series.
-pub(super) struct PageWriter<'a>(pub(super) DescriptorEncoder<'a>);
+pub(crate) struct PageWriter<'a>(pub(crate) DescriptorEncoder<'a>);
 
 impl PageWriter<'_> {
     /// Writes one series for each kind of problem that there is, and one that is always 0.
-    pub(super) fn problems(&mut self, problems: &[Problem]) -> fmt::Result {
+    pub(crate) fn problems(&mut self, problems: &[Problem]) -> fmt::Result {
         let mut counts = BTreeMap::from([([("queue", ""), ("kind", ""), ("severity", "")], 0.0)]);
         for Problem { queue, kind, severity, .. } in problems {
             let queue = queue.as_deref().unwrap_or_default();
@@ -40,7 +39,7 @@ impl PageWriter<'_> {
         self.gauges("taskrunner_problems", "Problems that need attention.", counts.into_iter())
     }
 
-    pub(super) fn queues(&mut self, queues: &BTreeMap<String, Result<QueueSnapshot, Error>>) -> fmt::Result {
+    pub(crate) fn queues(&mut self, queues: &QueueSnapshots) -> fmt::Result {
         let up = queues.iter().map(|(name, read)| ([("queue", &**name)], read.is_ok().into()));
         self.gauges("taskrunner_queue_up", "Whether the queue could be read from Redis: 1 or 0.", up)?;
         let limited_waits = queues.values().flatten().map(|queue| {
@@ -93,7 +92,7 @@ impl PageWriter<'_> {
         })
     }
 
-    pub(super) fn gauges<'a, const N: usize>(
+    pub(crate) fn gauges<'a, const N: usize>(
         &mut self,
         name: &str,
         help: &str,

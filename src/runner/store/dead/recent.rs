@@ -7,9 +7,10 @@ use std::time::{Duration, SystemTime};
 use super::letter::{cause, died_at, is_own, task_name};
 use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
 use crate::base::time::{from_unix_ms, unix_ms};
-use crate::runner::diagnosis::{NEW_DEAD_LETTER, NewDeadLetters, Outage};
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, TaskStreaks, error_pattern};
+use crate::runner::model::{
+    DeadLetter, DeadLetterFilter, NEW_DEAD_LETTER, NewDeadLetters, Outage, TaskStreaks, error_pattern,
+};
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore};
 

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::queue::InspectedQueue;
 use crate::base::log;
 use crate::election::Leader;
-use crate::runner::diagnosis::QueueSnapshot;
 use crate::runner::error::Error;
-use crate::runner::model::{InstanceInfo, QueueInfo, TaskQuery, TaskState};
+use crate::runner::model::{InstanceInfo, QueueInfo, QueueSnapshots, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
 use crate::runner::store::queue::key_exists;
 use crate::runner::store::registry::Registry;
@@ -57,7 +56,7 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
         leader: Option<&Leader>,
-    ) -> Result<BTreeMap<String, Result<QueueSnapshot, Error>>, Error> {
+    ) -> Result<QueueSnapshots, Error> {
         let registry = self.read_registry(connection)?;
         let mut read = |name: &str| {
             let queue = self.inspect_with(connection, &registry, &Queue::named(name))?;

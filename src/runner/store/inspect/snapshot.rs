@@ -1,18 +1,18 @@
 //! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use redis::cmd;
 
 use crate::base::time::from_unix_ms;
 use crate::election::Leader;
-use crate::runner::diagnosis::{
-    CRASHES, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, WaitingSet,
-};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{HistorySpan, Stats, TaskInfo, TaskQuery, TaskState, due_time};
+use crate::runner::model::{
+    CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
+    TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
+};
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{
@@ -250,13 +250,4 @@ fn take_task(tasks: &mut Vec<TaskInfo>, entry: &str, deliveries: u64) -> Option<
     let position =
         tasks.iter().position(|task| task.id == entry).or_else(|| tasks.iter().position(is_alike))?;
     Some(tasks.remove(position))
-}
-
-/// Notes in each queue of a group whether all are empty. A batch can have members in any of them.
-pub(crate) fn note_if_idle(queues: &mut BTreeMap<String, Result<QueueSnapshot, Error>>) {
-    let is_empty = |QueueSnapshot { stats, details, .. }: &QueueSnapshot| {
-        stats.length + stats.limited + stats.failing + stats.outbox + details.workflow_delayed.count == 0
-    };
-    let is_idle = queues.values().all(|queue| queue.as_ref().is_ok_and(is_empty));
-    queues.values_mut().flatten().for_each(|queue| queue.details.is_group_idle = is_idle);
 }

@@ -4,9 +4,8 @@ use redis::Value;
 use serde::Deserialize;
 
 use crate::base::time::from_unix_ms;
-use crate::runner::diagnosis::{Holder, Line};
 use crate::runner::error::Error;
-use crate::runner::model::{LimitInfo, due_time};
+use crate::runner::model::{Holder, LimitInfo, Line, due_time};
 use crate::runner::store::reply::{pairs, parse_id, text};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 

@@ -1,4 +1,4 @@
-//! Work that is busy failing. The rule's times are tested in `src/runner/diagnosis/outcomes`.
+//! Work that is busy failing. The rule's times are tested in `src/monitor/diagnosis/streaks`.
 
 use std::error::Error;
 use std::sync::Arc;

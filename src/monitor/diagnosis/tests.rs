@@ -8,9 +8,10 @@ mod queues;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{GroupSnapshot, STUCK_AFTER, Snapshot};
 use crate::election::{GroupKind, GroupStatus, Leader, Reason, TermEnd, TermRecord};
+use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::store::RawRecord;
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const NOTHING: [&str; 0] = [];
 

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
-use crate::election::RunOutcome::{Failed, Running, Succeeded};
-use crate::election::{
-    GroupKind, RunOutcome, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
-};
+use crate::election::RunOutcome::{self, Failed, Running, Succeeded};
+use crate::election::{GroupKind, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby};
+use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::{FailedTerms, Roster};
-use crate::runner::diagnosis::{GroupSnapshot, STUCK_AFTER, Snapshot};
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const FAILED: [&str; 1] = ["critical job_failed: history"];
 const HANDLED: [&str; 1] = ["warning job_failed: history"];

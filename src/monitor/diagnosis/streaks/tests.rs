@@ -1,10 +1,10 @@
 //! Each kind of work against each way to fail, in virtual time.
 
 use std::ops::Range;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::*;
-use crate::runner::diagnosis::STUCK_AFTER;
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const END: u64 = 7200;
 
@@ -64,13 +64,12 @@ impl Story {
             Work::Terms => {
                 let (lasted, errors, leader_since) = (Duration::ZERO, Vec::new(), fixed_at.map(at));
                 let terms = FailedTerms { count, first, last: at(last), lasted, errors, leader_since };
-                check(now).failing_terms(&terms).is_some()
+                failing_terms(check(now), &terms).is_some()
             }
             Work::ScheduledCommand | Work::Service => {
                 let good = if work == Work::Service { RunOutcome::Running } else { RunOutcome::Succeeded };
                 let runs = [fixed_at.map(|it| run(good, it..it)), Some(run(RunOutcome::Failed, last..last))];
-                !check(now)
-                    .failed_runs(&Vec::from_iter(runs.iter().flatten()), work != Work::Service)
+                !failed_runs(check(now), &Vec::from_iter(runs.iter().flatten()), work != Work::Service)
                     .is_empty()
             }
         }
@@ -133,7 +132,7 @@ fn a_new_term_has_to_outlast_the_failed_one() {
     let errors = ["disk full", "row 7 is locked", "row 8 is locked"].map(str::to_owned).into();
     let (lasted, leader_since) = (Duration::from_secs(100), Some(at(401)));
     let terms = FailedTerms { count: 4, first: at(100), last: at(400), lasted, errors, leader_since };
-    let errors = [601, 602].map(|now| check(now).failing_terms(&terms).map(|streak| streak.error));
+    let errors = [601, 602].map(|now| failing_terms(check(now), &terms).map(|streak| streak.error));
     assert_eq!(errors, [Some("row 7 is locked".to_owned()), None]);
 }
 
@@ -155,6 +154,6 @@ fn only_a_success_ends_the_streak_of_a_scheduled_command() {
         let runs =
             Vec::from_iter(starts.iter().zip(ends).map(|(&(outcome, start), end)| run(outcome, start..end)));
         let runs = Vec::from_iter(runs.iter().rev());
-        assert_eq!([true, false].map(|it| check(1000).failed_runs(&runs, it).len()), expected, "{starts:?}");
+        assert_eq!([true, false].map(|it| failed_runs(check(1000), &runs, it).len()), expected, "{starts:?}");
     }
 }

@@ -4,24 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::handle::Client;
 use super::unheld::UnheldShards;
 use crate::base::clock::Instant;
 use crate::base::panics::locked;
 use crate::election::{self, GroupKind, GroupStatus, RedisStore};
 use crate::records::GroupKeyList;
-use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::Stats;
-use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BoundedConnection, QueueStore, Registry, ServerConnections};
+use crate::runner::{Client, Error, ErrorKind, ServerQueues, Stats};
 
 /// A scan that took more requests than this is not repeated at once.
 const QUICK_SCAN_STEPS: u32 = 20;
 /// The pause after such a scan, as a multiple of its duration.
 const SCAN_PAUSE_FACTOR: u32 = 100;
 const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(5 * 60);
-/// For all the queues of one group.
-const QUEUES_LIMIT: Duration = Duration::from_secs(4);
 
 /// Reads every group on a server: elections, jobs, shards and queues. `taskrunner dashboard` is built on it.
 ///
@@ -43,7 +37,7 @@ const QUEUES_LIMIT: Duration = Duration::from_secs(4);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Monitor {
-    server: ServerConnections,
+    pub(super) server: ServerQueues,
     /// The result of the last slow scan, and when to scan again.
     scanned: Arc<Mutex<Option<(GroupKeyList, Instant)>>>,
     pub(super) unheld: Arc<Mutex<UnheldShards>>,
@@ -54,7 +48,7 @@ impl Monitor {
     #[must_use]
     pub fn new(store: RedisStore) -> Self {
         Self {
-            server: ServerConnections::new(store.keeping_sessions()),
+            server: ServerQueues::new(store.keeping_sessions()),
             scanned: Arc::default(),
             unheld: Arc::default(),
         }
@@ -64,7 +58,7 @@ impl Monitor {
     /// monitor's connections.
     #[must_use]
     pub fn store(&self) -> &RedisStore {
-        &self.server.redis
+        self.server.redis()
     }
 
     /// Like [`election::groups`], for frequent calls. Every status is current, but in a database of more than about
@@ -100,8 +94,7 @@ impl Monitor {
     ///
     /// [`Permanent`](ErrorKind::Permanent) for an invalid name.
     pub fn client(&self, group: &str) -> Result<Client, Error> {
-        let store = Arc::new(self.server.queue(group, &Queue::default())?);
-        Ok(Client::new(store, &Settings::default(), Arc::default(), Arc::default()))
+        self.server.client(group)
     }
 
     /// The statistics of each queue that a group has registered, by name, within 4 s in total. A queue that cannot be
@@ -111,31 +104,23 @@ impl Monitor {
     ///
     /// Those of [`Client::stats`], if the list of queues cannot be read.
     pub fn queues(&self, group: &GroupStatus) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        self.read_queues(group, |queue, connection, registry| {
-            queue.read_stats(connection, registry, group.lease.leader.clone())
-        })
+        read_queues(group, |name| self.server.stats(name, group.lease.leader.as_ref()))
     }
+}
 
-    pub(super) fn read_queues<T>(
-        &self,
-        group: &GroupStatus,
-        read: impl Fn(&QueueStore, &mut BoundedConnection, &Registry) -> Result<T, Error>,
-    ) -> Result<BTreeMap<String, Result<T, Error>>, Error> {
-        let Some(name) = group.name.as_ref().filter(|_| group.kind != Some(GroupKind::Shards)) else {
-            return Ok(BTreeMap::new());
-        };
-        let read_all = |store: &QueueStore, connection: &mut BoundedConnection| {
-            connection.set_deadline(Instant::now() + QUEUES_LIMIT);
-            let registry = store.read_registry(connection)?;
-            let read = |queue| read(&store.sibling(&queue)?, connection, &registry);
-            Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
-        };
-        match self.client(name).and_then(|client| client.with_store(read_all)) {
-            // A plain election needs neither a name that suits a queue nor the permissions for one.
-            Err(error) if error.kind() == ErrorKind::Permanent && group.kind != Some(GroupKind::Queue) => {
-                Ok(BTreeMap::new())
-            }
-            queues => queues,
+/// Passes the group's name to `read`, unless the group cannot have queues.
+pub(super) fn read_queues<T>(
+    group: &GroupStatus,
+    read: impl FnOnce(&str) -> Result<BTreeMap<String, T>, Error>,
+) -> Result<BTreeMap<String, T>, Error> {
+    let Some(name) = group.name.as_ref().filter(|_| group.kind != Some(GroupKind::Shards)) else {
+        return Ok(BTreeMap::new());
+    };
+    match read(name) {
+        // A plain election needs neither a name that suits a queue nor the permissions for one.
+        Err(error) if error.kind() == ErrorKind::Permanent && group.kind != Some(GroupKind::Queue) => {
+            Ok(BTreeMap::new())
         }
+        queues => queues,
     }
 }

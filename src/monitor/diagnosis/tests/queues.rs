@@ -6,13 +6,12 @@ use std::time::Duration;
 use super::{NOTHING, ago, group, stopped, verdicts};
 use crate::base::time::unix_ms;
 use crate::election::GroupKind;
+use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::FailedTerms;
-use crate::runner::diagnosis::{
-    GroupSnapshot, Holder, IdleBatch, Line, NewDeadLetters, Outage, QueueDetails, QueueSnapshot,
-};
 use crate::runner::model::{
-    BatchInfo, DeadLetter, HistoryPoint, LimitInfo, LongRun, QueueHistory, RunReport, Stats, Streak,
-    TaskHistory, TaskInfo, TaskState, TaskStreaks,
+    BatchInfo, DeadLetter, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun, NewDeadLetters, Outage,
+    QueueDetails, QueueHistory, QueueSnapshot, RunReport, Stats, Streak, TaskHistory, TaskInfo, TaskState,
+    TaskStreaks,
 };
 use crate::runner::text::UNREADABLE_PAYLOAD;
 

@@ -1,12 +1,13 @@
 //! The problems of a sharded group.
 
 use super::crontabs;
-use super::outcomes::Check;
-use super::problem::{Problem, ProblemKind};
-use super::snapshot::{GroupSnapshot, HANDOVER};
+use super::streaks::failing_terms;
 use crate::base::text::{counted, excerpt, instance_name};
 use crate::election::ShardsInspection;
+use crate::monitor::snapshot::GroupSnapshot;
+use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
 use crate::runner::model::{Streak, commonest_error};
+use crate::runner::{Problem, ProblemKind};
 
 /// The commonest error is that of this many shards.
 const COMPARED_ERRORS: usize = 100;
@@ -36,7 +37,7 @@ pub(super) fn problems(
 
 fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let failing =
-        group.failed_shards.iter().filter_map(|(name, it)| Some((&**name, check.failing_terms(it)?)));
+        group.failed_shards.iter().filter_map(|(name, it)| Some((&**name, failing_terms(check, it)?)));
     let (names, streaks): (Vec<_>, Vec<_>) = failing.unzip();
     let streak = Streak {
         failed: streaks.iter().map(|it| it.failed).fold(0, u64::saturating_add),

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::action::GroupAction;
-use super::problem::{Problem, ProblemKind};
-use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::base::text::{counted, instance_name, number, relative};
+use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
+use crate::runner::diagnosis::action::GroupAction;
+use crate::runner::{Problem, ProblemKind};
 
 /// An instance is in no list while it pauses after a failed term. This is twice the longest pause with the default `wait`.
 const FAILURE_PAUSE: Duration = Duration::from_secs(120);

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use super::inspector::Inspector;
-use super::monitor::Monitor;
+use super::handle::{Monitor, read_queues};
+use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::base::clock::Instant;
 use crate::base::panics::locked;
 use crate::election::{
@@ -14,9 +14,9 @@ use crate::election::{
 };
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
-use crate::runner::diagnosis::{GroupSnapshot, QueueSnapshot, STUCK_AFTER, Snapshot};
-use crate::runner::error::Error;
-use crate::runner::store::note_if_idle;
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
+use crate::runner::model::{QueueSnapshots, note_if_idle};
+use crate::runner::{Error, Inspector};
 
 /// Each group takes a few round trips, so several are read at once. The monitor keeps enough connections for this.
 const READERS: usize = 4;
@@ -133,10 +133,8 @@ impl Monitor {
             }
             return Ok(());
         }
-        let leader = &group.status.lease.leader;
-        let queues = self.read_queues(&group.status, |queue, connection, registry| {
-            queue.read_snapshot(connection, registry, leader.clone())
-        });
+        let leader = group.status.lease.leader.as_ref();
+        let queues = read_queues(&group.status, |name| self.server.snapshots(name, leader));
         // A plain election rarely has queues, and must not depend on the cluster node that would list them.
         if queues.is_ok() || group.status.kind == Some(GroupKind::Queue) {
             group.set_queues(queues?);
@@ -153,13 +151,11 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). A queue that cannot be read is a problem, not an error.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.client.with_store(|store, connection| {
-            let (redis, name) = (store.redis(), &store.keys.group);
-            let mut group = GroupSnapshot::of(group_status(redis, name).map_err(Error::looked_up)?);
-            group.add_history(redis, name).map_err(Error::looked_up)?;
-            group.set_queues(store.queue_snapshots(connection, group.status.lease.leader.as_ref())?);
-            Ok(with_server(redis, vec![group]))
-        })
+        let (redis, name) = self.server_and_group()?;
+        let mut group = GroupSnapshot::of(group_status(redis, name).map_err(Error::looked_up)?);
+        group.add_history(redis, name).map_err(Error::looked_up)?;
+        group.set_queues(self.queue_snapshots(group.status.lease.leader.as_ref())?);
+        Ok(with_server(redis, vec![group]))
     }
 }
 
@@ -218,7 +214,7 @@ impl GroupSnapshot {
         Ok(())
     }
 
-    fn set_queues(&mut self, queues: BTreeMap<String, Result<QueueSnapshot, Error>>) {
+    fn set_queues(&mut self, queues: QueueSnapshots) {
         self.queues = queues;
         note_if_idle(&mut self.queues);
     }

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::outcomes::Check;
-use super::problem::{Problem, ProblemKind};
-use super::snapshot::GroupSnapshot;
 use crate::base::text::{counted, excerpt, instance_name};
 use crate::election::{RunOutcome, ShardsInspection};
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
+use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
+use crate::runner::diagnosis::outcomes::Check;
+use crate::runner::{Problem, ProblemKind};
 
 /// A crontab may be emptied or rolled back on purpose, so those warnings end by themselves.
 const WARNING_LASTS: Duration = Duration::from_secs(24 * 60 * 60);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::action::GroupAction;
-use super::outcomes::{Check, MANY_FAILURES, may_be_chance};
-use super::problem::{Problem, ProblemKind, Severity};
-use super::snapshot::GroupSnapshot;
+use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{instance_name, relative};
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
+use crate::monitor::snapshot::GroupSnapshot;
+use crate::runner::diagnosis::action::GroupAction;
+use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};
 use crate::runner::model::{Streak, commonest_error};
+use crate::runner::{Problem, ProblemKind, Severity};
 
 /// Leaves time for a takeover with the default ttl of `taskrunner run`.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
@@ -26,7 +27,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let earlier =
         group.runs.iter().filter(|run| run.number < last.number && run.outcome != RunOutcome::Skipped);
     let runs = Vec::from_iter([last].into_iter().chain(earlier));
-    let mut failed = check.failed_runs(&runs, status.schedule.is_some() || last.due.is_some());
+    let mut failed = failed_runs(check, &runs, status.schedule.is_some() || last.due.is_some());
     if failed.is_empty() && status.job.is_embedded() {
         failed = repeated_interruptions(&runs);
     }

@@ -5,11 +5,11 @@ use std::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use super::page::{PageWriter, render};
+use super::handle::Monitor;
+use super::snapshot::GroupSnapshot;
 use crate::base::log;
 use crate::election::{self, GroupKind, join_metrics};
-use crate::runner::client::Monitor;
-use crate::runner::diagnosis::{GroupSnapshot, Problem};
+use crate::runner::{PageWriter, Problem, render};
 
 impl Monitor {
     /// The metrics of all groups, in the Prometheus text format. The guide

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use super::action::GroupAction;
 use super::jobs;
-use super::outcomes::Check;
-use super::problem::{Problem, ProblemKind};
-use super::snapshot::{GroupSnapshot, HANDOVER, QueueSnapshot};
+use super::streaks::failing_terms;
 use crate::base::text::{instance_name, relative};
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
-use crate::runner::model::commonest_error;
+use crate::monitor::snapshot::GroupSnapshot;
+use crate::runner::diagnosis::action::GroupAction;
+use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
+use crate::runner::model::{QueueSnapshot, commonest_error};
+use crate::runner::{Problem, ProblemKind};
 
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
@@ -43,7 +44,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
 fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let terms = group.status.failed_terms.as_ref().filter(|it| group.status.last_success < Some(it.first))?;
     let summary = format!("The leader work of group {} keeps failing", group.name());
-    let problem = check.problem(ProblemKind::Failing, summary, &check.failing_terms(terms)?, "term");
+    let problem = check.problem(ProblemKind::Failing, summary, &failing_terms(check, terms)?, "term");
     let advice = "Fix the cause. A term that lasts clears this. See where it failed:";
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }

@@ -1,76 +1,30 @@
-//! All that the diagnosis needs to know.
+//! All that the diagnosis needs to know about a queue. The store fills it in.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{self, Finding, GroupStatus, RunRecord, ShardsInspection, TermRecord};
-use crate::jobs::crontab::CrontabRecord;
-use crate::records::{FailedTerms, Roster};
+use super::history::{LongRun, QueueHistory};
+use super::inspection::TaskInfo;
+use super::limit::LimitInfo;
+use super::listing::DeadLetter;
+use super::schedule::ScheduleInfo;
+use super::stats::Stats;
+use super::streak::TaskStreaks;
+use super::workflow::BatchInfo;
 use crate::runner::error::Error;
-use crate::runner::model::{
-    BatchInfo, DeadLetter, LimitInfo, LongRun, QueueHistory, ScheduleInfo, Stats, TaskInfo, TaskStreaks,
-};
 
-/// How long work may stand still by default. A shorter wait is normal while workers are busy.
-pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
-/// How long a deploy or a failover may leave work unattended.
-pub(super) const HANDOVER: Duration = Duration::from_secs(10);
+/// For how long a dead letter counts as new.
+pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
+/// How many crashes make a task a suspect. One or two can have any cause.
+pub(crate) const CRASHES: u64 = 3;
+/// How many suspects a problem names.
+pub(crate) const NAMED_SUSPECTS: usize = 20;
 
-/// The state of a server and its groups, from a [`Monitor`](crate::runner::Monitor::snapshot) or an
-/// [`Inspector`](crate::runner::Inspector::snapshot). Its parts are read one after another, not atomically.
-///
-/// # Examples
-///
-/// ```no_run
-/// use taskrunner::election::RedisStore;
-/// use taskrunner::runner::Monitor;
-///
-/// let monitor = Monitor::new(RedisStore::open("redis://127.0.0.1/")?);
-/// for problem in monitor.snapshot()?.problems() {
-///     println!("{}: {}. {} {}", problem.severity, problem.summary, problem.cause, problem.advice);
-/// }
-/// # Ok::<(), taskrunner::election::Error>(())
-/// ```
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Snapshot {
-    /// The groups, sorted by name.
-    pub groups: Vec<GroupSnapshot>,
-    /// The [server's settings](election::RedisStore::check_settings), or why they could not be read.
-    pub server: Result<Vec<Finding>, election::Error>,
-    pub(crate) stuck_after: Duration,
-}
+/// The queues of a group by name, or why each could not be read.
+pub(crate) type QueueSnapshots = BTreeMap<String, Result<QueueSnapshot, Error>>;
 
-/// One group of a [`Snapshot`].
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct GroupSnapshot {
-    /// Its leader, standbys and last run.
-    pub status: GroupStatus,
-    /// Who holds its shards, if it has any.
-    pub shards: Option<ShardsInspection>,
-    /// Its queues by name, or why each could not be read.
-    pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
-    /// Why the group could not be read in full.
-    pub(crate) error: Option<String>,
-    /// Whether the time ran out before more than its status was read.
-    pub(crate) is_skipped: bool,
-    /// Read only if nobody leads or the last run has not succeeded.
-    pub(crate) last_term: Option<TermRecord>,
-    /// The newest first. Read only if the last run has not succeeded, or goes on in the background.
-    pub(crate) runs: Vec<RunRecord>,
-    /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
-    pub(crate) unheld_since: Option<SystemTime>,
-    pub(crate) failed_shards: Vec<(String, FailedTerms)>,
-    /// Read only if a sharded group has no members.
-    pub(crate) roster: Option<Roster>,
-    pub(crate) crontab: Option<CrontabRecord>,
-    /// For a crontab's job without a leader: when a machine that has the job was last heard of.
-    pub(crate) machine_seen: Option<SystemTime>,
-}
-
-/// One queue of a [`GroupSnapshot`].
+/// One queue of a [`GroupSnapshot`](crate::runner::GroupSnapshot).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct QueueSnapshot {
@@ -179,25 +133,11 @@ impl QueueSnapshot {
     }
 }
 
-impl GroupSnapshot {
-    /// What its users call one of its shards.
-    pub(crate) fn shard_noun(&self) -> &'static str {
-        if self.crontab.is_some() { "job" } else { "shard" }
-    }
-
-    /// Whether its last leader has left so recently that the next one may be about to start.
-    pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
-        let left_at = self.last_term.as_ref().and_then(|term| term.ended_at);
-        let vacant_for = left_at.and_then(|at| self.status.now.duration_since(at).ok());
-        self.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < allowed)
-    }
-
-    /// The group of the crontab that has this job.
-    pub(super) fn crontab_name(&self) -> Option<&str> {
-        Some(self.name().rsplit_once('/').filter(|_| self.status.lease.key.contains(":shard:"))?.0)
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        self.status.name.as_ref().unwrap_or(&self.status.lease.key)
-    }
+/// Notes in each queue of a group whether all are empty. A batch can have members in any of them.
+pub(crate) fn note_if_idle(queues: &mut QueueSnapshots) {
+    let is_empty = |QueueSnapshot { stats, details, .. }: &QueueSnapshot| {
+        stats.length + stats.limited + stats.failing + stats.outbox + details.workflow_delayed.count == 0
+    };
+    let is_idle = queues.values().all(|queue| queue.as_ref().is_ok_and(is_empty));
+    queues.values_mut().flatten().for_each(|queue| queue.details.is_group_idle = is_idle);
 }

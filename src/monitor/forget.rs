@@ -1,23 +1,21 @@
 //! Forgetting a group that is gone for good.
 
-use std::collections::BTreeMap;
-
-use super::handle::Client;
-use super::monitor::Monitor;
+use super::handle::Monitor;
+use super::snapshot::GroupSnapshot;
 use crate::base::text::counted;
 use crate::election::{self, GroupKind};
 use crate::records;
-use crate::runner::diagnosis::{GroupSnapshot, QueueAction};
-use crate::runner::error::Error;
-use crate::runner::store::{BatchChange, InspectedQueue};
+use crate::runner::diagnosis::action::QueueAction;
+use crate::runner::{Error, GroupOrphans};
 
 impl Monitor {
-    /// For the command line: deletes the records of a group or of a crontab's job, and lists them in words. That includes
+    /// Deletes the records of a group or of a crontab's job, and lists them in words. That includes
     /// the tasks which a purge has left with dead instances.
     ///
     /// # Errors
     ///
     /// The group has a live instance or another task, or Redis has failed. It is safe to repeat.
+    // Public only because the tests of releases use it.
     #[doc(hidden)]
     pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
         let in_use = |uses: &str| Error::options(format!("group {name:?} is still in use: it has {uses}"));
@@ -28,8 +26,10 @@ impl Monitor {
         if has_queues {
             let client = self.client(name)?;
             // This adds the default queue, which Go and older producers do not register.
-            group.queues = client.with_store(|store, connection| store.queue_snapshots(connection, None))?;
-            orphans = GroupOrphans::take_from(&client, group)?;
+            group.queues = client.inspector().queue_snapshots(None)?;
+            if !is_live(group) {
+                orphans = GroupOrphans::take_from(&client, &mut group.queues)?;
+            }
         }
         let (group, uses) = (&snapshot.groups[0], snapshot.uses_of(name));
         if !uses.is_empty() {
@@ -51,7 +51,7 @@ impl Monitor {
             // Nothing refuses from here on.
             let client = self.client(name)?;
             tasks = orphans.delete(&client)?;
-            client.with_store(|store, connection| store.forget_group(connection))?;
+            client.inspector().forget_group()?;
         }
         let schedules = group.queues.values().flatten().map(|queue| queue.details.schedules.len()).sum();
         let counts =
@@ -61,62 +61,6 @@ impl Monitor {
         let history = group.status.exists.then(|| "its history".to_owned());
         let tasks = (tasks > 0).then(|| format!("{} that dead instances held", counted(tasks, "task")));
         Ok(history.into_iter().chain(parts).chain(tasks).collect())
-    }
-}
-
-/// Where a group has tasks that a purge has left with dead instances.
-#[derive(Default)]
-struct GroupOrphans {
-    queues: Vec<String>,
-    /// How many of them each batch has, by its id.
-    batches: BTreeMap<String, u64>,
-}
-
-impl GroupOrphans {
-    /// Finds them, and removes them from the snapshot, with the batches that wait for nothing else. It only reads Redis.
-    fn take_from(client: &Client, group: &mut GroupSnapshot) -> Result<Self, Error> {
-        let mut found = Self::default();
-        if is_live(group) {
-            return Ok(found);
-        }
-
-        for queue in group.queues.values_mut().flatten().filter(|queue| queue.stats.running > 0) {
-            let orphans = client.inspector().with_queue(&queue.stats.queue, InspectedQueue::count_orphans)?;
-            queue.stats.length = queue.stats.length.saturating_sub(orphans.count);
-            found.queues.push(queue.stats.queue.clone());
-            for (batch, members) in orphans.batches {
-                *found.batches.entry(batch).or_default() += members;
-            }
-        }
-
-        for queue in group.queues.values_mut().flatten() {
-            queue.details.batches.retain(|batch| {
-                let info = &batch.info;
-                let ended = info.succeeded + info.dead + info.cancelled;
-                found.batches.get(&info.id).is_none_or(|orphans| info.total != Some(ended + orphans))
-            });
-        }
-        Ok(found)
-    }
-
-    /// Returns how many tasks it has deleted.
-    fn delete(&self, client: &Client) -> Result<u64, Error> {
-        // Otherwise the end of a batch's last member would enqueue its final task.
-        for batch in self.batches.keys() {
-            client.change_batch(batch, BatchChange::Retire)?;
-        }
-
-        let inspector = client.inspector();
-        let mut deleted = 0;
-        for queue in &self.queues {
-            deleted += inspector.with_queue(queue, InspectedQueue::delete_orphans)?;
-        }
-
-        // A batch that has finished notifies the other queues through the outbox of its own.
-        for client in self.batches.keys().filter_map(|batch| client.for_batch(batch)) {
-            client.with_store(|store, connection| store.clean_up_for_client(connection))?;
-        }
-        Ok(deleted)
     }
 }
 
