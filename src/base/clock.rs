@@ -30,6 +30,10 @@ impl Instant {
     /// The last instant: "never", for a deadline.
     pub(crate) const NEVER: Self = Self(Duration::MAX);
 
+    /// The first instant: "at once", for a deadline.
+    #[cfg(feature = "cli")]
+    pub(crate) const ORIGIN: Self = Self(Duration::ZERO);
+
     /// Reads the clock.
     #[must_use]
     pub fn now() -> Self {
@@ -64,6 +68,24 @@ impl Instant {
         shifted.unwrap_or(wall)
     }
 
+    /// The time since `earlier`, or `None` if that is later.
+    #[cfg(feature = "cli")]
+    pub(crate) fn checked_duration_since(self, earlier: Self) -> Option<Duration> {
+        self.0.checked_sub(earlier.0)
+    }
+
+    /// The time until this instant, or zero if it has passed.
+    #[cfg(feature = "cli")]
+    pub(crate) fn time_left(self) -> Duration {
+        self.saturating_duration_since(Self::now())
+    }
+
+    /// The clock's reading at this instant.
+    #[cfg(feature = "cli")]
+    pub(crate) fn since_origin(self) -> Duration {
+        self.0
+    }
+
     /// This instant as the time since the clock's origin, whole nanoseconds; u64::MAX at most.
     pub(crate) fn as_nanos(self) -> u64 {
         u64::try_from(self.0.as_nanos()).unwrap_or(u64::MAX)
@@ -75,7 +97,7 @@ impl Instant {
     }
 
     /// The instant this much earlier, or the clock's origin.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "cli"))]
     pub(crate) fn saturating_sub(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(duration))
     }

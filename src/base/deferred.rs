@@ -3,9 +3,10 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{process, thread};
 
+use super::clock::Instant;
 use super::panics::{caught, locked};
 
 /// How many bytes the waiting calls of one queue may hold.

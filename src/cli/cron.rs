@@ -33,11 +33,11 @@ use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, io_error, report};
 use super::process::capture::flush_output;
-use super::process::clock::now;
 use super::process::executor::describe_dropped;
 use super::process::exit::EarlyExit;
 use super::process::reaper::Reaper;
 use super::process::signals::{STOP_SIGNALS, Signals};
+use crate::base::clock::Instant;
 use crate::base::text::counted;
 use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
 use crate::jobs::crontab::edition::Load;
@@ -180,13 +180,13 @@ fn stop(
 ///
 /// All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
 fn let_runs_finish(jobs: &mut JobTable<'_>, inbox: &Inbox, finish: Duration) -> Option<i32> {
-    let finish_by = now().saturating_add(finish);
+    let finish_by = Instant::now() + finish;
     jobs.ask_runs_to_finish();
     jobs.offer_all(finish_by);
 
     let mut interrupt = None;
-    while interrupt.is_none() && now() < finish_by && jobs.has_finishing_run() {
-        let pause = jobs.advance().min(finish_by.saturating_sub(now()));
+    while interrupt.is_none() && Instant::now() < finish_by && jobs.has_finishing_run() {
+        let pause = jobs.advance().min(finish_by.time_left());
         interrupt = inbox.wait_for_stop(jobs, pause);
     }
 

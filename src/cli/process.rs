@@ -11,7 +11,6 @@
 
 pub(super) mod background;
 pub(super) mod capture;
-pub(super) mod clock;
 mod descendants;
 pub(super) mod detached;
 pub(super) mod executor;

@@ -7,7 +7,7 @@ mod server;
 mod shop;
 mod tour;
 
-use std::time::{Duration, Instant as Timer};
+use std::time::Duration;
 use std::{env, fmt};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -110,11 +110,11 @@ impl Demo {
 
     /// Waits until a candidate leads. Returns its index.
     fn wait_for_leader(&mut self) -> Result<usize, CliError> {
-        let until = Timer::now() + LONGEST_TAKEOVER;
+        let until = Instant::now() + LONGEST_TAKEOVER;
         loop {
             match self.leader() {
                 Some(leader) => return Ok(leader),
-                None if Timer::now() >= until => {
+                None if Instant::now() >= until => {
                     return Err(CliError::Runtime(format!("nobody has led for {LONGEST_TAKEOVER:?}")));
                 }
                 None => self.print_next(until)?,
@@ -124,8 +124,8 @@ impl Demo {
 
     /// Prints what happens in this time. That is nothing, unless the machine stands still until a lease expires.
     fn print_for(&mut self, time: Duration) -> Result<(), CliError> {
-        let until = Timer::now() + time;
-        while Timer::now() < until {
+        let until = Instant::now() + time;
+        while Instant::now() < until {
             self.print_next(until)?;
         }
         Ok(())
@@ -166,9 +166,9 @@ impl Demo {
     }
 
     /// Waits for the next change of a role, and prints it.
-    fn print_next(&mut self, until: Timer) -> Result<(), CliError> {
+    fn print_next(&mut self, until: Instant) -> Result<(), CliError> {
         // The candidates hold senders, so this fails only at the deadline.
-        let Ok(change) = self.changes.recv_deadline(until) else { return Ok(()) };
+        let Ok(change) = self.changes.recv_timeout(until.time_left()) else { return Ok(()) };
         // Sorted, because the callbacks of different candidates run on different threads.
         let mut changes = vec![change];
         changes.extend(self.changes.try_iter());

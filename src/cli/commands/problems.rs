@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::shards::is_covered;
+use crate::base::clock::Instant;
 use crate::base::text::{counted, span};
 use crate::cli::args::ProblemsOptions;
 use crate::cli::output::json::JsonObject;

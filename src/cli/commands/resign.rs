@@ -1,8 +1,9 @@
 //! `taskrunner resign`: another instance leads.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use crate::base::clock::Instant;
 use crate::base::text::span;
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, one_line, print, usage};

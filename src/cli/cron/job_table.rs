@@ -18,9 +18,9 @@ use self::slot::{Slot, SlotState};
 use super::catalog_sync::CatalogSync;
 use super::crontab::{CronJob, Crontab};
 use super::job_thread::{JobEvent, JobThread};
+use crate::base::clock::Instant;
 use crate::cli::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::cli::process::background::SHORT_LINGER;
-use crate::cli::process::clock::now;
 use crate::cli::process::invocation::{Invocation, command_digest};
 use crate::cli::process::reaper::Reaper;
 use crate::cli::process::term::{Holder, Term};
@@ -47,12 +47,12 @@ pub(super) struct JobTable<'a> {
     /// A file that Redis does not know yet. Its jobs must be in the catalog before this machine takes their leases.
     pending: Option<Crontab>,
     /// Once this machine is stopping, when all runs must have ended.
-    finish_by: Option<Duration>,
+    finish_by: Option<Instant>,
     /// Whether this machine is failing or stale, and so takes only the jobs that no other does.
     is_last_resort: bool,
     failures_elsewhere: FailuresElsewhere,
     /// When to read the crontab's record next, by [`now`]. Zero means at once.
-    poll_at: Duration,
+    poll_at: Instant,
     /// `None` while Redis does not answer.
     last_poll: Option<PollResult>,
     /// How many polls in a row have failed.
@@ -90,7 +90,7 @@ impl<'a> JobTable<'a> {
             finish_by: None,
             is_last_resort: false,
             failures_elsewhere: FailuresElsewhere::default(),
-            poll_at: Duration::ZERO,
+            poll_at: Instant::ORIGIN,
             last_poll: None,
             failed_polls: 0,
         }
@@ -98,19 +98,19 @@ impl<'a> JobTable<'a> {
 
     /// Polls and visits whatever is due. Returns how long to wait before the next call.
     pub(super) fn advance(&mut self) -> Duration {
-        if now() >= self.poll_at {
+        if Instant::now() >= self.poll_at {
             self.poll();
         }
 
-        let next_at = self.idle_slots().map(|(_, slot)| slot.visit_at).fold(self.poll_at, Duration::min);
-        if let Some(pause) = next_at.checked_sub(now()) {
+        let next_at = self.idle_slots().map(|(_, slot)| slot.visit_at).fold(self.poll_at, Instant::min);
+        if let Some(pause) = next_at.checked_duration_since(Instant::now()) {
             return pause;
         }
 
         let room = self.max_running.saturating_sub(self.running_count());
         // While Redis does not answer, each job would wait for it in turn.
         if self.last_poll.is_none() || room == 0 {
-            return self.poll_at.saturating_sub(now());
+            return self.poll_at.time_left();
         }
 
         self.visit_due_jobs(room);
@@ -123,16 +123,16 @@ impl<'a> JobTable<'a> {
         match event {
             JobEvent::Promoted { name, leadership } => {
                 // Another machine may just have renamed the job.
-                self.poll_at = Duration::ZERO;
+                self.poll_at = Instant::ORIGIN;
                 if let Some(slot) = self.slots.get_mut(&name) {
                     slot.leadership = Some(leadership);
-                    slot.visit_at = now();
+                    slot.visit_at = Instant::now();
                 }
             }
             JobEvent::WorkEnded { name, job, supervision_error } => {
                 let Some(slot) = self.slots.get_mut(&name) else { return };
                 slot.state = SlotState::Idle(job);
-                slot.visit_at = now();
+                slot.visit_at = Instant::now();
                 if let Some(error) = supervision_error {
                     slot.back_off(&name, &error);
                 }
@@ -155,13 +155,13 @@ impl<'a> JobTable<'a> {
 
     /// Visits the jobs in the order of their times, until the round is over or `room` of them have got a thread.
     fn visit_due_jobs(&mut self, mut room: usize) {
-        let round_start = now();
+        let round_start = Instant::now();
         let due = self.idle_slots().filter(|(_, slot)| slot.visit_at <= round_start);
         let mut due = Vec::from_iter(due.map(|(name, slot)| (slot.visit_at, name.clone())));
         due.sort();
 
         for (_, name) in due {
-            if room == 0 || now() >= round_start + ROUND {
+            if room == 0 || Instant::now() >= round_start + ROUND {
                 break;
             }
 
@@ -211,7 +211,7 @@ impl<'a> JobTable<'a> {
             },
         };
         slot.evidence = job.planner.evidence();
-        slot.visit_at = now().saturating_add(pause);
+        slot.visit_at = Instant::now() + pause;
     }
 
     /// A machine that steps down stays out for `--wait`. In case it is alone, that may take at most a quarter of the time

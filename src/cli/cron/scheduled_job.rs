@@ -10,8 +10,8 @@ mod watch;
 use std::time::Duration;
 
 use super::backoff;
+use crate::base::clock::Instant;
 use crate::cli::output::{report, report_repeated};
-use crate::cli::process::clock::now;
 use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 use crate::jobs::planner::{
     Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Run, StoredJob, Work, Write,
@@ -37,7 +37,7 @@ pub(crate) struct ScheduledJob {
 #[derive(Clone, Copy)]
 struct FailedCalls {
     count: u32,
-    step_down_at: Duration,
+    step_down_at: Instant,
 }
 
 impl ScheduledJob {
@@ -74,7 +74,7 @@ impl ScheduledJob {
     pub(super) fn plan_within_deadline(
         &mut self,
         leadership: &Leadership,
-        deadline: Option<Duration>,
+        deadline: Option<Instant>,
     ) -> NextStep {
         let step = self.plan(leadership);
         let Some(deadline) = deadline else { return step };
@@ -83,7 +83,7 @@ impl ScheduledJob {
         let Some(history) = self.check_call(leadership, self.read_history()) else {
             return NextStep::Sleep(self.retry_pause());
         };
-        if self.planner.expected_duration(planned, &history) < deadline.saturating_sub(now()) {
+        if self.planner.expected_duration(planned, &history) < deadline.time_left() {
             return step;
         }
 
@@ -179,11 +179,11 @@ impl ScheduledJob {
         };
 
         let mut failed =
-            self.failed_calls.unwrap_or(FailedCalls { count: 0, step_down_at: now() + self.ttl });
+            self.failed_calls.unwrap_or(FailedCalls { count: 0, step_down_at: Instant::now() + self.ttl });
         failed.count = failed.count.saturating_add(1);
         self.failed_calls = Some(failed);
 
-        if leadership.is_valid() && now() >= failed.step_down_at {
+        if leadership.is_valid() && Instant::now() >= failed.step_down_at {
             // Renewals succeed, so nothing else would let another machine try.
             self.say_repeated("stepping down, because the schedule cannot continue", &error);
             leadership.step_down();

@@ -1,11 +1,12 @@
 //! Logs failed reads, and remembers since when Redis has been unavailable.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::error::PageError;
 use super::recent::Recent;
 use super::text;
+use crate::base::clock::Instant;
 use crate::cli::output::log_targets;
 
 pub(crate) struct Outages {

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use subtle::ConstantTimeEq;
+
+use crate::base::clock::Instant;
 
 /// When it is full, a new entry replaces the oldest.
 pub(crate) struct Recent<T> {

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::error::PageError;
 use super::link::Link;
 use super::recent::Recent;
 use super::source::{Source, count, knows_task};
 use super::text;
+use crate::base::clock::Instant;
 use crate::cli::search::SearchText;
 use crate::election::group_status;
 use crate::runner::{Client, TaskInfo, TaskQuery, TaskState};

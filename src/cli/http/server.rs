@@ -4,12 +4,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{Request, Response};
 use super::workers::{PendingResponse, Work, Workers};
+use crate::base::clock::Instant;
 
 /// How long a client may take to send its request and read an immediate response.
 const CLIENT_LIMIT: Duration = Duration::from_secs(5);
@@ -75,7 +76,7 @@ fn serve(listener: &TcpListener, stop: &UnixStream, service: &Service) {
         clients.retain_mut(|client| now < client.deadline || client.time_out());
         clients.sort_by_key(|client| client.deadline);
         clients.drain(..clients.len().saturating_sub(MAX_CLIENTS));
-        let timeout = clients.first().map(|client| client.deadline - now);
+        let timeout = clients.first().map(|client| client.deadline.saturating_duration_since(now));
         let timeout = timeout.map(|it| Timespec::try_from(it).expect("a few seconds"));
         let mut polled = vec![PollFd::new(stop, PollFlags::IN), PollFd::new(listener, PollFlags::IN)];
         polled.extend(clients.iter().map(HttpClient::waits_for));

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use super::clock::now;
+use crate::base::clock::Instant;
 use crate::schedule::Schedule;
 
 /// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
 pub(crate) const SHORT_LINGER: Duration = Duration::from_secs(3);
 
-/// Shared by the threads of one run. Its times are by [`now`].
+/// Shared by the threads of one run.
 #[derive(Default)]
 pub(crate) struct Background {
     /// Set only if the shell has exited by itself, and left processes behind.
@@ -28,18 +28,18 @@ pub(crate) struct Background {
 #[derive(Clone, Copy)]
 pub(crate) struct ShellExit {
     pub(crate) status: ExitStatus,
-    pub(crate) at: Duration,
+    pub(crate) at: Instant,
 }
 
 /// When the processes get SIGTERM, and how long they then have until SIGKILL.
 pub(crate) struct BackgroundLimit {
-    pub(crate) stop_at: Duration,
+    pub(crate) stop_at: Instant,
     pub(crate) grace: Duration,
 }
 
 #[derive(Clone, Copy)]
 struct NextRun {
-    due: Duration,
+    due: Instant,
     /// The most that the short linger and the grace period may each delay it: a third of the time until the run after it.
     slack: Duration,
 }
@@ -50,7 +50,7 @@ impl Background {
         *self.next_run() = schedule.next_after(done_until).map(|due| {
             let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
             NextRun {
-                due: now() + due.duration_since(server_now).unwrap_or_default(),
+                due: Instant::now() + due.duration_since(server_now).unwrap_or_default(),
                 slack: interval.unwrap_or(Duration::MAX) / 3,
             }
         });
@@ -59,13 +59,13 @@ impl Background {
     /// Makes the processes end now, because an operator has asked for a run.
     pub(crate) fn make_way_now(&self) {
         if let Some(next) = &mut *self.next_run() {
-            next.due = Duration::ZERO;
+            next.due = Instant::ORIGIN;
         }
     }
 
     /// The failure of the command before the final `&`, once, if other processes have kept its run going for this long.
     pub(crate) fn take_failure_after(&self, delay: Duration) -> Option<ExitStatus> {
-        let failure = self.detached_failure.get().filter(|failure| now() >= failure.at + delay)?;
+        let failure = self.detached_failure.get().filter(|failure| Instant::now() >= failure.at + delay)?;
         (!self.has_notified.swap(true, Ordering::Relaxed)).then_some(failure.status)
     }
 
@@ -76,7 +76,7 @@ impl Background {
     /// `None` while the shell runs. A job is moving if its term has ended, and its lease only waits for these processes.
     pub(crate) fn limit(&self, grace: Duration, is_job_moving: bool) -> Option<BackgroundLimit> {
         let exit = self.exit.get()?;
-        let next = self.next_run().unwrap_or(NextRun { due: Duration::MAX, slack: Duration::MAX });
+        let next = self.next_run().unwrap_or(NextRun { due: Instant::NEVER, slack: Duration::MAX });
         let linger = SHORT_LINGER.min(next.slack);
         let grace = grace.min(next.slack);
 

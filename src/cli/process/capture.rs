@@ -14,7 +14,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
-use super::clock::now;
+use crate::base::clock::Instant;
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
@@ -95,8 +95,8 @@ impl Captured {
 
 /// Gives a slow reader a last chance before the exit. Returns how many lines it has missed.
 pub(crate) fn flush_output() -> usize {
-    let until = now() + DRAIN_LIMIT;
-    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(until.saturating_sub(now()))
+    let until = Instant::now() + DRAIN_LIMIT;
+    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(until.time_left())
 }
 
 fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(Vec<u8>)) {

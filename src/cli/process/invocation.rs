@@ -13,6 +13,7 @@ use std::{env, thread};
 use sha1::{Digest, Sha1};
 
 use super::background::Background;
+use crate::base::clock::Instant;
 use crate::base::text::rfc3339;
 
 #[derive(Clone)]
@@ -28,7 +29,7 @@ pub(crate) struct Invocation {
     /// For how long it may go on after SIGTERM.
     pub(crate) finish: Duration,
     /// Shortens `finish`, for a run that begins during a stop.
-    pub(crate) finish_by: Option<Duration>,
+    pub(crate) finish_by: Option<Instant>,
     pub(crate) grace: Duration,
     pub(crate) linger: Duration,
     /// With it, `linger` limits only daemons, and the command's exit status counts however its other processes end.

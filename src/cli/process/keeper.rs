@@ -14,13 +14,13 @@ use rustix::process::{
 use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
-use super::clock::now;
 use super::descendants::{self, Children, KILL_INTERVAL};
 use super::detached::{DetachSignal, SHORTEST_TRAP_TIME};
 use super::link::SupervisorLink;
 use super::protocol::{Cause, Message, Order, Report};
 use super::timer::Timer;
 use super::{launch, signals, terminal};
+use crate::base::clock::Instant;
 use crate::cli::args::KeeperOptions;
 use crate::cli::output::exit_with;
 
@@ -56,9 +56,9 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
     }
     let timer = Timer::new()?;
 
-    let deadline = Duration::from_nanos(options.until);
+    let deadline = Instant::from_nanos(options.until);
     // The command would get SIGTERM at once.
-    if now() + options.warning >= deadline {
+    if Instant::now() + options.warning >= deadline {
         return Ok(Report::TooLate);
     }
 
@@ -98,7 +98,7 @@ struct Keeper<'a> {
     /// `&`. It does not count as a leftover process.
     waiting_shell: Option<Pid>,
     /// When all processes must have ended, unless a later deadline arrives.
-    deadline: Duration,
+    deadline: Instant,
     stage: Stage,
     cause: Cause,
     /// The stop signals sent so far, each with its process group.
@@ -112,18 +112,18 @@ enum Stage {
     Running,
     /// The command has exited, and the processes that it left may finish.
     Lingering {
-        until: Duration,
+        until: Instant,
     },
     /// The grace period.
     Stopping {
-        until: Duration,
+        until: Instant,
     },
     Killing,
 }
 
 /// What the keeper's loop does after a step.
 enum Next {
-    SleepUntil(Duration),
+    SleepUntil(Instant),
     /// The stage has changed, so another step may be due.
     NewStage,
 }
@@ -148,7 +148,7 @@ impl Keeper<'_> {
 
     /// Does what is due in the present stage.
     fn advance(&mut self) -> Next {
-        let now = now();
+        let now = Instant::now();
         match self.stage {
             Stage::Running | Stage::Lingering { .. } if now >= self.warn_at() => {
                 self.stop_once(Cause::Deadline);
@@ -165,12 +165,12 @@ impl Keeper<'_> {
     }
 
     /// When the command gets SIGTERM, unless a renewal arrives.
-    fn warn_at(&self) -> Duration {
-        self.deadline - self.options.warning
+    fn warn_at(&self) -> Instant {
+        self.deadline.saturating_sub(self.options.warning)
     }
 
     /// Stops the command if one of its processes waits for the terminal, since it would wait for ever.
-    fn advance_running(&mut self, now: Duration) -> Next {
+    fn advance_running(&mut self, now: Instant) -> Next {
         if !self.has_terminal {
             return Next::SleepUntil(self.warn_at());
         }
@@ -185,7 +185,7 @@ impl Keeper<'_> {
 
     /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
     /// supervisor stops it.
-    fn advance_lingering(&mut self, now: Duration, until: Duration) -> Next {
+    fn advance_lingering(&mut self, now: Instant, until: Instant) -> Next {
         if now < until {
             return Next::SleepUntil(until.min(self.warn_at()));
         }
@@ -200,7 +200,7 @@ impl Keeper<'_> {
     }
 
     /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
-    fn advance_stopping(&mut self, now: Duration, until: Duration) -> Next {
+    fn advance_stopping(&mut self, now: Instant, until: Instant) -> Next {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
             let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
@@ -212,7 +212,10 @@ impl Keeper<'_> {
 
         // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
         // processes get SIGTERM when a quarter of the grace period, or of the warning before the deadline, is left.
-        let last_quarter = (until - self.options.grace / 4).min(self.deadline - self.options.warning / 4);
+        let last_quarter = Instant::min(
+            until.saturating_sub(self.options.grace / 4),
+            self.deadline.saturating_sub(self.options.warning / 4),
+        );
         if now < last_quarter {
             return Next::SleepUntil(last_quarter);
         }
@@ -268,7 +271,7 @@ impl Keeper<'_> {
     fn command_ended(&mut self, status: ExitStatus) {
         self.status = Some(status);
         match self.stage {
-            Stage::Running => self.stage = Stage::Lingering { until: now() + self.options.linger },
+            Stage::Running => self.stage = Stage::Lingering { until: Instant::now() + self.options.linger },
             _ => self.terminate_the_rest(),
         }
     }
@@ -324,7 +327,7 @@ impl Keeper<'_> {
         }
         if !self.is_stopping() {
             let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
-            self.stage = Stage::Stopping { until: now() + self.options.grace.max(shortest) };
+            self.stage = Stage::Stopping { until: Instant::now() + self.options.grace.max(shortest) };
             self.cause = cause;
         }
 
@@ -362,7 +365,7 @@ impl Keeper<'_> {
     }
 
     /// Sleeps until then, or until a signal or an order arrives.
-    fn sleep(&mut self, until: Duration) -> io::Result<()> {
+    fn sleep(&mut self, until: Instant) -> io::Result<()> {
         // On Linux the timer's file becomes readable. Elsewhere there is no such file, and `poll` needs a timeout.
         let timeout = self.timer.set(until)?;
         let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file()];

@@ -3,14 +3,15 @@
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
-use std::time::Duration;
 use std::{env, fmt, io};
+
+use crate::base::clock::Instant;
 
 /// What the supervisor tells the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// The command may run until then, by [`now`](super::clock::now).
-    Until(Duration),
+    /// The command may run until then. Both processes read the same clock.
+    Until(Instant),
     /// Pass this signal on.
     Forward(i32),
     /// Pass this signal on, and kill the command if it has not ended after the grace period.
@@ -34,7 +35,7 @@ impl Order {
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (name, number) = line.split_once(' ').unwrap_or((line, ""));
         match name {
-            "until" => Some(Self::Until(Duration::from_nanos(number.parse().ok()?))),
+            "until" => Some(Self::Until(Instant::from_nanos(number.parse().ok()?))),
             "forward" => Some(Self::Forward(number.parse().ok()?)),
             "stop" => Some(Self::Stop),
             "stop-with" => Some(Self::StopWith(number.parse().ok()?)),
@@ -149,7 +150,7 @@ mod tests {
     #[test]
     fn each_message_is_read_as_it_was_written() {
         for order in
-            [Order::Until(Duration::from_nanos(7)), Order::Forward(10), Order::StopWith(15), Order::Stop]
+            [Order::Until(Instant::from_nanos(7)), Order::Forward(10), Order::StopWith(15), Order::Stop]
         {
             assert_eq!(Order::parse(&order.to_string()), Some(order));
         }

@@ -7,12 +7,13 @@ use std::{io, thread};
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
 use rustix::process::{Signal, getpid};
+
+use crate::base::clock::Instant;
 #[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::signal::*;
 use signal_hook::{flag, iterator};
 
-use super::clock::now;
 use super::exit::EarlyExit;
 use super::{descendants, terminal};
 use crate::cli::output::{CliError, io_error, report};
@@ -90,9 +91,9 @@ impl Signals {
 
     /// The stop signal that has arrived, if any, after waiting this long for one. Discards other signals.
     pub(crate) fn stop_within(&self, limit: Duration) -> Option<i32> {
-        let end = now() + limit;
+        let end = Instant::now() + limit;
         while self.stop.get().is_none()
-            && let Ok(signal) = self.incoming.recv_timeout(end.saturating_sub(now()))
+            && let Ok(signal) = self.incoming.recv_timeout(end.time_left())
         {
             self.note(Ok(signal));
         }
@@ -114,10 +115,10 @@ impl Signals {
 
     /// Waits for a message. Returns `None` after `limit`, or if the channel disconnects.
     pub(crate) fn wait<T>(&self, channel: &Receiver<T>, limit: Duration) -> Result<Option<T>, EarlyExit> {
-        let end = now().saturating_add(limit);
+        let end = Instant::now() + limit;
         loop {
             self.check()?;
-            let Some(left) = end.checked_sub(now()) else { return Ok(None) };
+            let Some(left) = end.checked_duration_since(Instant::now()) else { return Ok(None) };
             select! {
                 recv(channel) -> message => return Ok(message.ok()),
                 recv(self.incoming) -> signal => { self.note(signal); }

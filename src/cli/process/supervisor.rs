@@ -16,7 +16,6 @@ use rustix::process::Pid;
 
 use self::relay::Relay;
 use super::capture::{Capture, Captured};
-use super::clock::now;
 use super::descendants::KILL_INTERVAL;
 use super::invocation::Invocation;
 use super::link::KeeperLink;
@@ -24,6 +23,7 @@ use super::protocol::{Report, own_program};
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::term::Term;
+use crate::base::clock::Instant;
 use crate::jobs::planner::RunEnding;
 
 /// How much longer than the grace period the keeper may take to stop the command.
@@ -112,7 +112,7 @@ impl Supervisor<'_> {
         &self,
         socket: UnixStream,
         token: u64,
-        deadline: Duration,
+        deadline: Instant,
     ) -> io::Result<(Pid, Option<Capture>)> {
         let invocation = self.invocation;
         let mut keeper = Command::new(own_program()?);
@@ -156,13 +156,13 @@ impl Supervisor<'_> {
 
     /// Kills everything that the command has started, and returns when nothing is left. Fails after [`KILL_LIMIT`].
     fn kill_leftovers(&self, keeper: Pid, term: &Term<'_>, report: Option<Report>) -> io::Result<()> {
-        let started_at = now();
+        let started_at = Instant::now();
         while let Some(left) = self.reaper.kill_leftovers(keeper)? {
-            if now() > started_at + KILL_LIMIT {
+            if Instant::now() > started_at + KILL_LIMIT {
                 return Err(io::Error::other(format!("{left} of its processes cannot be ended")));
             }
 
-            if now() > started_at + KEEPER_ALLOWANCE {
+            if Instant::now() > started_at + KEEPER_ALLOWANCE {
                 // The keeper has seen all of this run's processes end, so the rest belongs to another run.
                 if matches!(report, Some(Report::Ended { .. })) {
                     break;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::clock::now;
+use crate::base::clock::Instant;
 use crate::cli::output::report;
 use crate::election::{Elector, Error, Leadership, Operation, Reason, ReleaseGuard};
 
@@ -31,8 +31,8 @@ impl Term<'_> {
     }
 
     /// When [`lease_remaining`](Self::lease_remaining) runs out. The clock is read first, so this is never too late.
-    pub(crate) fn lease_deadline(&self) -> Duration {
-        now() + self.lease_remaining()
+    pub(crate) fn lease_deadline(&self) -> Instant {
+        Instant::now() + self.lease_remaining()
     }
 
     /// Why the term has ended. Call it once.

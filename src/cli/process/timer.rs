@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::time::Duration;
 
 use rustix::event::Timespec;
+
+use crate::base::clock::Instant;
 
 /// Wakes this process at a time of the clock that counts a suspend, also after this process was stopped.
 #[cfg(target_os = "linux")]
@@ -18,9 +19,9 @@ impl Timer {
     }
 
     /// Returns how long `poll` may take besides.
-    pub(crate) fn set(&self, at: Duration) -> io::Result<Option<Timespec>> {
+    pub(crate) fn set(&self, at: Instant) -> io::Result<Option<Timespec>> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
-        let it_value = Timespec::try_from(at).map_err(io::Error::other)?;
+        let it_value = Timespec::try_from(at.since_origin()).map_err(io::Error::other)?;
         let it_interval = Timespec { tv_sec: 0, tv_nsec: 0 };
         timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval, it_value })?;
         Ok(None)
@@ -40,8 +41,8 @@ impl Timer {
         Ok(Self)
     }
 
-    pub(crate) fn set(&self, at: Duration) -> io::Result<Option<Timespec>> {
-        Ok(Some(Timespec::try_from(at.saturating_sub(super::clock::now())).map_err(io::Error::other)?))
+    pub(crate) fn set(&self, at: Instant) -> io::Result<Option<Timespec>> {
+        Ok(Some(Timespec::try_from(at.time_left()).map_err(io::Error::other)?))
     }
 
     pub(crate) fn file(&self) -> Option<BorrowedFd<'_>> {

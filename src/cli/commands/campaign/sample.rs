@@ -1,7 +1,7 @@
 //! Reads again and again whether this instance leads. The printed readings of several candidates show that two never lead at
 //! the same time.
 
-use std::time::{Duration, Instant as Timer, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
@@ -14,11 +14,11 @@ use crate::election::{Elector, Instant};
 pub(crate) fn run(elector: &Elector, period: Duration, quit: &Receiver<()>, lines: &Sender<CampaignLine>) {
     let mut filter = SampleFilter::new(period);
     loop {
-        let next = Timer::now() + period;
+        let next = Instant::now() + period;
         if send(filter.add(read(elector)), lines).is_err() {
             return;
         }
-        match quit.recv_deadline(next) {
+        match quit.recv_timeout(next.time_left()) {
             Err(RecvTimeoutError::Timeout) => {}
             Ok(()) | Err(RecvTimeoutError::Disconnected) => break,
         }

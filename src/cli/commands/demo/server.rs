@@ -6,9 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, thread};
 
+use crate::base::clock::Instant;
 use crate::cli::output::{CliError, io_error};
 
 const START_LIMIT: Duration = Duration::from_secs(20);

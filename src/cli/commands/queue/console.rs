@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
+use crate::base::clock::Instant;
 use crate::cli::output::secrets::redact;
 use crate::cli::output::{CliError, io_error, one_line, print};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
+use crate::base::clock::Instant;
 use crate::cli::args::RunOptions;
 use crate::cli::output::{CliError, report};
-use crate::cli::process::clock::now;
 use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::signals::{CHECK_INTERVAL, Signals};
 use crate::cli::process::supervisor::KEEPER_ALLOWANCE;
@@ -57,9 +57,9 @@ impl<'a> Candidate<'a> {
         &self,
         mut meanwhile: impl FnMut() -> Result<(), EarlyExit>,
     ) -> Result<Term<'_>, EarlyExit> {
-        let (events, since) = (self.elector.events(), now());
+        let (events, since) = (self.elector.events(), Instant::now());
         let limit = self.options.try_for.filter(|_| !self.options.tries_once());
-        let give_up_at = since.saturating_add(limit.unwrap_or(Duration::MAX));
+        let give_up_at = since + limit.unwrap_or(Duration::MAX);
         let (mut explained, mut error) = (None, None);
         let mut is_standby = false;
         loop {
@@ -71,17 +71,19 @@ impl<'a> Candidate<'a> {
                 // The status covers an error from before the subscription began.
                 self.check_attempt(&status, error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it)))?;
                 error = None;
-                if now() >= give_up_at {
+                if Instant::now() >= give_up_at {
                     self.give_up()?;
                 }
             }
-            if now() >= since + QUIET_WAIT
+            if Instant::now() >= since + QUIET_WAIT
                 && let Some(explanation) = self.explain(&status)
                 && explained.as_ref() != Some(&explanation)
             {
                 report(explained.insert(explanation));
             }
-            let pause = give_up_at.checked_sub(now()).map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL));
+            let pause = give_up_at
+                .checked_duration_since(Instant::now())
+                .map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL));
             select! {
                 recv(self.terms) -> term => {
                     let (leadership, work) = term.map_err(|_| crashed())?;

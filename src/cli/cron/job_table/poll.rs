@@ -4,9 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::slot::SlotState;
 use super::{JobTable, PollResult, ROUND};
+use crate::base::clock::Instant;
 use crate::cli::cron::backoff;
 use crate::cli::output::report_repeated;
-use crate::cli::process::clock::now;
 use crate::election::Error;
 use crate::jobs::crontab::CrontabRecord;
 use crate::jobs::crontab::evidence::{Evidence, failing_since};
@@ -45,7 +45,7 @@ impl JobTable<'_> {
             Some(_) => POLL_INTERVAL,
             None => backoff::after_redis_errors(self.failed_polls),
         };
-        self.poll_at = now() + pause;
+        self.poll_at = Instant::now() + pause;
     }
 
     /// Publishes this machine's state, reads the record, and decides whether this machine is a last resort.
@@ -111,7 +111,7 @@ impl JobTable<'_> {
     fn visit_all_soon(&mut self) {
         for slot in self.slots.values_mut() {
             let delay = if slot.leadership.is_some() { Duration::ZERO } else { ROUND };
-            slot.visit_at = slot.visit_at.min(now() + delay);
+            slot.visit_at = slot.visit_at.min(Instant::now() + delay);
         }
     }
 
@@ -120,7 +120,7 @@ impl JobTable<'_> {
         for slot in self.slots.values_mut() {
             if slot.leadership.as_ref().is_some_and(|leadership| !leadership.is_valid()) {
                 slot.leadership = None;
-                slot.visit_at = now();
+                slot.visit_at = Instant::now();
             }
         }
     }
@@ -129,7 +129,10 @@ impl JobTable<'_> {
 impl PollResult {
     fn of(record: &CrontabRecord) -> Self {
         let server_now = record.now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { clock_offset: server_now.as_secs_f64() - now().as_secs_f64(), requested_at: record.requested }
+        Self {
+            clock_offset: server_now.as_secs_f64() - Instant::now().since_origin().as_secs_f64(),
+            requested_at: record.requested,
+        }
     }
 
     fn is_same_as(self, other: Self) -> bool {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
+use crate::base::clock::Instant;
 use crate::cli::cron::crontab::CronJob;
 use crate::cli::cron::job_thread::ThreadChannels;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report_repeated;
 use crate::cli::process::background::Background;
-use crate::cli::process::clock::now;
 use crate::election::Leadership;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::evidence::Evidence;
@@ -29,7 +29,7 @@ pub(super) struct Slot {
     /// This machine's latest term, which may have ended.
     pub(super) leadership: Option<Leadership>,
     /// When the job next needs a visit, if it is idle.
-    pub(super) visit_at: Duration,
+    pub(super) visit_at: Instant,
     /// The value that was last passed to the shards.
     pub(super) is_last_resort: Option<bool>,
     /// A copy of the planner's, which is out of reach while the job has a thread.
@@ -57,7 +57,7 @@ impl Slot {
             listing: Listing::default(),
             is_changed: false,
             leadership: None,
-            visit_at: Duration::ZERO,
+            visit_at: Instant::ORIGIN,
             is_last_resort: None,
             evidence: None,
         }
@@ -68,7 +68,7 @@ impl Slot {
         self.line = Some(Box::new(line));
         self.is_changed = true;
         self.is_last_resort = None;
-        self.visit_at = Duration::ZERO;
+        self.visit_at = Instant::ORIGIN;
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -87,6 +87,6 @@ impl Slot {
     /// Reports that the job's command or thread could not be started, and postpones the next visit.
     pub(super) fn back_off(&mut self, name: &str, error: &str) {
         report_repeated(error, &format!("{name}: {error}"));
-        self.visit_at = now() + FAILED_START_PAUSE;
+        self.visit_at = Instant::now() + FAILED_START_PAUSE;
     }
 }

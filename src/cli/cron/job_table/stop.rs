@@ -7,7 +7,7 @@ use signal_hook::consts::SIGTERM;
 
 use super::JobTable;
 use super::slot::SlotState;
-use crate::cli::process::clock::now;
+use crate::base::clock::Instant;
 use crate::records::crontab::MachineState;
 
 /// For how long a failed record of the stop is retried, and the pause between the attempts.
@@ -44,9 +44,9 @@ impl JobTable<'_> {
     }
 
     /// Leaves each job to another machine as soon as there is one. Until then, only runs that end by `finish_by` start.
-    pub(crate) fn offer_all(&mut self, finish_by: Duration) {
+    pub(crate) fn offer_all(&mut self, finish_by: Instant) {
         self.finish_by = Some(finish_by);
-        self.poll_at = Duration::ZERO;
+        self.poll_at = Instant::ORIGIN;
 
         for (name, slot) in &mut self.slots {
             self.shards.set_last_resort(name, true);
@@ -57,8 +57,8 @@ impl JobTable<'_> {
 
     /// Records that this machine has stopped on purpose. Others that stop with it can make a write fail.
     pub(crate) fn record_stop(&mut self) {
-        let give_up_at = now() + RECORD_LIMIT;
-        while self.catalog_sync.poll(MachineState::Stopping, None).is_err() && now() < give_up_at {
+        let give_up_at = Instant::now() + RECORD_LIMIT;
+        while self.catalog_sync.poll(MachineState::Stopping, None).is_err() && Instant::now() < give_up_at {
             thread::sleep(RECORD_PAUSE);
         }
     }

@@ -7,11 +7,11 @@ use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
 use super::{ScheduledJob, job_change};
+use crate::base::clock::Instant;
 use crate::base::text::rfc3339;
 use crate::cli::cron::backoff::RETRY_PAUSE;
 use crate::cli::output::{CliError, io_error};
 use crate::cli::process::background::Background;
-use crate::cli::process::clock::now;
 use crate::cli::process::executor::{Executor, ended_run};
 use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::term::Term;
@@ -56,7 +56,7 @@ impl ScheduledJob {
         let active = ActiveRun {
             planned,
             record: &record,
-            start: now(),
+            start: Instant::now(),
             background: executor.invocation.background.as_deref(),
         };
 
@@ -184,7 +184,7 @@ impl ScheduledJob {
         executor: &Executor<'_>,
     ) -> Result<ResultWrite, EarlyExit> {
         let outlasts_stop = !executor.invocation.finish.is_zero();
-        let give_up_at = now() + self.ttl;
+        let give_up_at = Instant::now() + self.ttl;
 
         loop {
             let written = self.log.change(token, change);
@@ -192,7 +192,7 @@ impl ScheduledJob {
                 return Ok(ResultWrite::Written);
             }
 
-            if outlasts_stop && now() < give_up_at && !term.lease_remaining().is_zero() {
+            if outlasts_stop && Instant::now() < give_up_at && !term.lease_remaining().is_zero() {
                 // `signals.wait` would return at once after a stop signal or the end of the term.
                 thread::sleep(RETRY_PAUSE);
             } else if term.leadership.is_valid() {

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 
 use super::ScheduledJob;
+use crate::base::clock::Instant;
 use crate::cli::process::background::Background;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::jobs::planner::{DueRun, POLL_INTERVAL, RunEnding, RunResult};
@@ -23,7 +24,7 @@ pub(super) struct ActiveRun<'a> {
     pub(super) planned: Option<DueRun>,
     pub(super) record: &'a RunRecord,
     /// The start in the record, by this machine's clock.
-    pub(super) start: Duration,
+    pub(super) start: Instant,
     pub(super) background: Option<&'a Background>,
 }
 
@@ -31,7 +32,7 @@ impl ActiveRun<'_> {
     /// When the shell succeeded, by the Redis server's clock. `None` unless it has succeeded and left processes behind.
     pub(super) fn succeeded_at(&self) -> Option<SystemTime> {
         let exit = self.background?.exit.get().filter(|exit| exit.status.success())?;
-        Some(self.record.started_at + (exit.at - self.start))
+        Some(self.record.started_at + exit.at.saturating_duration_since(self.start))
     }
 
     /// The job's last success before this run, if this run was recorded as a success while it lasted.

@@ -1,10 +1,11 @@
 //! One task in full, or what is left of it once it has ended.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use askama::Template;
 
 use super::{Frame, PageResult, render, tasks};
+use crate::base::clock::Instant;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::source::{OpenQueue, Source, knows_task};
 use crate::cli::dashboard::text;

@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use crate::cli::process::clock::now;
+use crate::base::clock::Instant;
 
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a line takes besides its text.
@@ -23,7 +23,7 @@ pub(super) struct LineBuffer {
 
 struct Buffered {
     /// Each with the time of its arrival. A line stays until it is written.
-    lines: VecDeque<(Duration, Vec<u8>)>,
+    lines: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
     has_writer: bool,
 }
@@ -51,7 +51,7 @@ impl LineBuffer {
         let has_room = state.bytes < MAX_BYTES;
         if has_room {
             state.bytes += line.capacity() + LINE_OVERHEAD;
-            state.lines.push_back((now(), line));
+            state.lines.push_back((Instant::now(), line));
             self.changed.notify_all();
         }
         has_room
@@ -59,7 +59,7 @@ impl LineBuffer {
 
     /// Waits until the lines so far are written, or the reader is too far behind.
     pub(super) fn flush(&self) {
-        let called_at = now();
+        let called_at = Instant::now();
         drop(self.wait_while(|state| state.lines.front().is_some_and(|(at, _)| *at <= called_at)));
     }
 
@@ -72,7 +72,8 @@ impl LineBuffer {
     fn wait_while(&self, waits: impl Fn(&Buffered) -> bool) -> MutexGuard<'_, Buffered> {
         let mut state = self.lock();
         while waits(&state)
-            && let Some(left) = state.lines.front().and_then(|(at, _)| (*at + MAX_LAG).checked_sub(now()))
+            && let Some(left) =
+                state.lines.front().and_then(|(at, _)| (*at + MAX_LAG).checked_duration_since(Instant::now()))
         {
             state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -108,7 +109,7 @@ mod tests {
         static BUFFER: LineBuffer = LineBuffer::new();
         let (mut reader, writer) = io::pipe().expect("a pipe");
         BUFFER.push(vec![b'x'; 2 << 20]);
-        BUFFER.lock().lines[0].0 = Duration::ZERO;
+        BUFFER.lock().lines[0].0 = Instant::ORIGIN;
         BUFFER.start(writer.as_fd()).expect("it starts");
         assert_eq!(BUFFER.flush_within(Duration::from_millis(1)), 1);
         thread::spawn(move || io::copy(&mut reader, &mut io::sink()));

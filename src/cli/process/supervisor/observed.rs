@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGKILL, SIGTERM};
 
+use crate::base::clock::Instant;
 use crate::cli::output::report_repeated;
 use crate::cli::process::background::ShellExit;
-use crate::cli::process::clock::now;
 use crate::cli::process::invocation::Invocation;
 use crate::cli::process::protocol::{Cause, Message, Report};
 use crate::cli::process::signals::Signals;
@@ -50,7 +50,7 @@ impl Observed {
         match message {
             Message::Exited(status) => {
                 if let Some(background) = &invocation.background {
-                    background.exit.get_or_init(|| ShellExit { status, at: now() });
+                    background.exit.get_or_init(|| ShellExit { status, at: Instant::now() });
                 }
             }
             Message::Leftovers(names) => self.leftovers = Some(names),
@@ -60,7 +60,7 @@ impl Observed {
                 if let Some(background) = &invocation.background
                     && status.code() != Some(CHILD_TERMINATED)
                 {
-                    background.detached_failure.get_or_init(|| ShellExit { status, at: now() });
+                    background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
                 }
             }
             Message::Refused(reason) => {

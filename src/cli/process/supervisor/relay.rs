@@ -9,9 +9,9 @@ use signal_hook::consts::SIGTERM;
 
 use super::observed::Observed;
 use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
+use crate::base::clock::Instant;
 use crate::cli::output::report;
 use crate::cli::process::background::BackgroundLimit;
-use crate::cli::process::clock::now;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
 use crate::cli::process::link::KeeperLink;
 use crate::cli::process::protocol::Order;
@@ -30,15 +30,15 @@ pub(super) struct Relay<'a> {
     keeper: Pid,
     link: &'a KeeperLink,
     /// The lease's deadline, as the keeper knows it.
-    keeper_deadline: Duration,
-    /// When `--timeout` runs out, or `Duration::MAX`.
-    timeout_at: Duration,
-    /// When `--finish` runs out, or `Duration::MAX` before a SIGTERM.
-    finish_by: Duration,
+    keeper_deadline: Instant,
+    /// When `--timeout` runs out, or `Instant::NEVER`.
+    timeout_at: Instant,
+    /// When `--finish` runs out, or `Instant::NEVER` before a SIGTERM.
+    finish_by: Instant,
     /// When to give up on the keeper. Set once the command has been asked to stop.
-    kill_at: Option<Duration>,
+    kill_at: Option<Instant>,
     /// See [`deadline`](Self::deadline).
-    trap_deadline: Option<Duration>,
+    trap_deadline: Option<Instant>,
     observed: Observed,
 }
 
@@ -48,7 +48,7 @@ impl<'a> Relay<'a> {
         term: &'a Term<'a>,
         keeper: Pid,
         link: &'a KeeperLink,
-        keeper_deadline: Duration,
+        keeper_deadline: Instant,
     ) -> Self {
         Self {
             supervisor,
@@ -56,8 +56,8 @@ impl<'a> Relay<'a> {
             keeper,
             link,
             keeper_deadline,
-            timeout_at: now().saturating_add(supervisor.invocation.timeout.unwrap_or(Duration::MAX)),
-            finish_by: Duration::MAX,
+            timeout_at: Instant::now() + supervisor.invocation.timeout.unwrap_or(Duration::MAX),
+            finish_by: Instant::NEVER,
             kill_at: None,
             trap_deadline: None,
             observed: Observed::default(),
@@ -74,7 +74,7 @@ impl<'a> Relay<'a> {
 
         loop {
             self.enforce_background_limit();
-            let pause = self.time_to_lease_check().min(self.next_limit().saturating_sub(now()));
+            let pause = self.time_to_lease_check().min(self.next_limit().time_left());
             select! {
                 recv(messages) -> message => {
                     let Ok(message) = message else { return self.observed };
@@ -101,8 +101,8 @@ impl<'a> Relay<'a> {
             self.enforce_time_limits();
 
             let deadline = self.deadline();
-            let is_lease_gone = now() >= deadline;
-            if is_lease_gone || self.kill_at.is_some_and(|at| now() >= at) {
+            let is_lease_gone = Instant::now() >= deadline;
+            if is_lease_gone || self.kill_at.is_some_and(|at| Instant::now() >= at) {
                 self.observed.is_demoted |= is_lease_gone;
                 // The keeper's report may have arrived meanwhile.
                 for message in messages.try_iter() {
@@ -118,15 +118,15 @@ impl<'a> Relay<'a> {
     ///
     /// If Redis has lost the lease early, a waiting shell still gets a moment for its trap, within the time that the lease was
     /// to last. Otherwise a lock that the trap removes would keep the job from ever running on this machine again.
-    fn deadline(&mut self) -> Duration {
+    fn deadline(&mut self) -> Instant {
         let deadline = self.term.lease_deadline();
-        if now() < deadline || !self.has_waiting_shell() {
+        if Instant::now() < deadline || !self.has_waiting_shell() {
             return deadline;
         }
 
         *self.trap_deadline.get_or_insert_with(|| {
             self.link.send(Order::Stop);
-            self.keeper_deadline.min(now() + SHORTEST_TRAP_TIME)
+            self.keeper_deadline.min(Instant::now() + SHORTEST_TRAP_TIME)
         })
     }
 
@@ -140,7 +140,7 @@ impl<'a> Relay<'a> {
     /// The pause before the next check of the lease: a small part of its remaining time, so that the keeper hears of a
     /// renewal in time. Once the term has ended, no event announces a lost lease, so the checks are more frequent.
     fn time_to_lease_check(&self) -> Duration {
-        let left = self.keeper_deadline.saturating_sub(now());
+        let left = self.keeper_deadline.time_left();
         let pause = if self.observed.is_demoted {
             Duration::ZERO
         } else if self.term.leadership.is_valid() {
@@ -153,7 +153,7 @@ impl<'a> Relay<'a> {
     }
 
     /// When the next of the run's time limits needs a check.
-    fn next_limit(&self) -> Duration {
+    fn next_limit(&self) -> Instant {
         if let Some(kill_at) = self.kill_at {
             return kill_at;
         }
@@ -161,7 +161,7 @@ impl<'a> Relay<'a> {
         let next = self.timeout_at.min(self.finish_by);
         match self.background_limit() {
             // A reload or a requested run can move that limit, so it is read again regularly.
-            Some(limit) => next.min(limit.stop_at).min(now() + CHECK_INTERVAL),
+            Some(limit) => next.min(limit.stop_at).min(Instant::now() + CHECK_INTERVAL),
             None => next,
         }
     }
@@ -190,7 +190,7 @@ impl<'a> Relay<'a> {
     fn let_finish(&mut self) {
         let invocation = self.supervisor.invocation;
         // A run that began while this machine was stopping gets only the rest of `--finish`.
-        let left = invocation.finish_by.map_or(invocation.finish, |end| end.saturating_sub(now()));
+        let left = invocation.finish_by.map_or(invocation.finish, |end| end.time_left());
         let whole_millis = Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000);
         report(&format!(
             "{}letting the run finish for up to {}; another signal stops it",
@@ -198,7 +198,7 @@ impl<'a> Relay<'a> {
             format_duration(whole_millis)
         ));
 
-        self.finish_by = now().saturating_add(left);
+        self.finish_by = Instant::now() + left;
         self.observed.is_finishing = true;
     }
 
@@ -219,7 +219,7 @@ impl<'a> Relay<'a> {
 
     /// Stops the command once `--timeout` or `--finish` has run out.
     fn enforce_time_limits(&mut self) {
-        if self.kill_at.is_some() || now() < self.timeout_at.min(self.finish_by) {
+        if self.kill_at.is_some() || Instant::now() < self.timeout_at.min(self.finish_by) {
             return;
         }
 
@@ -238,11 +238,11 @@ impl<'a> Relay<'a> {
     fn enforce_background_limit(&mut self) {
         if self.kill_at.is_none()
             && let Some(limit) = self.background_limit()
-            && now() >= limit.stop_at
+            && Instant::now() >= limit.stop_at
         {
             self.link.send(Order::Stop);
             let shortest = if self.has_waiting_shell() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
-            self.kill_at = Some(now() + limit.grace.max(shortest));
+            self.kill_at = Some(Instant::now() + limit.grace.max(shortest));
         }
     }
 
@@ -256,11 +256,11 @@ impl<'a> Relay<'a> {
     /// Sends the keeper an order to stop. Only the first one starts the grace period.
     fn stop(&mut self, order: Order) {
         self.link.send(order);
-        self.kill_at.get_or_insert(now() + self.supervisor.invocation.grace + KEEPER_ALLOWANCE);
+        self.kill_at.get_or_insert(Instant::now() + self.supervisor.invocation.grace + KEEPER_ALLOWANCE);
     }
 
     /// Sends the keeper the lease's deadline, if a renewal has moved it.
-    fn relay_renewal(&mut self, deadline: Duration) {
+    fn relay_renewal(&mut self, deadline: Instant) {
         if deadline <= self.keeper_deadline + DEADLINE_NOISE {
             return;
         }

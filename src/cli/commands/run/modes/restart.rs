@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use crate::base::clock::Instant;
 use crate::cli::args::RunOptions;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
-use crate::cli::process::clock::now;
 use crate::cli::process::executor::Executor;
 use crate::cli::process::exit::EarlyExit;
 use crate::jobs::planner::RunEnding;
@@ -26,9 +26,9 @@ pub(crate) fn run(
     loop {
         let term = candidate.next_term(|| Ok(()))?;
         while term.leadership.is_valid() {
-            let started = now();
+            let started = Instant::now();
             let ending = executor.run_unscheduled(&term)?;
-            failed_starts.record(ending, now() - started);
+            failed_starts.record(ending, started.elapsed());
             if let RunEnding::Stopped(_) = ending {
                 return Ok(ending);
             }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::base::clock::Instant;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::cron::scheduled_job::ScheduledJob;
-use crate::cli::process::clock::now;
 use crate::cli::process::executor::Executor;
 use crate::cli::process::exit::EarlyExit;
 use crate::cli::process::term::Term;
@@ -46,16 +46,18 @@ fn stand_by<'a>(
     executor: &Executor<'_>,
     job: &mut ScheduledJob,
 ) -> Result<Term<'a>, EarlyExit> {
-    let mut observe_at = Duration::ZERO;
+    let mut observe_at = Instant::ORIGIN;
     candidate.next_term(|| {
-        if now() < observe_at {
+        if Instant::now() < observe_at {
             return Ok(());
         }
 
         // A stop signal abandons the call, so that works on a copy.
         let mut copy = job.clone();
         let own_id = candidate.elector().id().to_owned();
-        (observe_at, *job) = executor.signals.interruptible(move || (copy.observe(&own_id) + now(), copy))?;
+        let pause;
+        (pause, *job) = executor.signals.interruptible(move || (copy.observe(&own_id), copy))?;
+        observe_at = Instant::now() + pause;
         Ok(())
     })
 }
