@@ -4,6 +4,8 @@ use std::borrow::{Borrow, Cow};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
+use super::time::between;
+
 /// With thousands separators.
 pub(crate) fn number(value: impl Display) -> String {
     let mut text = value.to_string();
@@ -32,7 +34,7 @@ pub(crate) fn duration(duration: impl Borrow<Duration>) -> String {
 
 /// The time between two moments. Zero if they are in the wrong order.
 pub(crate) fn span(from: SystemTime, to: SystemTime) -> String {
-    duration(to.duration_since(from).unwrap_or_default())
+    duration(between(from, to))
 }
 
 /// `3m 5s ago` or `in 2h 0m`.

@@ -4,7 +4,6 @@
 //! plans for all of them in the [job_table]. A job gets a [thread](job_thread) only while a command of its own runs, and
 //! that thread holds the job's lease until the result is recorded.
 
-mod backoff;
 mod catalog_sync;
 mod check;
 mod crontab;

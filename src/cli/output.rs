@@ -18,10 +18,11 @@ use env_logger::fmt::{Formatter, Target};
 use log::{Level, Record};
 
 use self::secrets::{is_secret, redact};
-use self::time::{TimeOfDay, unix_us};
+use self::time::TimeOfDay;
 use crate::base::clock::Instant;
-use crate::base::log::WarningLimit;
+use crate::base::log::{WarningLimit, escape_controls};
 use crate::base::panics::locked;
+use crate::base::time::unix_us;
 use crate::election::{Error, ErrorKind};
 
 /// How the lines are written.
@@ -86,7 +87,12 @@ pub(crate) fn start_log(level: &str) {
     let format = |out: &mut Formatter, record: &Record<'_>| {
         let time = TimeOfDay(unix_us(SystemTime::now()));
         let level = if record.level() == Level::Warn { "warning" } else { record.level().as_str() };
-        writeln!(out, "{time} {:<9} {}", level.to_lowercase(), one_line(&redact(record.args().to_string())))
+        writeln!(
+            out,
+            "{time} {:<9} {}",
+            level.to_lowercase(),
+            escape_controls(&redact(record.args().to_string()))
+        )
     };
     // env_logger prints a filter that it cannot parse.
     let filters = env::var("RUST_LOG").ok().filter(|filters| !is_secret(filters)).unwrap_or_default();
@@ -154,7 +160,7 @@ pub(crate) fn flush_messages() {
 /// Prints a message on standard error.
 pub(crate) fn report(message: &str) {
     StandardError::send(
-        format!("taskrunner: {}\n", one_line(&redact(message.to_owned()))).into_bytes(),
+        format!("taskrunner: {}\n", escape_controls(&redact(message.to_owned()))).into_bytes(),
         None,
     );
 }
@@ -176,18 +182,4 @@ pub(crate) fn exit_with(message: &str, status: u8) -> ExitCode {
     report(message);
     flush_messages();
     ExitCode::from(status)
-}
-
-/// Escapes control characters. Messages and ids come from the server: they must stay in one line, and must not control the
-/// reader's terminal.
-pub(crate) fn one_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() {
-            line.extend(character.escape_default());
-        } else {
-            line.push(character);
-        }
-    }
-    line
 }

@@ -8,7 +8,6 @@
 //! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
 //! no renewal, because a lease always outlasts its term by that much.
 
-mod backoff;
 mod callback_rules;
 mod callbacks;
 mod calls;
@@ -22,6 +21,7 @@ mod inbox;
 mod late_callbacks;
 mod leader_work;
 mod listener;
+mod reconnects;
 mod reports;
 mod running_call;
 mod send_queue;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use self::ledger::{LastSuccess, Ledger, Next};
 use self::period::Period;
 use super::run_log::RunLog;
+use crate::base::backoff::Backoff;
 use crate::base::causes::with_causes;
 use crate::base::clock::Instant;
 use crate::base::log;
@@ -203,7 +204,7 @@ fn record_success(run: &RunRecord, ledger: &Ledger<'_>, leadership: &Leadership)
 
 /// Reports each failure of the call. Fails only when the term has ended.
 fn retry_during_term<T>(leadership: &Leadership, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
     loop {
         leadership.check()?;
         match call() {
@@ -213,7 +214,6 @@ fn retry_during_term<T>(leadership: &Leadership, call: impl Fn() -> Result<T, Er
                 leadership.report(error);
             }
         }
-        leadership.sleep(pause)?;
-        pause = LONGEST_PAUSE.min(2 * pause);
+        leadership.sleep(backoff.next())?;
     }
 }

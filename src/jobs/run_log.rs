@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
+use crate::base::outage::OutageGate;
 use crate::base::panics::locked;
 use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
@@ -28,10 +30,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_DETAIL: usize = 200;
 /// After this many calls in a row without an answer, the jobs of a crontab share their attempts.
 const OUTAGE_FAILURES: u32 = 3;
-/// A server usually restarts within this time, so the pause between those attempts is short at first.
-const SHORT_OUTAGE: Duration = Duration::from_secs(5);
-const SHORT_OUTAGE_PAUSE: Duration = Duration::from_millis(50);
-const LONG_OUTAGE_PAUSE: Duration = Duration::from_millis(500);
+/// The pause between those attempts.
+const OUTAGE_BACKOFF: Backoff =
+    Backoff::quick_then_slow(Duration::from_millis(50), Duration::from_millis(500));
 
 /// Records the runs of a job, for [`group_status`](crate::election::group_status), [`history`](crate::election::history) and the command
 /// line.
@@ -81,40 +82,7 @@ pub(crate) struct EndedRun<'a> {
 pub(super) struct SharedSession {
     session: Box<dyn RecordSession>,
     timed_out_at: Option<Instant>,
-    outage: Option<UnansweredCalls>,
-}
-
-/// The calls in a row that the server has not answered.
-struct UnansweredCalls {
-    began_at: Instant,
-    failures: u32,
-    last_error: CallError,
-    retry_at: Instant,
-}
-
-impl SharedSession {
-    /// The last error, while it is too early to try again.
-    fn recent_outage(&self) -> Option<CallError> {
-        let outage = self.outage.as_ref()?;
-        let is_paused = outage.failures >= OUTAGE_FAILURES && Instant::now() < outage.retry_at;
-        is_paused.then(|| outage.last_error.clone().with_outcome(Outcome::NotSent))
-    }
-
-    /// A refusal is an answer, and may concern only one job.
-    fn track_outage(&mut self, error: Option<&CallError>) {
-        let before = self.outage.take();
-        let Some(error) = error.filter(|error| error.outcome() != Outcome::Refused) else { return };
-
-        let now = Instant::now();
-        let (began_at, failures) = before.map_or((now, 0), |outage| (outage.began_at, outage.failures));
-        let pause = if now < began_at + SHORT_OUTAGE { SHORT_OUTAGE_PAUSE } else { LONG_OUTAGE_PAUSE };
-        self.outage = Some(UnansweredCalls {
-            began_at,
-            failures: failures.saturating_add(1),
-            last_error: error.clone(),
-            retry_at: now + pause,
-        });
-    }
+    outage: OutageGate<CallError>,
 }
 
 impl RunLog {
@@ -128,7 +96,7 @@ impl RunLog {
         let session = Arc::new(Mutex::new(SharedSession {
             session: open_records(store).map_err(Error::session)?,
             timed_out_at: None,
-            outage: None,
+            outage: OutageGate::new(OUTAGE_BACKOFF, OUTAGE_FAILURES),
         }));
         Ok(Self { session, group: Group::new(group)? })
     }
@@ -328,10 +296,8 @@ impl RunLog {
         if shared.timed_out_at.is_some_and(|at| at > asked_at) {
             return Err(CallError::not_sent("the server has not answered the call before this one"));
         }
-        if self.group.is_shard()
-            && let Some(error) = shared.recent_outage()
-        {
-            return Err(error);
+        if self.group.is_shard() {
+            shared.outage.permit_attempt(Instant::now())?;
         }
         // An error that takes this long is a timeout.
         let slow_from = Instant::now() + RETRY_LIMIT;
@@ -339,7 +305,13 @@ impl RunLog {
         if result.is_err() && Instant::now() >= slow_from {
             shared.timed_out_at = Some(Instant::now());
         }
-        shared.track_outage(result.as_ref().err());
+        match &result {
+            Err(error) if error.outcome() != Outcome::Refused => {
+                shared.outage.failed(error.clone().with_outcome(Outcome::NotSent), Instant::now());
+            }
+            // A refusal is an answer, and may concern only one job.
+            _ => shared.outage.reset(),
+        }
         result
     }
 }

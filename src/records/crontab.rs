@@ -3,7 +3,11 @@
 // Without `cli`, entries are only parsed, and some of their fields are unused.
 #![cfg_attr(not(feature = "cli"), allow(unreachable_pub, dead_code))]
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
+
+use crate::base::time::from_unix_ms;
+#[cfg(feature = "cli")]
+use crate::base::time::unix_ms;
 
 #[cfg(feature = "cli")]
 use super::value::Encode;
@@ -176,7 +180,7 @@ impl Encode for MachineFailure {
 
 impl Parse for CatalogEntry {
     fn parse(text: &str) -> Option<Self> {
-        let time = |word: &str| UNIX_EPOCH.checked_add(Duration::from_millis(word.parse().ok()?));
+        let time = |word: &str| from_unix_ms(word.parse().ok()?);
         let columns = Vec::from_iter(text.split(' '));
         let (&[name, job, command, timing, since, removed], rest) = columns.split_first_chunk()?;
         let is_missing = rest.first() == Some(&"missing");
@@ -188,8 +192,7 @@ impl Parse for CatalogEntry {
 #[cfg(feature = "cli")]
 impl Encode for CatalogEntry {
     fn encode(&self) -> String {
-        let millis = |time: SystemTime| Some(time.duration_since(UNIX_EPOCH).ok()?.as_millis().to_string());
-        let [since, removed] = [self.since, self.removed_at].map(|time| time.and_then(millis).encode());
+        let [since, removed] = [self.since, self.removed_at].map(|time| time.map(unix_ms).encode());
         let Listed { name, command, timing } = &self.line;
         let missing = if self.is_missing { " missing" } else { "" };
         format!("{name} {} {command} {timing} {since} {removed}{missing}", self.job)
@@ -198,6 +201,8 @@ impl Encode for CatalogEntry {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
 
     #[test]

@@ -10,6 +10,7 @@ use super::store::RawRecord;
 use super::streak::FailedTerms;
 use super::value::Field;
 use crate::base::metrics::MetricsText;
+use crate::base::time::{since_epoch, unix_us};
 use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::KEPT;
 use crate::election::{GroupKind, Inspection, Leader};
@@ -80,7 +81,7 @@ impl GroupStatus {
 
     /// The same without the standbys, which a job of a crontab does not record.
     pub(crate) fn job_metrics(&self) -> String {
-        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let seconds = |time: SystemTime| since_epoch(time).as_secs_f64();
         let mut text = MetricsText::new(self.label());
         let (help, success) =
             ("When the last successful run on any instance ended, or 0.", self.last_success);
@@ -203,8 +204,7 @@ impl RawRecord {
     }
 
     pub(crate) fn now(&self) -> SystemTime {
-        let local = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_micros()).ok();
-        UNIX_EPOCH + Duration::from_micros(self.time.or_else(local).unwrap_or(0))
+        UNIX_EPOCH + Duration::from_micros(self.time.unwrap_or_else(|| unix_us(SystemTime::now())))
     }
 
     /// The token of the term that holds the lease.

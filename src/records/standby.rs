@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::store::RawRecord;
 use crate::base::metrics::{MetricsText, escaped};
+use crate::base::time::unix_ms;
 use crate::election::model::name_in;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
 
@@ -64,8 +65,7 @@ impl Standby {
 
 /// The live standbys in a record, sorted by id.
 pub(super) fn live_standbys(record: &RawRecord, now: SystemTime) -> Vec<Standby> {
-    let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let now_ms = u64::try_from(now_ms).unwrap_or(u64::MAX);
+    let now_ms = unix_ms(now);
     let entries = slot_fields().filter_map(|[entry, rank]| {
         let entry = StandbyEntry::parse_live(record.fields.get(&entry)?, now_ms)?;
         Some((entry.rank(record.fields.get(&rank).map(String::as_str)), entry))

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use super::store::RawRecord;
+use crate::base::time::{from_unix_us, unix_us};
 use crate::election::parse_token;
 
 /// A field's name, and the type of its value.
@@ -79,13 +80,13 @@ impl Encode for String {
 
 impl Parse for SystemTime {
     fn parse(text: &str) -> Option<Self> {
-        UNIX_EPOCH.checked_add(Duration::from_micros(text.parse().ok()?))
+        from_unix_us(text.parse().ok()?)
     }
 }
 
 impl Encode for SystemTime {
     fn encode(&self) -> String {
-        self.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros().to_string()
+        unix_us(*self).to_string()
     }
 }
 

@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use crate::base::clock::Instant;
+use crate::base::time::millis;
 
 /// The longest single poll: some systems refuse more than `i32::MAX` milliseconds. It is repeated.
 const LONGEST_POLL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -84,7 +85,7 @@ impl Deadline {
     /// How much time the step had, for messages: whole milliseconds.
     pub(super) fn allowed(&self) -> Duration {
         let allowed = self.at().saturating_duration_since(self.step_began);
-        Duration::from_millis(u64::try_from(allowed.as_millis()).unwrap_or(u64::MAX).max(1))
+        Duration::from_millis(millis(allowed).max(1))
     }
 
     /// Waits until something can be read from the descriptor, or it is closed.

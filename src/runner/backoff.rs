@@ -2,36 +2,14 @@
 
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The pauses between failed calls of the server.
+pub(crate) const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), LONGEST_PAUSE);
 /// How often the leader looks for failed tasks that are due, if nobody notifies it.
 pub(crate) const LOOK_FOR_RETRIES_EVERY: Duration = Duration::from_secs(5);
-
-/// The pauses between failed attempts, each twice as long as the one before.
-#[derive(Debug)]
-pub(crate) struct Backoff(Duration);
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self(FIRST_PAUSE)
-    }
-}
-
-impl Backoff {
-    /// Begins with the first pause again, after a success.
-    pub(crate) fn reset(&mut self) {
-        self.0 = FIRST_PAUSE;
-    }
-
-    /// How long to pause now.
-    pub(crate) fn next(&mut self) -> Duration {
-        let pause = self.0;
-        self.0 = (pause * 2).min(LONGEST_PAUSE);
-        pause
-    }
-}
 
 /// When a periodic chore runs next. Each chore has a timer of its own, so that one that fails delays no other.
 #[derive(Debug)]
@@ -47,7 +25,7 @@ pub(crate) struct ChoreTimer {
 impl ChoreTimer {
     /// The chore runs at `first` for the first time.
     pub(crate) fn starting_at(first: Instant) -> Self {
-        Self { next: first, not_before: first, backoff: Backoff::default(), longest_pause: Duration::MAX }
+        Self { next: first, not_before: first, backoff: BACKOFF, longest_pause: Duration::MAX }
     }
 
     /// Limits the pause after a failure.

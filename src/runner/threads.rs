@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
@@ -12,6 +12,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 use super::error::Error;
 use crate::base::clock::Instant;
 use crate::base::panics::locked;
+use crate::base::thread::JoinableThread;
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.
@@ -97,16 +98,9 @@ pub(crate) struct Threads {
 
 #[derive(Debug, Default)]
 struct ThreadsState {
-    threads: Vec<RunningThread>,
+    threads: Vec<JoinableThread>,
     /// No more threads are spawned.
     is_closed: bool,
-}
-
-#[derive(Debug)]
-struct RunningThread {
-    handle: JoinHandle<()>,
-    /// Disconnects when the thread's body has returned.
-    ended: Receiver<()>,
 }
 
 impl Default for Threads {
@@ -123,16 +117,14 @@ impl Threads {
         if state.is_closed {
             return Err(Error::stopped());
         }
-        let (id, (end, ended)) = (self.id, bounded(0));
-        let body = move || {
-            let _end = end;
+        let id = self.id;
+        let spawned = JoinableThread::spawn(name, move || {
             GROUP.set(Some(id));
             body();
-        };
-        let spawned = thread::Builder::new().name(name.to_owned()).spawn(body);
-        let handle = spawned.map_err(|error| Error::system(&format!("the thread {name}"), error))?;
-        state.threads.retain(|thread| !thread.handle.is_finished());
-        state.threads.push(RunningThread { handle, ended });
+        });
+        let thread = spawned.map_err(|error| Error::system(&format!("the thread {name}"), error))?;
+        state.threads.retain(|thread| !thread.has_ended());
+        state.threads.push(thread);
         Ok(())
     }
 
@@ -150,14 +142,12 @@ impl Threads {
             // Taken out, so that the wait holds no lock.
             std::mem::take(&mut state.threads)
         };
-        let current = thread::current().id();
         let (mut left, mut running) = (Vec::new(), 0);
         for thread in threads {
-            if thread.handle.thread().id() == current {
+            if thread.is_current() {
                 left.push(thread);
-            } else if grace.wait_for(&thread.ended) {
-                // Its body has returned. A panic was reported when it happened.
-                thread.handle.join().ok();
+            } else if grace.wait_for(&thread) {
+                thread.join();
             } else {
                 left.push(thread);
                 running += 1;
@@ -194,16 +184,16 @@ impl GracePeriod {
         self.shortened.0.try_send(()).ok();
     }
 
-    /// Waits until a channel disconnects on which nothing is ever sent. Returns whether it has.
-    fn wait_for(&self, ended: &Receiver<()>) -> bool {
+    /// Waits until the thread has ended. Returns whether it has.
+    fn wait_for(&self, thread: &JoinableThread) -> bool {
         loop {
             let end = *locked(&self.end);
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return ended.try_recv().is_err_and(|error| error.is_disconnected());
+                return thread.has_ended();
             }
             select! {
-                recv(ended) -> _ => return true,
+                recv(thread.ended()) -> _ => return true,
                 recv(self.shortened.1) -> _ => {}
                 default(left.min(LONGEST_WAIT)) => {}
             }

@@ -12,8 +12,8 @@ use proptest::sample::select;
 
 use super::Args;
 use super::errors::message;
+use crate::base::log::escape_controls;
 use crate::cases::cases;
-use crate::cli::output::one_line;
 
 /// A part of every password here, which is part of nothing else.
 const SECRET: &str = "Zq9Xw";
@@ -129,7 +129,7 @@ proptest! {
             let Err(error) = Args::try_parse_from(&line) else { continue };
             // What is shown of it: one line, or the help.
             let is_error = error.use_stderr();
-            let shown = if is_error { one_line(&message(error, &line)) } else { error.to_string() };
+            let shown = if is_error { escape_controls(&message(error, &line)) } else { error.to_string() };
             prop_assert!(!shown.contains(SECRET), "{}", shown);
             prop_assert!(!is_error || !shown.contains('\n'), "{}", shown);
         }

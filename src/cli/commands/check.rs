@@ -1,9 +1,10 @@
 //! `taskrunner check`: what endangers a group's lease on its server.
 
+use crate::base::log::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::ReportOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line, print};
+use crate::cli::output::{CliError, Format, print};
 use crate::election::Finding;
 
 /// The exit status if there is a problem.
@@ -41,5 +42,5 @@ fn text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<String> {
         lines.push("also looked at".to_owned());
     }
     lines.extend(others.iter().map(|finding| format!("  {:<11}  {}", finding.subject, finding.text)));
-    lines.iter().map(|line| one_line(line)).collect()
+    lines.iter().map(|line| escape_controls(line)).collect()
 }

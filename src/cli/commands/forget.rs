@@ -1,7 +1,8 @@
 //! `taskrunner forget`.
 
+use crate::base::log::escape_controls;
 use crate::cli::args::GroupOptions;
-use crate::cli::output::{CliError, one_line, print, usage};
+use crate::cli::output::{CliError, print, usage};
 use crate::runner::Monitor;
 
 pub(crate) fn run(target: &GroupOptions) -> Result<(), CliError> {
@@ -10,7 +11,7 @@ pub(crate) fn run(target: &GroupOptions) -> Result<(), CliError> {
         return Err(usage("the group's name is empty"));
     }
     let found = Monitor::new(target.store()?).forget(group);
-    let found = found.map_err(|error| CliError::Runtime(one_line(&error.to_string())))?;
+    let found = found.map_err(|error| CliError::Runtime(escape_controls(&error.to_string())))?;
     if found.is_empty() {
         return Err(CliError::Runtime(format!("there is no group {group:?}; taskrunner groups lists them")));
     }

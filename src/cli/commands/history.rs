@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
+use crate::base::log::escape_controls;
 use crate::base::text::{instance_name, span};
+use crate::base::time::unix_us;
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line, print_all, report};
+use crate::cli::output::{CliError, Format, print_all, report};
 use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 enum HistoryEntry {
@@ -36,7 +37,7 @@ pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
                     String::new(),
                     format!("Output of the run that started at {}:", timestamp(run.started_at)),
                 ]);
-                lines.extend(run.plain_output().lines().map(|line| format!("  {}", one_line(line))));
+                lines.extend(run.plain_output().lines().map(|line| format!("  {}", escape_controls(line))));
             }
             lines
         }

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use super::shards::is_covered;
 use crate::base::clock::Instant;
+use crate::base::log::escape_controls;
 use crate::base::text::{counted, span};
+use crate::base::time::unix_us;
 use crate::cli::args::ProblemsOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line, print_all, report};
+use crate::cli::output::{CliError, Format, print_all, report};
 use crate::election::{Error, RunOutcome};
 use crate::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity, Snapshot};
 
@@ -141,7 +142,7 @@ pub(crate) fn text(problems: &[Problem], now: SystemTime) -> Vec<String> {
             Some(format!("  -> {advice}")),
             command.as_ref().map(|command| format!("     {command}")),
         ];
-        Vec::from_iter(lines.iter().flatten().map(|line| one_line(line)))
+        Vec::from_iter(lines.iter().flatten().map(|line| escape_controls(line)))
     };
     Vec::from_iter(problems.iter().map(paragraph)).join(&String::new())
 }

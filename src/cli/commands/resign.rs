@@ -4,9 +4,10 @@ use std::thread;
 use std::time::Duration;
 
 use crate::base::clock::Instant;
+use crate::base::log::escape_controls;
 use crate::base::text::span;
 use crate::cli::args::ResignOptions;
-use crate::cli::output::{CliError, one_line, print, usage};
+use crate::cli::output::{CliError, print, usage};
 use crate::election::{
     Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, resign, resign_to,
 };
@@ -19,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let (group, store) = (options.target.group.as_str(), options.target.store()?);
-    let say = |text: &str| print(one_line(text));
+    let say = |text: &str| print(escape_controls(text));
     let mut successor = None;
     if let Some(name) = &options.to {
         let status = group_status(&store, group)?;

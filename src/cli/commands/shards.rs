@@ -2,10 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::status::whole_ms;
+use crate::base::log::escape_controls;
+use crate::base::time::millis;
 use crate::cli::args::ShardsOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line, print};
+use crate::cli::output::{CliError, Format, print};
 use crate::election::{ShardsInspection, inspect_shards};
 
 /// The exit status of `--check`.
@@ -40,7 +41,7 @@ fn as_json(group: &str, found: &ShardsInspection) -> String {
             "holder": leader.map(|it| &it.id),
             "token": leader.and_then(|it| it.token),
             "metadata": leader.and_then(|it| it.metadata.as_ref()),
-            "remaining_ms": shard.remaining.map(whole_ms),
+            "remaining_ms": shard.remaining.map(millis),
         })
     });
     JsonObject::new("group", group)
@@ -68,7 +69,7 @@ fn as_text(group: &str, found: &ShardsInspection) -> Vec<String> {
             shard.name.clone(),
             leader.map_or(nobody, |it| &it.id).to_owned(),
             leader.and_then(|it| it.token).map_or_else(|| "-".to_owned(), |token| token.to_string()),
-            shard.remaining.map_or_else(|| "-".to_owned(), |left| format!("{} ms", whole_ms(left))),
+            shard.remaining.map_or_else(|| "-".to_owned(), |left| format!("{} ms", millis(left))),
         ]
     });
     let members = table(["INSTANCE", "STATE", "HELD", "KNOWN"], members);
@@ -76,7 +77,7 @@ fn as_text(group: &str, found: &ShardsInspection) -> Vec<String> {
 }
 
 fn table(header: [&str; 4], rows: impl Iterator<Item = [String; 4]>) -> Vec<String> {
-    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows = rows.map(|row| row.map(|cell| escape_controls(&cell)));
     let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
     let [first, second, third] =
         [0, 1, 2].map(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));

@@ -1,13 +1,15 @@
 //! `taskrunner status`: a group's leader, standbys and last run.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
+use crate::base::log::escape_controls;
 use crate::base::text::{instance_name, span};
+use crate::base::time::millis;
 use crate::cli::args::StatusOptions;
 use crate::cli::output::group_status::{
     NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
 };
-use crate::cli::output::{CliError, Format, one_line, print_all, report};
+use crate::cli::output::{CliError, Format, print_all, report};
 use crate::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
 
 const CHECK_FAILED: u8 = 3;
@@ -64,7 +66,7 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> Result<bool, C
 fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     let GroupStatus { lease, now, .. } = status;
     let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
-    let remaining_ms = lease.remaining.map(whole_ms);
+    let remaining_ms = lease.remaining.map(millis);
     let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
     match &lease.leader {
         None => {
@@ -111,7 +113,7 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     } else if !status.exists {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
-    fields.into_iter().map(|(name, value)| one_line(&format!("{name:<9}  {value}"))).collect()
+    fields.into_iter().map(|(name, value)| escape_controls(&format!("{name:<9}  {value}"))).collect()
 }
 
 fn standby_text(standby: &Standby, now: SystemTime) -> String {
@@ -120,9 +122,4 @@ fn standby_text(standby: &Standby, now: SystemTime) -> String {
         if standby.priority == 0 { String::new() } else { format!("priority {}, ", standby.priority) };
     let failed = if standby.has_failed { "failed recently, " } else { "" };
     format!("{} ({priority}{failed}seen {} ago){metadata}", standby.id, span(standby.last_seen, now))
-}
-
-/// Rounds down, so that no lease is shown longer than it is.
-pub(crate) fn whole_ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

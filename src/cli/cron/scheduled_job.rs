@@ -9,7 +9,7 @@ mod watch;
 
 use std::time::Duration;
 
-use super::backoff;
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
 use crate::cli::output::{report, report_repeated};
 use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
@@ -17,6 +17,9 @@ use crate::jobs::planner::{
     Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Run, StoredJob, Work, Write,
 };
 use crate::jobs::run_log::JobChange;
+
+/// The pause after each of the first failed Redis calls in a row.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(crate) struct ScheduledJob {
@@ -195,7 +198,7 @@ impl ScheduledJob {
     }
 
     fn retry_pause(&self) -> Duration {
-        backoff::after_redis_errors(self.failed_calls.map_or(0, |failed| failed.count))
+        pause_after_redis_errors(self.failed_calls.map_or(0, |failed| failed.count))
     }
 
     fn say(&self, message: &str) {
@@ -213,4 +216,9 @@ impl ScheduledJob {
 fn job_change(change: &Change) -> JobChange<'_> {
     let skipped = change.skipped.as_ref().map(|(first, detail)| (*first, detail.as_str()));
     JobChange { skipped, last_due: change.last_due, next_due: change.next_due, ..JobChange::default() }
+}
+
+/// The pause after this many failed Redis calls in a row. A long outage is polled as often as a healthy server.
+pub(super) fn pause_after_redis_errors(failures: u32) -> Duration {
+    Backoff::quick_then_slow(RETRY_PAUSE, POLL_INTERVAL).nth(failures.saturating_sub(1))
 }

@@ -13,7 +13,7 @@ use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
 use crate::base::text::instance_name;
-use crate::cli::output::time::unix_us;
+use crate::base::time::unix_us;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {

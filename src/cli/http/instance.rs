@@ -7,9 +7,8 @@ use std::sync::Arc;
 use super::job_metrics::JobMetrics;
 use super::message::{Request, Response};
 use super::server::{HttpServer, Reply};
-use crate::cli::commands::status::whole_ms;
+use crate::base::time::{millis, unix_us};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, io_error, log_targets};
 use crate::election::{Elector, Error, Role, RunLog, Shards};
 
@@ -138,7 +137,7 @@ fn elector_state(elector: &Elector) -> String {
         .field("leader", leader.as_ref().map(|leader| leader.id.as_str()))
         .field("leader_name", leader.as_ref().and_then(|leader| leader.name()))
         .field("token", leader.as_ref().and_then(|leader| leader.token))
-        .field("leads_for_ms", status.token.map(|_| whole_ms(status.remaining)))
+        .field("leads_for_ms", status.token.map(|_| millis(status.remaining)))
         .field("failing_since_us", status.failing_since.map(|since| unix_us(since.to_system_time())))
         .field("error", error)
         .end()

@@ -1,6 +1,6 @@
 //! Parses requests and encodes responses. No I/O.
 
-use crate::cli::output::one_line;
+use crate::base::log::escape_controls;
 use crate::cli::output::secrets::redact;
 
 /// The limit for the request line with all headers, and separately for the body.
@@ -97,7 +97,7 @@ impl Response {
 
     /// One line of plain text.
     pub(crate) fn text(status: &'static str, body: impl AsRef<str>) -> Self {
-        Self::new(status, "text/plain", one_line(body.as_ref()) + "\n")
+        Self::new(status, "text/plain", escape_controls(body.as_ref()) + "\n")
     }
 
     pub(crate) fn metrics(body: String) -> Self {
@@ -109,7 +109,7 @@ impl Response {
     }
 
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Self {
-        self.headers.push((name, one_line(value)));
+        self.headers.push((name, escape_controls(value)));
         self
     }
 

@@ -3,9 +3,10 @@
 use std::time::SystemTime;
 
 use super::json::JsonObject;
-use super::one_line;
-use super::time::{UtcTime, unix_us};
+use super::time::UtcTime;
+use crate::base::log::escape_controls;
 use crate::base::text::span;
+use crate::base::time::unix_us;
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
@@ -100,7 +101,7 @@ pub(crate) fn table<const N: usize>(
 ) -> Vec<String> {
     /// A longer cell shifts only its own row.
     const WIDEST: usize = 60;
-    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows = rows.map(|row| row.map(|cell| escape_controls(&cell)));
     let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
     let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter().map(|row| row[column].chars().count().min(WIDEST)).max().unwrap_or(0)

@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use serde_json::Value;
 
-use super::one_line;
+use crate::base::log::escape_controls;
 
 pub(crate) const MASK: &str = "***";
 
@@ -39,7 +39,7 @@ pub(crate) fn hide(value: &str) {
     let unquoted = |quoted: String| quoted[1..quoted.len() - 1].to_owned();
     let mut hidden = HIDDEN.write().unwrap_or_else(PoisonError::into_inner);
     let shell_quoted = value.replace('\'', r"'\''");
-    for spelling in [shell_quoted, unquoted(format!("{value:?}")), one_line(value), value.to_owned()] {
+    for spelling in [shell_quoted, unquoted(format!("{value:?}")), escape_controls(value), value.to_owned()] {
         // A message is escaped once more when it becomes a JSON field.
         hidden.extend([unquoted(Value::from(spelling.as_str()).to_string()), spelling]);
     }

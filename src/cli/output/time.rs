@@ -1,13 +1,7 @@
 //! Times as the command line prints them.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Unix microseconds; zero before 1970.
-pub(crate) fn unix_us(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Shows Unix microseconds as UTC in RFC 3339.
 pub(crate) struct UtcTime(pub(crate) u64);

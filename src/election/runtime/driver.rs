@@ -98,7 +98,7 @@ impl Driver {
             Loop::new(messages, io, listener, calls).run();
             drop(reports_open);
         })?;
-        Ok((Self { inbox, ended: thread.ended() }, vec![thread, io_thread, listener_thread]))
+        Ok((Self { inbox, ended: thread.joinable.ended().clone() }, vec![thread, io_thread, listener_thread]))
     }
 
     /// Whether the driver has handled all earlier messages within the limit.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
-use super::backoff::Backoff;
+use super::reconnects::Reconnects;
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::base::clock::Instant;
 use crate::base::log;
@@ -141,7 +141,7 @@ struct ListenerLoop {
 impl ListenerLoop {
     fn run(mut self) {
         let Ok(Change::Listen(group, retry_after)) = self.changes.recv() else { return };
-        let mut backoff = Backoff::at_start(Instant::now());
+        let mut reconnects = Reconnects::at_start(Instant::now());
         let mut listening_since = None;
         loop {
             // In this order: a change that comes after the look into the channel ends the wait.
@@ -159,14 +159,14 @@ impl ListenerLoop {
                     log::debug!("release notifications: {error}");
                     let now = Instant::now();
                     if listening_since.take().is_some_and(|since| now >= since + LASTING_CONNECTION) {
-                        backoff = Backoff::after_loss(now);
+                        reconnects = Reconnects::after_loss(now);
                     }
                     let pause = match error.class() {
                         ErrorClass::Permanent => retry_after,
                         _ if self.is_urgent.load(Ordering::Relaxed) => {
-                            Backoff::shortest_pause(rand::random())
+                            Reconnects::shortest_pause(rand::random())
                         }
-                        _ => backoff.pause(now, rand::random()),
+                        _ => reconnects.pause(now, rand::random()),
                     };
                     if !(self.report)(Err(error)) || !self.pause(pause) {
                         return;

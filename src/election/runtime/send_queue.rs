@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::backoff::Backoff;
 use super::commands::ElectionId;
+use super::reconnects::Reconnects;
 use crate::base::clock::Instant;
 use crate::election::model::{Action, Error, Inspection, LeaseOperation};
 use crate::election::rules::machine::Moment;
@@ -49,7 +49,7 @@ pub(super) struct SendQueue {
 /// Each batch may then open a connection. An election backs off by itself, but a thousand shards together would still
 /// connect without a break. So batches pause, too.
 struct Outage {
-    backoff: Backoff,
+    reconnects: Reconnects,
     failed_at: Instant,
     pause: Duration,
 }
@@ -116,10 +116,14 @@ impl SendQueue {
     pub(super) fn batch_failed(&mut self, now: Moment) {
         self.outage = Some(match &self.outage {
             // One broken connection is no reason to wait.
-            None => Outage { backoff: Backoff::after_loss(now.at), failed_at: now.at, pause: Duration::ZERO },
+            None => Outage {
+                reconnects: Reconnects::after_loss(now.at),
+                failed_at: now.at,
+                pause: Duration::ZERO,
+            },
             Some(outage) => {
-                let pause = outage.backoff.pause(now.at, now.dice);
-                Outage { backoff: outage.backoff, failed_at: now.at, pause }
+                let pause = outage.reconnects.pause(now.at, now.dice);
+                Outage { reconnects: outage.reconnects, failed_at: now.at, pause }
             }
         });
     }

@@ -58,7 +58,7 @@ impl Stopper {
         body: impl FnOnce() + Send + 'static,
     ) -> Result<Receiver<()>, Error> {
         let thread = Thread::spawn(self.runtime.owner, role, name, body)?;
-        let ended = thread.ended();
+        let ended = thread.joinable.ended().clone();
         locked(&self.threads).push(thread);
         Ok(ended)
     }
@@ -116,7 +116,12 @@ impl Stopper {
         };
         // No lock is held while waiting, so that simultaneous calls all return in time.
         let ended = |role| {
-            Vec::from_iter(locked(&self.threads).iter().filter(|it| it.role == role).map(Thread::ended))
+            Vec::from_iter(
+                locked(&self.threads)
+                    .iter()
+                    .filter(|it| it.role == role)
+                    .map(|thread| thread.joinable.ended().clone()),
+            )
         };
         ended(ThreadRole::Engine).into_iter().for_each(|ended| wait("the election", ended, until + SLACK));
         let lookups_until = until.min(Instant::now() + runtime.timing.call_limit);
@@ -135,7 +140,9 @@ impl Stopper {
             threads.ended().into_iter().for_each(|ended| wait("the leader work", ended, until));
             threads.join_ended();
         }
-        locked(&self.threads).extract_if(.., |thread| thread.has_ended()).for_each(Thread::join);
+        locked(&self.threads)
+            .extract_if(.., |thread| thread.joinable.has_ended())
+            .for_each(|thread| thread.joinable.join());
         let lookups = self.lookups.iter().map(|lookups| lookups.wait(lookups_until)).sum();
         running.extend(vec!["the look-up of a name"; lookups]);
         running

@@ -1,14 +1,11 @@
-//! The threads of an elector. A thread can find out which elector it belongs to, and others can wait for its end with a
-//! time limit.
+//! The threads of an elector. A thread can find out which elector it belongs to, and what it does for it.
 
 use std::cell::Cell;
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
-
-use crossbeam_channel::{Receiver, bounded};
 
 use crate::base::deferred::defer_on_this_thread;
+use crate::base::thread::JoinableThread;
 use crate::election::model::Error;
 
 thread_local! {
@@ -76,42 +73,19 @@ impl ElectorId {
 #[derive(Debug)]
 pub(crate) struct Thread {
     pub(crate) role: ThreadRole,
-    handle: JoinHandle<()>,
-    /// Disconnects when the thread's body has ended.
-    ended: Receiver<()>,
+    pub(crate) joinable: JoinableThread,
 }
 
 impl Thread {
-    /// Spawns a thread. Linux shows 15 bytes of its name.
     pub(crate) fn spawn(
         owner: ElectorId,
         role: ThreadRole,
         name: &str,
         body: impl FnOnce() + Send + 'static,
     ) -> Result<Self, Error> {
-        let (end, ended) = bounded(0);
-        let spawned = thread::Builder::new().name(name.into()).spawn(move || {
-            let _end = end;
-            owner.run_as(role, body);
-        });
-        let handle = spawned.map_err(|error| Error::thread_refused(name, error))?;
-        Ok(Self { role, handle, ended })
-    }
-
-    /// A channel that disconnects when the thread's body has ended. [`join`](Self::join) takes no time after that.
-    pub(crate) fn ended(&self) -> Receiver<()> {
-        self.ended.clone()
-    }
-
-    /// Waits for the thread to end.
-    pub(crate) fn join(self) {
-        // A thread that panics reports that itself, by what it drops.
-        self.handle.join().ok();
-    }
-
-    /// Whether the thread's body has ended, so that [`join`](Self::join) takes no time.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ended.try_recv().is_err_and(|error| error.is_disconnected())
+        let spawned = JoinableThread::spawn(name, move || owner.run_as(role, body));
+        let joinable = spawned.map_err(|error| Error::thread_refused(name, error))?;
+        Ok(Self { role, joinable })
     }
 }
 
@@ -119,7 +93,6 @@ impl Thread {
 mod tests {
 
     use super::*;
-    use crate::server::wait::CAP;
 
     #[test]
     fn a_thread_knows_its_owner_and_its_place_and_forgets_them_also_by_a_panic() {
@@ -134,23 +107,5 @@ mod tests {
         std::panic::catch_unwind(|| one.run_as(ThreadRole::Engine, || panic!("as planned")))
             .expect_err("panics");
         assert_eq!(one.role_of_caller(), None);
-    }
-
-    #[test]
-    fn the_end_of_a_thread_shows_also_if_it_panics() {
-        for panics in [false, true] {
-            let (go, gone) = bounded::<()>(0);
-            let body = move || {
-                gone.recv().expect_err("nothing is sent");
-                assert!(!panics, "as planned");
-            };
-            let thread =
-                Thread::spawn(ElectorId::new(), ThreadRole::Callback, "tr-test", body).expect("a thread");
-            assert!(!thread.has_ended());
-            drop(go);
-            assert!(thread.ended().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
-            assert!(thread.has_ended());
-            thread.join();
-        }
     }
 }

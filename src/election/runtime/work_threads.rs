@@ -35,11 +35,12 @@ impl WorkThreads {
 
     /// For each thread, a channel that disconnects when it has ended.
     pub(super) fn ended(&self) -> Vec<Receiver<()>> {
-        locked(&self.threads).iter().map(Thread::ended).collect()
+        locked(&self.threads).iter().map(|thread| thread.joinable.ended().clone()).collect()
     }
 
     pub(super) fn join_ended(&self) {
-        let ended = Vec::from_iter(locked(&self.threads).extract_if(.., |thread| thread.has_ended()));
-        ended.into_iter().for_each(Thread::join);
+        let ended =
+            Vec::from_iter(locked(&self.threads).extract_if(.., |thread| thread.joinable.has_ended()));
+        ended.into_iter().for_each(|thread| thread.joinable.join());
     }
 }

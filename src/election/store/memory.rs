@@ -8,7 +8,7 @@ mod terms;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
@@ -16,6 +16,7 @@ use super::strict::StrictState;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::base::clock::Instant;
 use crate::base::panics::locked;
+use crate::base::time::since_epoch;
 use crate::election::model::{
     Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
 };
@@ -232,7 +233,7 @@ impl MemoryState {
 
     fn execute(&mut self, operation: &LeaseOperation) -> Result<ScriptReply, CallError> {
         let now = self.now();
-        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time = since_epoch(SystemTime::now());
         let time_us = u64::try_from(time.as_micros()).unwrap_or(LONGEST_TOKEN);
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();

@@ -31,6 +31,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::base::clock::Instant;
+use crate::base::time::millis;
 use crate::election::model::{Action, Answer, DataSetId, Group, LeaseOperation, ScriptReply, Strictness};
 use crate::redis::{CallError, ErrorClass, Outcome};
 
@@ -61,7 +62,7 @@ impl ReplicaWait {
             let needs_quorum = matches!(operation.action, Action::Acquire { .. } | Action::Renew { .. });
             let replicas = operation.strict.filter(|_| needs_quorum)?.quorum();
             let part = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
-            let millis = u64::try_from(part.as_millis()).unwrap_or(u64::MAX).max(1);
+            let millis = millis(part).max(1);
             Some(Self { replicas, limit: Duration::from_millis(millis) }).filter(|_| replicas > 0)
         });
         waits.reduce(|one, two| Self {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::base::time::unix_ms;
 use crate::election::Error;
 use crate::schedule::interval::schedule_text;
 
@@ -31,7 +32,7 @@ impl Period {
 
     /// When the period that contains this time began.
     pub(super) fn start_of(self, time: SystemTime) -> SystemTime {
-        let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let millis = unix_ms(time);
         UNIX_EPOCH + Duration::from_millis(millis - millis % self.millis)
     }
 

@@ -1,8 +1,9 @@
 //! Records in the embedded store.
 
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
+use crate::base::time::unix_us;
 use crate::election::Group;
 use crate::election::store::{MemoryState, MemoryStore};
 use crate::records::fields::{HOLDER, REVISION, TOKEN};
@@ -87,6 +88,6 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
         fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
-    let time = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).ok();
+    let time = Some(unix_us(SystemTime::now()));
     RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

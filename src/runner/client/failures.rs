@@ -65,10 +65,7 @@ impl Client {
 
     /// Like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a
     /// requeue would skip as superseded.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`stats`](Self::stats).
+    #[cfg(feature = "cli")]
     pub(crate) fn preview_requeue(
         &self,
         filter: &DeadLetterFilter,

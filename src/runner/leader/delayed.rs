@@ -11,8 +11,9 @@ use super::closures::CHECK_EVERY;
 use super::planner::{Planner, Router};
 use super::term::{Chores, LeaderTerm};
 use super::upcoming::UpcomingTasks;
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{
@@ -62,13 +63,19 @@ pub(super) struct DelayedScheduler {
 }
 
 /// A kind of entries that the server may refuse to move while it moves all others.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct RefusedKind {
     /// When to try again, if the server refused them.
     retry_at: Option<Instant>,
     backoff: Backoff,
     /// The rest of this pass skips them.
     is_skipped: bool,
+}
+
+impl Default for RefusedKind {
+    fn default() -> Self {
+        Self { retry_at: None, backoff: BACKOFF, is_skipped: false }
+    }
 }
 
 impl RefusedKind {

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::term::LeaderTerm;
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
 use crate::base::log;
 use crate::base::time::millis;
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::StoredSchedule;
 use crate::runner::store::{BoundedConnection, ChoreError, ScheduleRun, ScheduleStep};
@@ -202,7 +203,7 @@ impl PeriodicScheduler {
             let was_missed = due.first().is_some_and(|due| *due <= missed_until);
             let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;
             let step = ScheduleStep { due, done_until, waits_for_lock };
-            let fresh = CatchUp { missed_until, backoff: Backoff::default() };
+            let fresh = CatchUp { missed_until, backoff: BACKOFF };
             match term.fenced.run_schedule(connection, schedule, &mut task, step)? {
                 ScheduleRun::Changed => return Ok(Some(now)),
                 ScheduleRun::Locked if waits_for_lock => {

@@ -1,8 +1,8 @@
 //! The times in a task's id and in a delayed task's score.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use crate::base::time::from_unix_ms;
+use crate::base::time::{from_unix_ms, from_unix_us};
 
 /// When the task with this id was dispatched. `None` for a task that was delayed, whose id is a UUID.
 pub(crate) fn dispatched_at(id: &str) -> Option<SystemTime> {
@@ -14,11 +14,13 @@ pub(crate) fn dispatched_at(id: &str) -> Option<SystemTime> {
 pub(crate) fn due_time(score: f64) -> Option<SystemTime> {
     let since = Duration::try_from_secs_f64(score.max(0.0)).ok()?;
     // Rounded to microseconds, which is as exact as a score is.
-    UNIX_EPOCH.checked_add(Duration::from_micros(u64::try_from((since.as_nanos() + 500) / 1000).ok()?))
+    from_unix_us(u64::try_from((since.as_nanos() + 500) / 1000).ok()?)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::UNIX_EPOCH;
+
     use super::*;
 
     #[test]

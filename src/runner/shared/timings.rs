@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use crate::base::time::micros;
 use crate::runner::error::Error;
 use crate::runner::store::{BoundedConnection, QueueStore, ReportedTimes};
 
@@ -18,7 +19,7 @@ pub(crate) struct RunTimes {
 
 impl RunTimes {
     pub(crate) fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let micros = micros(took);
         self.micros.fetch_add(micros, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
     }

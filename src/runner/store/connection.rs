@@ -1,6 +1,5 @@
 //! One thread's way to the server. Every call has a timeout, and only the store can send commands.
 
-mod outage;
 pub(super) mod pool;
 
 use std::borrow::Borrow;

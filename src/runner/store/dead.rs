@@ -95,6 +95,7 @@ impl QueueStore {
     }
 
     /// Counts the dead letters that a requeue would run by their tasks, and those that it would skip as superseded.
+    #[cfg(feature = "cli")]
     pub(crate) fn preview_requeue(
         &self,
         connection: &mut BoundedConnection,

@@ -8,7 +8,7 @@ use super::queue::QueueStore;
 use crate::base::clock::Instant;
 use crate::base::log;
 use crate::redis::{CallError, PubSubEvent, Subscription};
-use crate::runner::backoff::{Backoff, LONGEST_PAUSE};
+use crate::runner::backoff::{BACKOFF, LONGEST_PAUSE};
 use crate::runner::error::Error;
 use crate::runner::threads::StopSignal;
 
@@ -126,7 +126,7 @@ impl Subscriber {
         interval: Duration,
         mut handle: impl FnMut(Notification) -> bool,
     ) {
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         let mut subscribed_at = None;
         while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
             let (mut pause, event) = (Duration::ZERO, self.subscription.next(&self.channels, &deadline));

@@ -2,9 +2,11 @@
 
 use std::time::SystemTime;
 
+use crate::base::log::escape_controls;
+use crate::base::time::unix_us;
+use crate::cli::output::Format;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::{TimeOfDay, unix_us};
-use crate::cli::output::{Format, one_line};
+use crate::cli::output::time::TimeOfDay;
 use crate::election::{ErrorKind, Event, Reason};
 
 /// A line of `campaign`. All times are Unix microseconds.
@@ -109,7 +111,7 @@ impl CampaignLine {
             LineContent::Error { operation, kind, message } => object("error")
                 .field("operation", *operation)
                 .field("kind", *kind)
-                .field("message", one_line(message)),
+                .field("message", escape_controls(message)),
             LineContent::Missed { count } => object("missed").field("count", *count),
             LineContent::Stopped => object("stopped"),
             LineContent::Sample { token, done_us, prev_us } => object("sample")
@@ -145,7 +147,7 @@ impl CampaignLine {
             }
         };
         let line = format!("{} {name:<9} {details}", TimeOfDay(self.at_us));
-        one_line(line.trim_end())
+        escape_controls(line.trim_end())
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::console::Console;
 use super::target::{Target, write_error};
+use crate::base::log::escape_controls;
 use crate::cli::args::queue::CancelOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::Cancellation;
 
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
@@ -33,7 +34,7 @@ pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliE
         };
         console.advance(done);
         console.print([match options.target.format {
-            Format::Text => one_line(&format!("{id}  {text}")),
+            Format::Text => escape_controls(&format!("{id}  {text}")),
             Format::Json => {
                 JsonObject::new("id", id.as_str()).field("outcome", outcome).field("queue", queue).end()
             }

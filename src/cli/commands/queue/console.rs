@@ -8,8 +8,9 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use crate::base::clock::Instant;
+use crate::base::log::escape_controls;
 use crate::cli::output::secrets::redact;
-use crate::cli::output::{CliError, io_error, one_line, print};
+use crate::cli::output::{CliError, io_error, print};
 
 /// How often progress is redrawn on a terminal.
 const REDRAW_EVERY: Duration = Duration::from_millis(500);
@@ -62,13 +63,13 @@ impl Console {
     pub(super) fn note(&self, message: &str) {
         let mut progress = self.progress();
         progress.erase();
-        write_stderr(&format!("taskrunner: {}\n", one_line(&redact(message.to_owned()))));
+        write_stderr(&format!("taskrunner: {}\n", escape_controls(&redact(message.to_owned()))));
     }
 
     /// Ends the progress display, and reads the user's answer to a question.
     pub(super) fn ask(&self, question: &str) -> Result<String, CliError> {
         std::mem::take(&mut *self.progress()).erase();
-        write_stderr(&one_line(&redact(question.to_owned())));
+        write_stderr(&escape_controls(&redact(question.to_owned())));
         let answer = io::stdin().lines().next().transpose();
         answer.map(Option::unwrap_or_default).map_err(|error| io_error("cannot read standard input", &error))
     }
@@ -88,7 +89,7 @@ impl Console {
     pub(super) fn with_payload(&self, columns: &str, payload: &str) -> String {
         /// This much is shown even if the line then wraps.
         const SHORTEST: usize = 16;
-        let (columns, payload) = (one_line(columns), one_line(payload));
+        let (columns, payload) = (escape_controls(columns), escape_controls(payload));
         match self.width.map(|width| width.saturating_sub(columns.chars().count()).max(SHORTEST)) {
             Some(room) if payload.chars().nth(room).is_some() => {
                 format!("{columns}{payload:.*}...", room - 3)

@@ -7,10 +7,11 @@ use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::{UNREADABLE, or_empty_notice};
 use super::{dead_letter, legacy};
+use crate::base::log::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::queue::{DeadChangeOptions, DeadListOptions};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::DeadLetterFilter;
 
 const WHY_SKIPPED: &str = "because a newer task with the same coalescing key has succeeded";
@@ -103,7 +104,7 @@ fn dry_run(
         console.print([object.field("queue", target.queue()).end()])?;
     } else {
         let rows = tasks.iter().map(|(task, count)| {
-            one_line(&format!("{count:>9}  {}", if task.is_empty() { UNREADABLE } else { task }))
+            escape_controls(&format!("{count:>9}  {}", if task.is_empty() { UNREADABLE } else { task }))
         });
         console.print(iter::once(format!("would {action} {}", counted(count, "dead letter"))).chain(rows))?;
         if superseded > 0 {

@@ -2,8 +2,9 @@
 
 use super::console::Console;
 use super::text::{UNREADABLE, short, without_task};
+use crate::base::log::escape_controls;
+use crate::cli::output::Format;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{Format, one_line};
 use crate::runner::DeadLetter;
 
 pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &Console) -> Vec<String> {
@@ -24,6 +25,6 @@ pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &
     let error = without_task(error.as_deref().unwrap_or("no error was recorded"), task.as_deref());
     vec![
         console.with_payload(&columns, payload.as_deref().or(message.as_deref()).unwrap_or_default()),
-        one_line(&format!("    queue {queue:?}{task_id}: {error}")),
+        escape_controls(&format!("    queue {queue:?}{task_id}: {error}")),
     ]
 }

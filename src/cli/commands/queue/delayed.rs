@@ -3,9 +3,9 @@
 use super::console::Console;
 use super::target::{Target, read_error};
 use super::text::{or_empty_notice, time_text};
+use crate::base::time::unix_us;
 use crate::cli::args::queue::ListOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
 use crate::cli::output::{CliError, Format};
 use crate::runner::DelayedTaskInfo;
 

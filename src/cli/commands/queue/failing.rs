@@ -5,11 +5,12 @@ use std::time::SystemTime;
 use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, or_empty_notice, short, without_task};
+use crate::base::log::escape_controls;
 use crate::base::text::counted;
+use crate::base::time::unix_us;
 use crate::cli::args::queue::{ListOptions, RetryOptions};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::FailingTask;
 
 pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
@@ -79,6 +80,6 @@ fn text(failing: &FailingTask, queue: &str, console: &Console) -> [String; 2] {
     let columns = format!("{id:<15}  {due:>6}  {} ", task.as_deref().unwrap_or(UNREADABLE));
     [
         console.with_payload(&columns, payload.as_deref().unwrap_or(NO_PAYLOAD)),
-        one_line(&format!("    queue {queue:?}: {}", without_task(error, task.as_deref()))),
+        escape_controls(&format!("    queue {queue:?}: {}", without_task(error, task.as_deref()))),
     ]
 }

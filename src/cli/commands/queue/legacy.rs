@@ -8,9 +8,10 @@ use super::console::Console;
 use super::dead_letter;
 use super::target::{Target, builder, read_error, write_error};
 use super::text::or_empty_notice;
+use crate::base::log::escape_controls;
 use crate::cli::args::queue::{ListOptions, MigrateOptions};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line, usage};
+use crate::cli::output::{CliError, Format, usage};
 use crate::runner::{Client, DeadLetterFilter, Error, LegacyQueue, Queue};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.
@@ -70,7 +71,7 @@ pub(super) fn notice(left: &LegacyLookup) -> Vec<String> {
         Ok(Some(left)) => left.to_string(),
         Err(error) => error.to_string(),
     };
-    format!("\n{}", one_line(&text).replacen("; ", ";\n", 1)).lines().map(str::to_owned).collect()
+    format!("\n{}", escape_controls(&text).replacen("; ", ";\n", 1)).lines().map(str::to_owned).collect()
 }
 
 pub(super) fn json(left: &LegacyLookup) -> Value {

@@ -1,6 +1,6 @@
 //! Rate and concurrency limits, as the `queue` commands print them.
 
-use crate::cli::commands::status::whole_ms;
+use crate::base::time::millis;
 use crate::cli::output::json::JsonObject;
 use crate::runner::{LimitInfo, TaskInfo};
 
@@ -8,10 +8,10 @@ pub(super) fn json(limit: &LimitInfo) -> JsonObject {
     JsonObject::new("task", &limit.task)
         .field("kind", limit.kind())
         .field("count", limit.count)
-        .field("period_ms", limit.period.map(whole_ms))
+        .field("period_ms", limit.period.map(millis))
         .field("burst", limit.burst)
-        .field("debounce_ms", limit.debounce.map(|(quiet, _)| whole_ms(quiet)))
-        .field("debounce_max_ms", limit.debounce.map(|(_, at_most)| whole_ms(at_most)))
+        .field("debounce_ms", limit.debounce.map(|(quiet, _)| millis(quiet)))
+        .field("debounce_max_ms", limit.debounce.map(|(_, at_most)| millis(at_most)))
         .field("limited", limit.limited)
         .field("admitted", limit.admitted)
 }

@@ -9,8 +9,9 @@ use super::console::Console;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, short, without_task};
 use super::{limits, show};
+use crate::base::log::escape_controls;
 use crate::cli::args::queue::TaskListOptions;
-use crate::cli::output::{CliError, Format, one_line, usage};
+use crate::cli::output::{CliError, Format, usage};
 use crate::cli::search::SearchText;
 use crate::runner::{Inspector, TaskInfo, TaskQuery, TaskState};
 
@@ -162,9 +163,11 @@ fn text(tasks: &[TaskInfo], has_header: bool, widths: &mut [usize; 4], console: 
     for (info @ TaskInfo { task, payload, error, .. }, row) in tasks.iter().zip(&rows) {
         let columns = format!("{}{} ", align(row), task.as_deref().unwrap_or(UNREADABLE));
         lines.push(console.with_payload(&columns, payload.as_deref().unwrap_or(NO_PAYLOAD)));
-        lines.extend(limits::reason(info).map(|reason| one_line(&format!("    limit: {reason}"))));
+        lines.extend(limits::reason(info).map(|reason| escape_controls(&format!("    limit: {reason}"))));
         lines.extend(
-            error.iter().map(|error| one_line(&format!("    {}", without_task(error, task.as_deref())))),
+            error
+                .iter()
+                .map(|error| escape_controls(&format!("    {}", without_task(error, task.as_deref())))),
         );
     }
     lines

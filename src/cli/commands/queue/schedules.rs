@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime};
 use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::short;
+use crate::base::log::escape_controls;
+use crate::base::time::unix_us;
 use crate::cli::args::queue::{ScheduleAction, ScheduleOptions};
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::{Client, Error, ScheduleInfo};
 
 pub(super) fn run(options: &ScheduleOptions, console: &Console) -> Result<(), CliError> {
@@ -47,7 +48,7 @@ fn change(client: &Client, format: Format, action: ScheduleAction, name: &str) -
     let done = if paused { client.pause_schedule(name) } else { client.resume_schedule(name) };
     done?;
     Ok(match is_text {
-        true => one_line(&format!("{name} {}", if paused { "is paused" } else { "is resumed" })),
+        true => escape_controls(&format!("{name} {}", if paused { "is paused" } else { "is resumed" })),
         false => JsonObject::new("name", name).field("paused", paused).field("queue", queue).end(),
     })
 }
@@ -73,7 +74,7 @@ fn text(schedules: &[ScheduleInfo], now: SystemTime) -> Vec<String> {
     let width =
         schedules.iter().map(|schedule| schedule.name.chars().count()).max().unwrap_or(0).clamp(8, 28);
     let line = |name: &str, next: &str, last: &str, timing: &str| {
-        one_line(&format!("{name:<width$}  {next:<8}  {last:<8}  {timing}"))
+        escape_controls(&format!("{name:<width$}  {next:<8}  {last:<8}  {timing}"))
     };
     let mut is_late = false;
     let mut lines = vec![line("SCHEDULE", "NEXT", "LAST", "WHEN")];

@@ -7,12 +7,13 @@ use super::limits;
 use super::target::{Target, read_error};
 use super::text::UNREADABLE;
 use super::workflow::{self, Rows};
+use crate::base::log::escape_controls;
 use crate::base::text::span;
+use crate::base::time::unix_us;
 use crate::cli::args::queue::ShowOptions;
 use crate::cli::output::group_status::timestamp;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::{Completion, Error, FinishedTask, TaskInfo, TaskState};
 
 pub(super) fn run(options: &ShowOptions, console: &Console) -> Result<(), CliError> {
@@ -161,5 +162,7 @@ fn rows(task: &TaskInfo) -> Rows {
 }
 
 fn text(rows: Rows) -> Vec<String> {
-    rows.into_iter().filter_map(|(name, value)| Some(one_line(&format!("{name:<11}  {}", value?)))).collect()
+    rows.into_iter()
+        .filter_map(|(name, value)| Some(escape_controls(&format!("{name:<11}  {}", value?))))
+        .collect()
 }

@@ -7,12 +7,12 @@ use super::summary::Summary;
 use super::target::{Target, read_error};
 use super::text::time_text;
 use super::{legacy, limits};
+use crate::base::log::escape_controls;
 use crate::base::text::counted;
+use crate::base::time::{micros, millis, unix_us};
 use crate::cli::args::queue::{QueueOptions, StatsOptions};
-use crate::cli::commands::status::whole_ms;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::unix_us;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::Stats;
 
 pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {
@@ -58,7 +58,7 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("limited", found.limited)
         .field("outbox", found.outbox)
         .field("limits", Vec::from_iter(found.limits.iter().map(limits::json)))
-        .field("oldest_ms", found.oldest.map(whole_ms))
+        .field("oldest_ms", found.oldest.map(millis))
         .field("delayed", found.delayed)
         .field("next_due_us", found.next_due.map(unix_us))
         .field("dead", found.dead_letters)
@@ -66,8 +66,8 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("workers", found.workers)
         .field("leader", leader)
         .field("token", token)
-        .field("average_us", u64::try_from(found.average.as_micros()).unwrap_or(u64::MAX))
-        .field("predicted_wait_ms", whole_ms(found.predicted_wait))
+        .field("average_us", micros(found.average))
+        .field("predicted_wait_ms", millis(found.predicted_wait))
         .field("timings", BTreeMap::from_iter(timings))
 }
 
@@ -81,7 +81,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
     let wait = match (found.is_paused, found.queue_workers) {
         (true, _) => "unbounded (paused)".to_owned(),
         (_, 0) => "unbounded (no workers)".to_owned(),
-        _ => format!("{} ms", whole_ms(found.predicted_wait)),
+        _ => format!("{} ms", millis(found.predicted_wait)),
     };
     let (group, dead) = match found.has_group {
         true => (group.clone(), found.dead_letters.to_string()),
@@ -100,7 +100,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
         ("length", format!("{}{}", if found.length_is_estimate { "about " } else { "" }, found.length)),
         ("pending", found.pending.to_string()),
         ("failing", found.failing.to_string()),
-        ("oldest", found.oldest.map_or_else(|| "none".to_owned(), |age| format!("{} ms ago", whole_ms(age)))),
+        ("oldest", found.oldest.map_or_else(|| "none".to_owned(), |age| format!("{} ms ago", millis(age)))),
         ("delayed", found.delayed.to_string()),
         ("next due", time_text(found.next_due, found.delayed > 0)),
         ("dead", dead),
@@ -117,7 +117,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
     fields.extend((found.outbox > 0).then(|| ("outbox", found.outbox.to_string())));
     fields.extend(timings);
     fields.extend(found.limits.iter().map(|limit| ("limit", limits::text(limit))));
-    fields.into_iter().map(|(name, value)| one_line(&format!("{name:<14}  {value}"))).collect()
+    fields.into_iter().map(|(name, value)| escape_controls(&format!("{name:<14}  {value}"))).collect()
 }
 
 fn stream(options: &QueueOptions) -> String {

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use super::console::Console;
 use super::target::Target;
 use super::text::short;
+use crate::base::time::millis;
 use crate::cli::commands::problems;
-use crate::cli::commands::status::whole_ms;
 use crate::cli::output::group_status::table;
 use crate::cli::output::json::JsonObject;
 use crate::runner::{Error, Problem, ProblemKind, QueueSnapshot, Severity, Stats};
@@ -84,9 +84,9 @@ impl QueueSummary {
             .field("outbox", stats.outbox)
             .field("dead", stats.dead_letters)
             .field("workers", stats.queue_workers)
-            .field("longest_wait_ms", stats.longest_wait.map(whole_ms))
-            .field("longest_limited_wait_ms", longest_limited_wait.map(whole_ms))
-            .field("predicted_wait_ms", stats.is_served().then(|| whole_ms(stats.predicted_wait)))
+            .field("longest_wait_ms", stats.longest_wait.map(millis))
+            .field("longest_limited_wait_ms", longest_limited_wait.map(millis))
+            .field("predicted_wait_ms", stats.is_served().then(|| millis(stats.predicted_wait)))
     }
 
     fn cells(&self) -> [String; 10] {

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use crate::base::log::escape_controls;
+use crate::base::time::unix_us;
 use crate::cli::args::queue::ListOptions;
-use crate::cli::output::time::{UtcTime, unix_us};
-use crate::cli::output::{Format, one_line};
+use crate::cli::output::Format;
+use crate::cli::output::time::UtcTime;
 
 /// Stands in for the name of a task whose message is invalid.
 pub(super) const UNREADABLE: &str = "(unreadable)";
@@ -29,7 +31,7 @@ pub(super) fn or_empty_notice(
     notice: impl FnOnce() -> String,
 ) -> Vec<String> {
     if lines.is_empty() && list.target.format == Format::Text && list.limit > 0 {
-        return vec![one_line(&notice())];
+        return vec![escape_controls(&notice())];
     }
     lines
 }

@@ -6,10 +6,11 @@ use super::console::Console;
 use super::show;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE};
+use crate::base::log::escape_controls;
 use crate::base::text::{counted, span};
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, one_line};
+use crate::cli::output::{CliError, Format};
 use crate::runner::InstanceInfo;
 
 pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {
@@ -47,9 +48,9 @@ fn text(instance: &InstanceInfo, console: &Console) -> Vec<String> {
     let InstanceInfo { id, host, queues, running, .. } = instance;
     let role = if instance.is_leader { "leader" } else { "follower" };
     let mut lines = vec![
-        one_line(&format!("{host} ({role}, {})", counted(instance.workers, "worker"))),
-        one_line(&format!("  id       {id}")),
-        one_line(&format!("  queues   {}", queues.join(", "))),
+        escape_controls(&format!("{host} ({role}, {})", counted(instance.workers, "worker"))),
+        escape_controls(&format!("  id       {id}")),
+        escape_controls(&format!("  queues   {}", queues.join(", "))),
         format!("  running  {} (including any prefetched)", counted(running.len(), "task")),
     ];
     lines.extend(running.iter().map(|task| {

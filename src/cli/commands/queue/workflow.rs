@@ -1,7 +1,7 @@
 //! How `queue show` prints batches, results and progress.
 
+use crate::base::log::escape_controls;
 use crate::cli::output::json::JsonObject;
-use crate::cli::output::one_line;
 use crate::runner::{BatchInfo, Completion, Progress};
 
 /// Labels and their values. A row without a value is not printed.
@@ -50,7 +50,7 @@ fn ended(batch: &BatchInfo) -> u64 {
 
 pub(super) fn batch_line(batch: &BatchInfo) -> String {
     let total = batch.total.map(|total| format!(" of {total}")).unwrap_or_default();
-    one_line(&format!("{}  {:<9}  {}{total} tasks ended", batch.id, state(batch), ended(batch)))
+    escape_controls(&format!("{}  {:<9}  {}{total} tasks ended", batch.id, state(batch), ended(batch)))
 }
 
 pub(super) fn batch(batch: &BatchInfo) -> (JsonObject, Rows) {

@@ -1,11 +1,12 @@
 //! One read of the crontab's record each second, which spares the idle jobs a poll of their own.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::slot::SlotState;
 use super::{JobTable, PollResult, ROUND};
 use crate::base::clock::Instant;
-use crate::cli::cron::backoff;
+use crate::base::time::since_epoch;
+use crate::cli::cron::scheduled_job::pause_after_redis_errors;
 use crate::cli::output::report_repeated;
 use crate::election::Error;
 use crate::jobs::crontab::CrontabRecord;
@@ -43,7 +44,7 @@ impl JobTable<'_> {
 
         let pause = match result {
             Some(_) => POLL_INTERVAL,
-            None => backoff::after_redis_errors(self.failed_polls),
+            None => pause_after_redis_errors(self.failed_polls),
         };
         self.poll_at = Instant::now() + pause;
     }
@@ -128,7 +129,7 @@ impl JobTable<'_> {
 
 impl PollResult {
     fn of(record: &CrontabRecord) -> Self {
-        let server_now = record.now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let server_now = since_epoch(record.now);
         Self {
             clock_offset: server_now.as_secs_f64() - Instant::now().since_origin().as_secs_f64(),
             requested_at: record.requested,

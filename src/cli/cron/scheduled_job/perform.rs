@@ -6,10 +6,9 @@ use std::time::SystemTime;
 use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
-use super::{ScheduledJob, job_change};
+use super::{RETRY_PAUSE, ScheduledJob, job_change};
 use crate::base::clock::Instant;
 use crate::base::text::rfc3339;
-use crate::cli::cron::backoff::RETRY_PAUSE;
 use crate::cli::output::{CliError, io_error};
 use crate::cli::process::background::Background;
 use crate::cli::process::executor::{Executor, ended_run};

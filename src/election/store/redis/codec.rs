@@ -5,6 +5,7 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use crate::base::log::{self, WarnOnce};
+use crate::base::time::millis;
 use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, parse_token,
@@ -223,8 +224,4 @@ fn parse_remaining(value: &Value) -> Option<Option<Duration>> {
         Value::Int(millis) => Some(Some(Duration::from_millis(u64::try_from(*millis).ok()?))),
         _ => None,
     }
-}
-
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

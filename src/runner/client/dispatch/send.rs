@@ -4,12 +4,13 @@
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
 use super::receipt::Dispatched;
 use crate::base::clock::Instant;
+use crate::base::time::since_epoch;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
 use crate::runner::error::Error;
@@ -321,7 +322,7 @@ impl Client {
 
 /// A time before 1970 is simply in the past.
 pub(super) fn due_at(time: SystemTime) -> DueTime {
-    DueTime::At(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+    DueTime::At(since_epoch(time))
 }
 
 /// The same error for each payload.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::clock::Instant;
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::BACKOFF;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::RecordName;
@@ -22,8 +22,7 @@ impl Client {
         timeout: Duration,
         read: impl Fn() -> Result<Option<T>, Error>,
     ) -> Result<Option<T>, Error> {
-        let (end, (listener, stop), mut backoff) =
-            (Instant::now() + timeout, self.end_listener(), Backoff::default());
+        let (end, (listener, stop), mut backoff) = (Instant::now() + timeout, self.end_listener(), BACKOFF);
         let waiter = match self.backend() {
             Backend::Redis(_) if !timeout.is_zero() => Some(listener.register(self.store()?, stop, name)?),
             _ => None,

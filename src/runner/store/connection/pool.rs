@@ -6,8 +6,9 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
-use super::outage::FailedConnects;
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
+use crate::base::outage::OutageGate;
 use crate::base::panics::locked;
 use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
 use crate::runner::threads::StopSignal;
@@ -16,6 +17,8 @@ use crate::runner::threads::StopSignal;
 const STOP_CHECK: Duration = Duration::from_millis(50);
 /// How long callers make do with the open connections after the server has refused another one.
 const GROWTH_PAUSE: Duration = Duration::from_secs(1);
+/// For how long one failed attempt to connect answers for the others.
+const OUTAGE_BACKOFF: Backoff = Backoff::quick_then_slow(Duration::ZERO, Duration::from_millis(250));
 
 /// Who borrows a connection. Each kind has its own limit, so that a flood of dispatches cannot hold up heartbeats.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +35,7 @@ pub(crate) struct ConnectionPool {
     pub(crate) changes: Arc<ServerChanges>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Connections {
     /// With the time of their last use, the most recent last.
     idle: Vec<(Connection, Instant)>,
@@ -41,8 +44,8 @@ struct Connections {
     /// Each caller, with the limit of its kind.
     waiting: VecDeque<(Thread, Borrower, u32)>,
     refused_at: Option<Instant>,
-    /// Always `None` on a cluster, where other nodes may work.
-    outage: Option<FailedConnects>,
+    /// Unused on a cluster, where other nodes may work.
+    outage: OutageGate<CallError>,
     is_stopping: bool,
 }
 
@@ -57,7 +60,11 @@ struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
 
 impl ConnectionPool {
     pub(crate) fn new(endpoint: &Endpoint) -> Self {
-        Self { endpoint: endpoint.clone(), state: Mutex::default(), changes: ServerChanges::new(endpoint) }
+        Self {
+            endpoint: endpoint.clone(),
+            state: Mutex::new(Connections::new()),
+            changes: ServerChanges::new(endpoint),
+        }
     }
 
     /// An empty pool that counts the server's changes together with this one.
@@ -106,7 +113,7 @@ impl ConnectionPool {
 
     /// Lets the calls of the next few seconds make their own attempts to connect.
     pub(crate) fn forget_outage(&self) {
-        self.lock().outage = None;
+        self.lock().outage.reset();
     }
 
     /// Lets every call from now on make its own attempt to connect.
@@ -171,12 +178,20 @@ impl ConnectionPool {
 }
 
 impl Connections {
+    fn new() -> Self {
+        Self {
+            idle: Vec::new(),
+            lent: [0; 2],
+            waiting: VecDeque::new(),
+            refused_at: None,
+            outage: OutageGate::new(OUTAGE_BACKOFF, 1),
+            is_stopping: false,
+        }
+    }
+
     /// Fails with the error of a recent attempt, if a call should not make its own.
     fn permit_attempt(&mut self) -> Result<(), CallError> {
-        match &mut self.outage {
-            Some(outage) if !self.is_stopping => outage.permit_attempt(Instant::now()),
-            _ => Ok(()),
-        }
+        if self.is_stopping { Ok(()) } else { self.outage.permit_attempt(Instant::now()) }
     }
 
     /// The caller that has waited longest among those that can be served now.
@@ -193,13 +208,14 @@ impl Loan<'_> {
     pub(crate) fn note_replies(&self, replies: &[Reply]) {
         let pool = self.permit.0;
         let mut state = pool.lock();
-        let before = state.outage.take();
         if let Some(Err(error)) = replies.first()
             && error.outcome() == Outcome::NotSent
             && !self.connection.is_open()
             && !pool.is_cluster()
         {
-            state.outage = Some(FailedConnects::after_failure(before, error.clone(), Instant::now()));
+            state.outage.failed(error.clone(), Instant::now());
+        } else {
+            state.outage.reset();
         }
     }
 

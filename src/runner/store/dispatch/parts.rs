@@ -7,7 +7,7 @@ use redis::{Cmd, Value};
 
 use crate::base::clock::Instant;
 use crate::redis::{Outcome, Reply, Request};
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::AnyTask;
 use crate::runner::store::BoundedConnection;
@@ -157,7 +157,7 @@ impl<'a> PartSender<'a> {
         let deadline = Instant::now() + 2 * self.connection.call_limit();
         let mut replies = self.send(tasks, per_command, &mut command);
 
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         let mut pause = Duration::ZERO;
         loop {
             let (unknown_replies, unknown_tasks): (Vec<_>, Vec<T>) = replies

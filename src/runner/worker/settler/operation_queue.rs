@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::operation::{CAPACITY, Operation, OperationContext, TURN};
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
-use crate::runner::backoff::Backoff;
+use crate::runner::backoff::BACKOFF;
 
 /// Operations of one kind, the oldest first. After a failure they all pause.
 pub(super) struct OperationQueue<T> {
@@ -35,7 +36,7 @@ pub(super) trait AnyOperationQueue {
 
 impl<T> Default for OperationQueue<T> {
     fn default() -> Self {
-        Self { items: VecDeque::new(), backoff: Backoff::default(), paused_until: None, dropped: 0 }
+        Self { items: VecDeque::new(), backoff: BACKOFF, paused_until: None, dropped: 0 }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
 use crate::cli::args::RunOptions;
 use crate::cli::commands::run::candidate::Candidate;
@@ -63,8 +64,8 @@ impl FailedStarts {
 
     /// How long to stay out of the election, if at all. Every follower tries within `wait`, so that is the minimum.
     fn backoff(&self, wait: Duration) -> Option<Duration> {
-        let factor = 2_u32.saturating_pow(self.0.checked_sub(MAX_FAILED_STARTS)?);
-        Some(wait.max(RESTART_PAUSE).saturating_mul(factor).min(LONGEST_BACKOFF.max(wait)))
+        let backoff = Backoff::doubling(wait.max(RESTART_PAUSE), LONGEST_BACKOFF.max(wait));
+        Some(backoff.nth(self.0.checked_sub(MAX_FAILED_STARTS)?))
     }
 }
 

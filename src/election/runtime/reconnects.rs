@@ -2,31 +2,31 @@
 
 use std::time::Duration;
 
+use crate::base::backoff::Backoff;
 use crate::base::clock::Instant;
 
-/// A store that restarts is usually back within this time. Until then, tries come quickly, since nobody may lead meanwhile.
-const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// The random part of each pause, so that instances do not come back together.
 const JITTER: Duration = Duration::from_millis(50);
-/// After a short outage, the pause is this part of the further time that has passed.
-const GROWTH_PART: u32 = 5;
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The rest of each pause. It grows by a fifth of the time that passes, until the two parts make a second.
+const BACKOFF: Backoff =
+    Backoff::growing(Duration::ZERO, Duration::from_millis(950), Duration::from_millis(5 * 950));
 
 /// The pauses during one outage. They depend only on its length.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Backoff {
-    grows_from: Instant,
+pub(super) struct Reconnects {
+    backoff: Backoff,
+    began: Instant,
 }
 
-impl Backoff {
-    /// For a store that has worked until now.
+impl Reconnects {
+    /// For a store that has worked until now. The first tries come quickly, since nobody may lead meanwhile.
     pub(super) fn after_loss(now: Instant) -> Self {
-        Self { grows_from: now + SHORT_OUTAGE }
+        Self { backoff: BACKOFF.quick_during_a_restart(), began: now }
     }
 
     /// For a store that has not been reached yet.
     pub(super) fn at_start(now: Instant) -> Self {
-        Self { grows_from: now }
+        Self { backoff: BACKOFF, began: now }
     }
 
     /// The pause of an instance that must not back off.
@@ -36,8 +36,7 @@ impl Backoff {
 
     /// The pause after a try that has failed now. `dice` is uniform in 0..1.
     pub(super) fn pause(self, now: Instant, dice: f64) -> Duration {
-        let grown = now.saturating_duration_since(self.grows_from) / GROWTH_PART;
-        grown.min(LONGEST_PAUSE - JITTER) + Self::shortest_pause(dice)
+        self.backoff.pause_after(now.saturating_duration_since(self.began)) + Self::shortest_pause(dice)
     }
 }
 
@@ -47,8 +46,8 @@ mod tests {
 
     #[test]
     fn pauses_are_short_for_five_seconds_and_reach_one_second_after_ten() {
-        let backoff = Backoff::after_loss(Instant::from_millis(0));
-        let longest_at = |millis| backoff.pause(Instant::from_millis(millis), 1.0).as_millis();
+        let reconnects = Reconnects::after_loss(Instant::from_millis(0));
+        let longest_at = |millis| reconnects.pause(Instant::from_millis(millis), 1.0).as_millis();
         assert_eq!([0, 5_000, 6_000, 10_000, 3_600_000].map(longest_at), [50, 50, 250, 1_000, 1_000]);
     }
 }
