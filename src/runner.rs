@@ -48,7 +48,7 @@
 //! | wrap handlers, and handle failures | [`Next`], [`FailedTask`], [`DeadLetter`], [`DeadLetterFilter`], [`Retention`] |
 //! | inspect and monitor | [`Stats`], [`Inspector`], [`TaskQuery`], [`TaskInfo`], [`Monitor`], [`Problem`] |
 
-// From the bottom up, the layers are `model`, `diagnosis`, `settings`, `store`, `shared`, `client`, then `worker` and `leader`,
+// From the bottom up, the layers are `model`, `settings`, `store`, `diagnosis`, `shared`, `client`, then `worker` and `leader`,
 // and then the builder and the runner. The queue knows no record, job or crontab.
 mod backoff;
 mod builder;

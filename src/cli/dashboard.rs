@@ -1,4 +1,4 @@
-//! `taskrunner dashboard`: web pages for all groups on a server. It uses only the library's public API.
+//! `taskrunner dashboard`: web pages for all groups on a server.
 //!
 //! `routes` checks each request with `access`, then passes it to `pages` or `actions`, which reach Redis through
 //! `source`. All HTML comes from the templates in `pages`, and no value is ever marked as safe.

@@ -1,5 +1,5 @@
 //! The structure of `src`: imports point from one layer to those below it, and at most two files import each other in a
-//! circle. In the task queue, only the store talks to Redis, and the model is pure. So are the election's rules.
+//! circle. In the task queue, only the store talks to Redis. The code that decides does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,8 +9,34 @@ use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemImpl, ItemMod, ItemUse, Meta, Type, UseTree, Visibility};
 
-/// From the lowest to the highest. All other modules are for everybody, and use none of these.
-const LAYERS: [&str; 7] = ["redis", "election", "records", "checks", "jobs", "runner", "cli"];
+/// The modules at the top of `src`, from the lowest to the highest.
+const LAYERS: [&str; 12] = [
+    "base", "lua", "redis", "election", "records", "checks", "schedule", "jobs", "runner", "monitor", "cli",
+    "guide",
+];
+
+/// The higher layers whose items are public as part of a lower one.
+const EXPORTED_BY: [(&str, &[&str]); 2] =
+    [("election", &["records", "checks", "jobs"]), ("runner", &["monitor"])];
+
+/// What code that only decides must not use.
+const IO_AND_CLOCKS: [&str; 15] = [
+    "crate::base::clock",
+    "crate::base::log",
+    "crate::base::thread",
+    "crate::redis",
+    "crossbeam_channel",
+    "jiff::Timestamp::now",
+    "rand",
+    "std::fs",
+    "std::io",
+    "std::net",
+    "std::thread",
+    "std::time::SystemTime::now",
+    "SystemTime::now",
+    "Timestamp::now",
+    "Zoned::now",
+];
 
 /// The layers of `election`, from the lowest to the highest.
 const ELECTION_LAYERS: [&[&str]; 7] = [
@@ -27,9 +53,9 @@ const ELECTION_LAYERS: [&[&str]; 7] = [
 const RUNNER_LAYERS: [&[&str]; 9] = [
     &["backoff", "error", "text", "threads"],
     &["model"],
-    &["diagnosis"],
     &["settings"],
     &["store"],
+    &["diagnosis"],
     &["shared"],
     &["client"],
     &["leader", "worker"],
@@ -240,9 +266,9 @@ impl Modules {
                 {
                     from.clone_from(other);
                 }
-                // To export what is in a module below is no need. Records, checks and jobs are public as part of `election`.
+                // To export what is in a module below is no need.
                 let is_own = from.starts_with(module)
-                    || *module == ["election"] && ["records", "checks", "jobs"].contains(&from[0].as_str());
+                    || EXPORTED_BY.iter().any(|(by, layers)| *module == [*by] && layers.contains(&&*from[0]));
                 (from != *module && !(import.is_export && is_own)).then_some(from)
             });
             found.collect()
@@ -270,14 +296,14 @@ fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
     let modules = Modules::of_library();
     let needs = modules.needs();
     let layer = |module: &ModulePath| {
-        LAYERS
-            .iter()
-            .position(|name| module.first().is_some_and(|first| first == name))
-            .map_or(0, |at| at + 1)
+        let found = LAYERS.iter().position(|name| *name == module[0]);
+        found.unwrap_or_else(|| panic!("add {:?} to the layers", module[0]))
     };
-    for (module, needed) in &needs {
-        let above: Vec<_> = needed.iter().filter(|needed| layer(needed) > layer(module)).collect();
-        assert!(module.is_empty() || above.is_empty(), "{module:?} imports from a layer above: {above:?}");
+    for (module, needed) in needs.iter().filter(|(module, _)| !module.is_empty()) {
+        let own = layer(module);
+        let above: Vec<_> =
+            needed.iter().filter(|needed| !needed.is_empty() && layer(needed) > own).collect();
+        assert!(above.is_empty(), "{module:?} imports from a layer above: {above:?}");
     }
     let all: BTreeMap<_, _> = needs.keys().map(|module| (*module, reachable(module, &needs))).collect();
     for (module, reached) in &all {
@@ -341,27 +367,43 @@ fn only_the_store_of_the_task_queue_builds_commands_or_asks_about_a_cluster() {
 }
 
 #[test]
-fn the_model_of_the_task_queue_has_no_io_clock_or_thread() {
-    let paths = [
-        "crate::base::clock",
-        "crate::base::log",
-        "crate::redis",
-        "crate::runner::threads",
-        "crossbeam_channel",
-        "std::fs",
-        "std::io",
-        "std::net",
-        "std::thread",
-        "std::time::SystemTime::now",
-        "SystemTime::now",
-        "Timestamp::now",
-        "jiff::Timestamp::now",
-        "Zoned::now",
-        "rand",
-    ];
+fn the_task_queue_knows_no_record_or_job() {
+    for (module, needed) in Modules::of_library().needs() {
+        let known = Vec::from_iter(
+            needed.iter().filter(|it| it.first().is_some_and(|it| it == "records" || it == "jobs")),
+        );
+        assert!(
+            !module.starts_with(&["runner".to_owned()]) || known.is_empty(),
+            "{module:?} imports {known:?}"
+        );
+    }
+}
+
+#[test]
+fn the_code_that_decides_has_no_io_clock_or_thread() {
+    let paths = [&IO_AND_CLOCKS[..], &["crate::runner::threads"]].concat();
+    let names = ["Instant", "RunLog", "elapsed"];
+    let modules = Modules::of_library();
+    assert_eq!(modules.uses("schedule", |_| true, &paths, &names), [""; 0]);
+    for (area, pure) in
+        [("runner", "model"), ("runner", "diagnosis"), ("jobs", "planner"), ("monitor", "diagnosis")]
+    {
+        assert_eq!(modules.uses(area, |part| part == pure, &paths, &names), [""; 0]);
+    }
+}
+
+#[test]
+fn there_is_one_clock() {
+    let modules = Modules::of_library();
+    let is_other_clock = |import: &Import| {
+        let path = import.path.join("::");
+        path.starts_with("std::time::Instant") || path.ends_with("clock_gettime")
+    };
+    let readers = modules.files.iter().filter(|(_, imports)| imports.iter().any(is_other_clock));
+    // `Context::deadline` returns the standard library's type to the user.
     assert_eq!(
-        Modules::of_library().uses("runner", |part| part == "model", &paths, &["Instant", "elapsed"]),
-        [""; 0]
+        Vec::from_iter(readers.map(|(module, _)| module.join("::"))),
+        ["base::clock", "runner::client::context"]
     );
 }
 

@@ -1,4 +1,4 @@
-//! `taskrunner queue`: inspects and manages a group's queues, using only the library's public API.
+//! `taskrunner queue`: inspects and manages a group's queues.
 
 mod admit;
 mod batches;
