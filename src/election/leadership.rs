@@ -134,6 +134,7 @@ impl Leadership {
     /// How long the term lasts if no renewal succeeds. Zero once it has ended.
     #[must_use]
     pub fn remaining(&self) -> Duration {
+        self.note_check();
         self.shared.lock().remaining(self.token)
     }
 

@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
-use taskrunner::election::{ErrorKind, MemoryStore, RenewErrorPolicy, Shards, ShardsBuilder, inspect_shards};
+use taskrunner::election::{
+    ErrorKind, Leadership, MemoryStore, RenewErrorPolicy, Shards, ShardsBuilder, inspect_shards,
+};
 
 use crate::support::electors::MS;
 use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
@@ -416,7 +418,9 @@ fn a_shard_is_rebalanced_only_once_its_service_has_started() {
     let (finish, finished) = unbounded::<()>();
     let instance = || {
         let finished = finished.clone();
-        let start = move |_: &str, _| Ok::<_, &str>(finished.recv_timeout(2 * CAP));
+        let start = move |_: &str, leadership: Leadership| {
+            leadership.check().map(|()| finished.recv_timeout(2 * CAP))
+        };
         let builder = Shards::builder(store.clone(), "slow", ["a", "b", "c", "d"]).ttl(TTL);
         builder.renew_error(RenewErrorPolicy::Retry).service(start, drop).start().expect("valid options")
     };
@@ -436,14 +440,21 @@ fn a_shard_is_rebalanced_only_once_its_service_has_started() {
 
 #[test]
 fn a_shard_whose_start_runs_the_jobs_loop_is_rebalanced() {
-    let store = MemoryStore::new();
-    let instance = || {
-        let builder = Shards::builder(store.clone(), "loops", ["a", "b"]).ttl(Duration::from_secs(2));
-        let builder = builder.renew_error(RenewErrorPolicy::Retry);
-        builder.service(|_, leadership| leadership.sleep(HOUR), drop).start().expect("valid options")
+    let sleeps = |leadership: Leadership| leadership.sleep(HOUR);
+    let polls = |leadership: Leadership| loop {
+        leadership.check()?;
+        std::thread::sleep(Duration::from_millis(10));
     };
-    let first = instance();
-    wait_until(|| first.held().len() == 2);
-    let second = instance();
-    wait_until(|| second.held().len() == 1);
+    for job in [sleeps, polls] {
+        let store = MemoryStore::new();
+        let instance = || {
+            let builder = Shards::builder(store.clone(), "loops", ["a", "b"]).ttl(Duration::from_secs(2));
+            let builder = builder.renew_error(RenewErrorPolicy::Retry);
+            builder.service(move |_, leadership| job(leadership), drop).start().expect("valid options")
+        };
+        let first = instance();
+        wait_until(|| first.held().len() == 2);
+        let second = instance();
+        wait_until(|| second.held().len() == 1);
+    }
 }

@@ -51,7 +51,8 @@ impl ShardsBuilder {
     ///
     /// The rules are those of [`Builder::service`](crate::election::Builder::service). Each shard has its own thread, so
     /// shards start and stop in parallel, and a failure moves only its own shard. A shard is not rebalanced while it
-    /// starts, unless that takes over five minutes or the start waits in [`Leadership::sleep`] or on [`Leadership::lost`].
+    /// starts, unless that takes over five minutes or the start follows its term: it waits in [`Leadership::sleep`] or on
+    /// [`Leadership::lost`], or checks the term more than once.
     ///
     /// Defaults to no service.
     ///
