@@ -63,6 +63,21 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
     });
 }
 
+#[test]
+fn a_line_keeps_its_own_trap_for_the_stop_signal() {
+    for shell in SHELLS {
+        let line = "trap 'echo TERM >> out' TERM; trap 'echo EXIT >> out' EXIT; sh job.sh &";
+        let job = due(shell, "", line, "exec sleep 600");
+        let machine = job.start("first", &["--finish", "0"]);
+        job.wait_for_runs(&[Succeeded]);
+
+        machine.signal(Signal::TERM);
+        job.fleet.wait_for_lines("out", 1);
+        wait_until(|| job.fleet.read("out").contains("EXIT"));
+        assert_eq!(job.fleet.read("out"), "TERM\nEXIT\n", "{shell}");
+    }
+}
+
 /// A job that is due. `script` is the text of `job.sh`.
 fn due(shell: &str, options: &'static str, line: &str, script: &str) -> JobFixture {
     let job = JobFixture::new(Mode::Cron, options, script);
