@@ -1,14 +1,27 @@
 //! What every other folder uses. It knows nothing of Redis, leases or tasks, and imports no other folder.
 
-pub(crate) mod backoff;
-pub(crate) mod causes;
-pub(crate) mod clock;
-pub(crate) mod deferred;
+mod backoff;
+mod causes;
+mod clock;
+mod deferred;
 pub(crate) mod log;
-pub(crate) mod metrics;
-pub(crate) mod outage;
-pub(crate) mod panics;
+mod metrics;
+mod outage;
+mod panics;
 #[cfg(feature = "runner")]
 pub(crate) mod text;
-pub(crate) mod thread;
-pub(crate) mod time;
+mod thread;
+mod time;
+
+pub(crate) use backoff::Backoff;
+pub(crate) use causes::with_causes;
+pub use clock::Instant;
+#[cfg(all(test, loom))]
+pub(crate) use clock::modelled::pass_time_to;
+pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
+pub use metrics::join_metrics;
+pub(crate) use metrics::{Histogram, MetricsText, escaped};
+pub(crate) use outage::OutageGate;
+pub(crate) use panics::{caught, locked, message_of};
+pub(crate) use thread::JoinableThread;
+pub(crate) use time::{between, from_unix_ms, from_unix_us, micros, millis, since_epoch, unix_ms, unix_us};

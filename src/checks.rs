@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Answer, Error, Group, look, most_replicas};
 use crate::election::store::strict::recount_advice;
 use crate::election::store::{Listener, Probe, RedisStore, Session};

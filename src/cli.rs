@@ -35,8 +35,7 @@ use self::commands::{
     status,
 };
 use self::output::{CliError, Format, exit_with, flush_messages, start_log};
-use self::process::exit::USAGE;
-use self::process::{keeper, launch};
+use self::process::{USAGE, keeper, launch};
 
 /// Runs the subcommand that the process's arguments name.
 #[must_use]

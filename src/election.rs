@@ -27,8 +27,8 @@ pub(crate) mod store;
 #[path = "../tests/simulation/mod.rs"]
 mod simulation;
 
-pub use crate::base::clock::Instant;
-pub use crate::base::metrics::join_metrics;
+pub use crate::base::Instant;
+pub use crate::base::join_metrics;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use elector::{Builder, Elector, Observer, inspect, resign, resign_to};

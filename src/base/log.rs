@@ -28,7 +28,7 @@ macro_rules! log_at {
             // Expanded here, so that the record has the caller's module and line.
             let write = |text: &str| ::log::log!(target: TARGET, ::log::Level::$level, "{text}");
             // The program's panic hook has shown the panic.
-            $crate::base::panics::caught(|| $crate::base::log::deliver(&format!($($message)+), TARGET, write)).ok();
+            $crate::base::caught(|| $crate::base::log::deliver(&format!($($message)+), TARGET, write)).ok();
         }
     }};
 }

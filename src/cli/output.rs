@@ -1,10 +1,10 @@
 //! What all commands share: printing a line, logging, and how a command ends.
 
 pub(super) mod group_status;
-pub(super) mod json;
+mod json;
 pub(super) mod log_targets;
 pub(super) mod secrets;
-pub(super) mod time;
+mod time;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -18,12 +18,12 @@ use env_logger::fmt::{Formatter, Target};
 use log::{Level, Record};
 
 use self::secrets::{is_secret, redact};
-use self::time::TimeOfDay;
-use crate::base::clock::Instant;
 use crate::base::log::{WarningLimit, escape_controls};
-use crate::base::panics::locked;
-use crate::base::time::unix_us;
+use crate::base::{Instant, locked, unix_us};
 use crate::election::{Error, ErrorKind};
+
+pub(crate) use json::JsonObject;
+pub(crate) use time::{TimeOfDay, UtcTime};
 
 /// How the lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

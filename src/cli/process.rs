@@ -9,21 +9,32 @@
 //! If the keeper is killed or late, the supervisor kills everything below itself. The lease is released when no process
 //! is left.
 
-pub(super) mod background;
-pub(super) mod capture;
+mod background;
+mod capture;
 mod descendants;
-pub(super) mod detached;
-pub(super) mod executor;
-pub(super) mod exit;
-pub(super) mod invocation;
+mod detached;
+mod executor;
+mod exit;
+mod invocation;
 pub(super) mod keeper;
 pub(super) mod launch;
 mod link;
 mod notifier;
 mod protocol;
-pub(super) mod reaper;
-pub(super) mod signals;
-pub(super) mod supervisor;
-pub(super) mod term;
-pub(super) mod terminal;
+mod reaper;
+mod signals;
+mod supervisor;
+mod term;
+mod terminal;
 mod timer;
+
+pub(super) use background::{Background, SHORT_LINGER};
+pub(super) use capture::flush_output;
+pub(super) use detached::report_detached;
+pub(super) use executor::{Executor, describe_dropped, ended_run};
+pub(super) use exit::{EarlyExit, USAGE, exit_after};
+pub(super) use invocation::{Invocation, command_digest, is_program, short_digest};
+pub(super) use reaper::Reaper;
+pub(super) use signals::{CHECK_INTERVAL, STOP_SIGNALS, Signals};
+pub(super) use supervisor::KEEPER_ALLOWANCE;
+pub(super) use term::{Holder, Term, report_unless_logged};

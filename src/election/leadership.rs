@@ -20,7 +20,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::model::{Error, ErrorKind, Group};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;

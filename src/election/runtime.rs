@@ -59,7 +59,7 @@ use work_threads::WorkThreads;
 use super::leadership::CommonState;
 use super::model::{Error, Group, InstanceId, Timing};
 use super::store::{Backend, LeaseStore};
-use crate::base::panics::locked;
+use crate::base::locked;
 
 pub(crate) struct Runtime {
     pub(crate) owner: ElectorId,

@@ -4,8 +4,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use super::run_log::RunLog;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::election::model::name_in;
 use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
 use crate::records::store::RawRecord;

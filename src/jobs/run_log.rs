@@ -9,10 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
-use crate::base::outage::OutageGate;
-use crate::base::panics::locked;
+use crate::base::{Backoff, Instant, OutageGate, locked};
 use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::records::store::{RawRecord, RecordSession, open_records};

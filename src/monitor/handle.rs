@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::unheld::UnheldShards;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::election::{self, GroupKind, GroupStatus, RedisStore};
 use crate::records::GroupKeyList;
 use crate::runner::{Client, Error, ErrorKind, ServerQueues, Stats};

@@ -1,14 +1,13 @@
 //! Taking a snapshot of a server or of one group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use super::handle::{Monitor, read_queues};
 use super::snapshot::{GroupSnapshot, Snapshot};
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::election::{
     self, GroupKind, GroupStatus, Reason, RedisStore, RunOutcome, TermEnd, group_status, inspect_shards,
 };
@@ -160,24 +159,6 @@ impl Inspector {
 }
 
 impl GroupSnapshot {
-    fn of(status: GroupStatus) -> Self {
-        let (error, queues) = (status.error.clone(), BTreeMap::new());
-        Self {
-            status,
-            shards: None,
-            queues,
-            error,
-            last_term: None,
-            runs: Vec::new(),
-            unheld_since: None,
-            failed_shards: Vec::new(),
-            roster: None,
-            crontab: None,
-            machine_seen: None,
-            is_skipped: false,
-        }
-    }
-
     /// Whether it is a job that has succeeded, and that only something outside starts again. Its status says all.
     fn is_finished(&self) -> bool {
         let status = &self.status;

@@ -62,6 +62,25 @@ pub struct GroupSnapshot {
 }
 
 impl GroupSnapshot {
+    /// A group of which only the status has been read.
+    pub(super) fn of(status: GroupStatus) -> Self {
+        let (error, queues) = (status.error.clone(), BTreeMap::new());
+        Self {
+            status,
+            shards: None,
+            queues,
+            error,
+            last_term: None,
+            runs: Vec::new(),
+            unheld_since: None,
+            failed_shards: Vec::new(),
+            roster: None,
+            crontab: None,
+            machine_seen: None,
+            is_skipped: false,
+        }
+    }
+
     /// What its users call one of its shards.
     pub(crate) fn shard_noun(&self) -> &'static str {
         if self.crontab.is_some() { "job" } else { "shard" }

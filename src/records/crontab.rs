@@ -5,9 +5,9 @@
 
 use std::time::SystemTime;
 
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 #[cfg(feature = "cli")]
-use crate::base::time::unix_ms;
+use crate::base::unix_ms;
 
 #[cfg(feature = "cli")]
 use super::value::Encode;

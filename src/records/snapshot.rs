@@ -9,8 +9,7 @@ use super::standby::{Standby, live_standbys, standby_metrics};
 use super::store::RawRecord;
 use super::streak::FailedTerms;
 use super::value::Field;
-use crate::base::metrics::MetricsText;
-use crate::base::time::{since_epoch, unix_us};
+use crate::base::{MetricsText, between, since_epoch, unix_us};
 use crate::election::model::PARKED_PREFIX;
 use crate::election::store::record::KEPT;
 use crate::election::{GroupKind, Inspection, Leader};
@@ -70,7 +69,7 @@ impl GroupStatus {
     /// Whether a run has succeeded within `max_age` before this status was read.
     #[must_use]
     pub fn has_succeeded_within(&self, max_age: Duration) -> bool {
-        self.last_success.is_some_and(|at| self.now.duration_since(at).unwrap_or_default() <= max_age)
+        self.last_success.is_some_and(|at| between(at, self.now) <= max_age)
     }
 
     /// The last success, the next due time and the standbys, in the text format of Prometheus.

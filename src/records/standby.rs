@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::store::RawRecord;
-use crate::base::metrics::{MetricsText, escaped};
-use crate::base::time::unix_ms;
+use crate::base::{MetricsText, escaped, unix_ms};
 use crate::election::model::name_in;
 use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
 

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::time::SystemTime;
 
 use super::store::RawRecord;
-use crate::base::time::{from_unix_us, unix_us};
+use crate::base::{from_unix_us, unix_us};
 use crate::election::parse_token;
 
 /// A field's name, and the type of its value.

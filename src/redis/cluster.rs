@@ -6,8 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use redis::ServerError;
 
 use super::server::Address;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{locked, log};
 
 /// How many slots a cluster has.
 const SLOTS: u16 = 16384;

@@ -21,7 +21,7 @@ use super::server_error::Usage;
 use super::stream::{Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls::Verification;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::log;
 
 /// How many nodes are tried to find any one of a cluster: more would not leave enough time for each.

@@ -21,8 +21,7 @@ use super::server::Address;
 use super::server_error::{Usage, classify};
 use super::size_limit::{self, LOWEST_LIMIT};
 use super::stream::Stream;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 
 /// How many redirects of one call are followed. One is usual, and two while a slot moves.
 pub(crate) const MAX_REDIRECTS: u32 = 5;

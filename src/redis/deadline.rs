@@ -10,8 +10,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 
 /// The longest single poll: some systems refuse more than `i32::MAX` milliseconds. It is repeated.
 const LONGEST_POLL: Duration = Duration::from_secs(24 * 60 * 60);

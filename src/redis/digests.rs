@@ -18,8 +18,7 @@ use super::deadline::Deadline;
 use super::error::CallError;
 use super::server_error::is_unknown_command;
 use super::stream::Stream;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{locked, log};
 
 /// How many scripts get a digest. Further ones are always sent in full.
 const MAX_SCRIPTS: usize = 256;

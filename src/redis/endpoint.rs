@@ -14,7 +14,7 @@ use super::server::{Address, Credentials, Server};
 #[cfg(feature = "tls")]
 use super::tls::{TlsSettings, Verification};
 use super::url::{SENTINEL_PORT, Url, invalid};
-use crate::base::deferred::defer_on_this_thread;
+use crate::base::defer_on_this_thread;
 use crate::base::log;
 
 /// How often each Sentinel is asked for the primary. Polling needs no permission beyond those for connecting, and cannot

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::deadline::Deadline;
 use super::error_code::ErrorCode;
 use super::server::Address;
-use crate::base::causes::with_causes;
+use crate::base::with_causes;
 
 /// The end of every error about a command that is refused for its size.
 pub(super) const TOO_LARGE: &str =

@@ -15,9 +15,7 @@ use std::time::Duration;
 
 use super::deadline::Deadline;
 use super::error::CallError;
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 
 /// While there is an earlier result, a look-up gets this part of the time left: the rest is for using that result.
 const PARTS: usize = 2;

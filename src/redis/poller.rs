@@ -5,9 +5,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::deadline::{Deadline, Waker};
-use crate::base::clock::Instant;
-use crate::base::deferred::defer_on_this_thread;
-use crate::base::log;
+use crate::base::{Instant, defer_on_this_thread, log};
 
 /// A thread that polls. Dropping this interrupts the thread and joins it.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::server::Address;
 use super::stream::Closer;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// The server that one Sentinel calls the primary, and the epoch of that configuration.
 pub(super) type Vote = (Address, u64);

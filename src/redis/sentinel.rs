@@ -14,9 +14,7 @@ use super::primary::{PrimaryCandidate, PrimaryTracker, Vote, candidates};
 use super::server::{Address, Server};
 use super::server_error::{is_unknown_command, shortened};
 use super::stream::Closer;
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 
 /// How long a silent Sentinel is not asked if the others are enough: a failover pays for it once, and one that answers
 /// again is soon asked again.

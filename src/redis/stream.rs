@@ -370,7 +370,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::base::clock::Instant;
+    use crate::base::Instant;
     use crate::redis::Waker;
 
     #[test]

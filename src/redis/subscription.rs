@@ -14,7 +14,7 @@ use super::error::{CallError, Outcome, failed};
 use super::error_code::ErrorCode;
 use super::handshake::text;
 use super::server_error::{Usage, classify};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// How long connecting and subscribing may take together.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);

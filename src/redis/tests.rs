@@ -26,7 +26,7 @@ use rustix::net::{self as sys, AddressFamily, SocketAddrUnix, SocketFlags, Socke
 
 pub(crate) use super::subscription::message;
 use super::*;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 pub(crate) use crate::server::wait::CAP;
 
 /// What a bounded wait may take beyond its time limit on a machine that is busy with the other tests. The

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
+use crate::base::{Backoff, Instant};
 
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The pauses between failed calls of the server.

@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::base::causes::with_causes;
+use crate::base::with_causes;
 use crate::election;
 use crate::redis::{CallError, ErrorClass, Outcome};
 

@@ -35,7 +35,7 @@ use super::settings::Settings;
 use super::shared::chores::{Chore, ChoreLoop, WakeReason};
 use super::shared::timings::{RunTimes, TimingReporter};
 use super::store::{BoundedConnection, DelayedSet, Topic};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::Leadership;
 
 /// How long a leader to which the system refuses a connection tries again before it steps down.

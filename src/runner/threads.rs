@@ -10,9 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
-use crate::base::thread::JoinableThread;
+use crate::base::{Instant, JoinableThread, locked};
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.

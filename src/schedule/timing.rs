@@ -13,7 +13,7 @@ use jiff::tz::TimeZone;
 use super::cron;
 use super::interval::{UNITS, schedule_text};
 use super::missed::Missed;
-use crate::base::time::millis;
+use crate::base::millis;
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);

@@ -230,16 +230,15 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
 
 /// Seen in other libraries: leases were measured with a clock that operators and time servers set.
 #[test]
-fn no_lease_is_measured_with_the_wall_clock_nor_with_one_that_stands_still_in_a_suspend() {
+fn no_lease_is_measured_with_the_wall_clock() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     ["election", "redis"].iter().for_each(|layer| sources(&root.join(layer), &mut files));
     files.push(root.join("base/clock.rs"));
     assert!(files.len() > 30, "only {} sources were found", files.len());
-    let reads_a_clock = |file: &PathBuf| {
-        let text = fs::read_to_string(file).expect("a source can be read");
-        text.contains("SystemTime") || text.contains("Instant::now()") && !text.contains("clock::Instant")
-    };
+    // `structure::there_is_one_clock` rules out the clock that stands still.
+    let reads_a_clock =
+        |file: &PathBuf| fs::read_to_string(file).expect("a source can be read").contains("SystemTime");
     let mut readers: Vec<_> = files.iter().filter(|file| reads_a_clock(file)).collect();
     readers.sort();
     // The first converts an instant for people. The second, like Redis, derives tokens from the time, and they only grow.

@@ -20,10 +20,9 @@ const EXPORTED_BY: [(&str, &[&str]); 2] =
     [("election", &["records", "checks", "jobs"]), ("runner", &["monitor"])];
 
 /// What code that only decides must not use.
-const IO_AND_CLOCKS: [&str; 15] = [
-    "crate::base::clock",
+const IO_AND_CLOCKS: [&str; 14] = [
     "crate::base::log",
-    "crate::base::thread",
+    "crate::base::JoinableThread",
     "crate::redis",
     "crossbeam_channel",
     "jiff::Timestamp::now",

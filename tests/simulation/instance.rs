@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Action, EndReason, Group, InstanceId, LeaseOperation, Reason};
 use crate::election::rules::machine::Machine;
 use crate::election::store::strict::{Evaluation, StrictState};

@@ -7,7 +7,7 @@ use super::chance::Seed;
 use super::plan::{Nanos, nanos};
 use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, EndReason, Group, InstanceId, LeaseOperation, Rank,
     Strictness, look,

@@ -3,8 +3,7 @@
 use crate::base::log::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::ReportOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, print};
+use crate::cli::output::{CliError, Format, JsonObject, print};
 use crate::election::Finding;
 
 /// The exit status if there is a problem.

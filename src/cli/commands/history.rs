@@ -5,11 +5,10 @@ use std::time::SystemTime;
 
 use crate::base::log::escape_controls;
 use crate::base::text::{instance_name, span};
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, print_all, report};
+use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
 use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 enum HistoryEntry {

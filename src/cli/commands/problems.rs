@@ -5,13 +5,11 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use super::shards::is_covered;
-use crate::base::clock::Instant;
 use crate::base::log::escape_controls;
 use crate::base::text::{counted, span};
-use crate::base::time::unix_us;
+use crate::base::{Instant, unix_us};
 use crate::cli::args::ProblemsOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, print_all, report};
+use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
 use crate::election::{Error, RunOutcome};
 use crate::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity, Snapshot};
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::log::escape_controls;
 use crate::base::text::span;
 use crate::cli::args::ResignOptions;

@@ -15,11 +15,9 @@ use crate::cli::args::RunOptions;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;
 use crate::cli::output::{io_error, report};
-use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::{EarlyExit, exit_after};
-use crate::cli::process::invocation::{Invocation, command_digest, is_program};
-use crate::cli::process::reaper::Reaper;
-use crate::cli::process::signals::Signals;
+use crate::cli::process::{
+    EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
+};
 use crate::election::RunLog;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{Definition, RunEnding, Timetable};

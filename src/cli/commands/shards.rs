@@ -3,10 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::base::log::escape_controls;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::cli::args::ShardsOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, print};
+use crate::cli::output::{CliError, Format, JsonObject, print};
 use crate::election::{ShardsInspection, inspect_shards};
 
 /// The exit status of `--check`.

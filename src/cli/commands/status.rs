@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use crate::base::log::escape_controls;
+use crate::base::millis;
 use crate::base::text::{instance_name, span};
-use crate::base::time::millis;
 use crate::cli::args::StatusOptions;
 use crate::cli::output::group_status::{
     NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::crontab::{CronJob, Crontab};
 use crate::base::text::instance_name;
 use crate::cli::output::report;
-use crate::cli::process::invocation::short_digest;
+use crate::cli::process::short_digest;
 use crate::election::{Error, RunLog, Shards};
 use crate::jobs::crontab::CrontabRecord;
 use crate::jobs::crontab::catalog::{Catalog, Listing};

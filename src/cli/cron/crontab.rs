@@ -21,8 +21,7 @@ use crate::cli::args::CronOptions;
 use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
-use crate::cli::process::detached::report_detached;
-use crate::cli::process::invocation::{is_program, short_digest};
+use crate::cli::process::{is_program, report_detached, short_digest};
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 

@@ -13,7 +13,7 @@ use super::crontab::{Crontab, read_file};
 use super::lint::report_warnings;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, report};
-use crate::cli::process::reaper::Reaper;
+use crate::cli::process::Reaper;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);

@@ -7,12 +7,7 @@ use crossbeam_channel::{Sender, bounded};
 
 use super::scheduled_job::ScheduledJob;
 use crate::cli::output::CliError;
-use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::EarlyExit;
-use crate::cli::process::invocation::Invocation;
-use crate::cli::process::reaper::Reaper;
-use crate::cli::process::signals::Signals;
-use crate::cli::process::term::Term;
+use crate::cli::process::{EarlyExit, Executor, Invocation, Reaper, Signals, Term};
 use crate::election::Leadership;
 use crate::jobs::planner::Work;
 

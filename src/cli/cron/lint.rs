@@ -7,8 +7,7 @@ use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
 use super::syntax::{ends_in_background, split_comment};
 use crate::cli::output::report;
-use crate::cli::process::invocation::is_program;
-use crate::cli::process::reaper::Reaper;
+use crate::cli::process::{Reaper, is_program};
 
 /// Other words are checked only at the start of a line, since its first command may change the `PATH`.
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];

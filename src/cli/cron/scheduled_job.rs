@@ -9,8 +9,7 @@ mod watch;
 
 use std::time::Duration;
 
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
+use crate::base::{Backoff, Instant};
 use crate::cli::output::{report, report_repeated};
 use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
 use crate::jobs::planner::{

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use crate::cli::process::reaper::Reaper;
+use crate::cli::process::Reaper;
 
 /// Any other `SHELL` may be a wrapper that ignores `-n`, and runs the line.
 const KNOWN_SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];

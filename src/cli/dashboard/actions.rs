@@ -13,7 +13,7 @@ use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
 use crate::base::text::instance_name;
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {

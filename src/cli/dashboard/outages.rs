@@ -1,12 +1,12 @@
 //! Logs failed reads, and remembers since when Redis has been unavailable.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::error::PageError;
 use super::recent::Recent;
 use super::text;
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 use crate::cli::output::log_targets;
 
 pub(crate) struct Outages {
@@ -29,7 +29,7 @@ impl Outages {
             self.logged.insert(error.title, ());
             log::warn!(target: log_targets::DASHBOARD_OUTAGES, "{}: {}", error.title, error.detail);
         }
-        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = locked(&self.since);
         match &mut result {
             Ok(_) => *since = None,
             Err(error) if error.is_outage() => {

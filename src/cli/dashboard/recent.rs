@@ -1,12 +1,12 @@
 //! A small map whose entries expire, for sessions, notices and cached reads.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use subtle::ConstantTimeEq;
 
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 
 /// When it is full, a new entry replaces the oldest.
 pub(crate) struct Recent<T> {
@@ -53,7 +53,7 @@ impl<T: Clone> Recent<T> {
     }
 
     fn live(&self) -> MutexGuard<'_, VecDeque<(String, Instant, T)>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = locked(&self.entries);
         entries.retain(|(_, added, _)| added.elapsed() < self.lifetime);
         entries
     }

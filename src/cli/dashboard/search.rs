@@ -1,7 +1,7 @@
 //! A search across queues and states, which each request for its page carries on for a moment.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use super::error::PageError;
@@ -9,7 +9,7 @@ use super::link::Link;
 use super::recent::Recent;
 use super::source::{Source, count, knows_task};
 use super::text;
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 use crate::cli::search::SearchText;
 use crate::election::group_status;
 use crate::runner::{Client, TaskInfo, TaskQuery, TaskState};
@@ -72,7 +72,7 @@ impl Searches {
     /// Runs `body` on the search that a link names, unless that has expired. Other requests for it wait meanwhile.
     pub(crate) fn with<T>(&self, link: &Link, body: impl FnOnce(&mut Search) -> T) -> Option<T> {
         let search = self.0.get(link.get("search")?)?;
-        let mut search = search.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut search = locked(&search);
         // Somebody may have edited the address.
         (search.filter == filter_of(link)).then(|| body(&mut search))
     }

@@ -1,12 +1,13 @@
 //! The connections to Redis, and the reads that are too costly to repeat for every page.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::error::PageError;
 use super::link::Link;
 use super::recent::Recent;
 use super::text;
+use crate::base::locked;
 use crate::election::{GroupStatus, RedisStore, group_status};
 use crate::runner::{
     Client, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, Error, Monitor, Stats,
@@ -110,7 +111,7 @@ impl Source {
         let summary =
             self.summaries.get_or_read(&queue.link().to_string(), || Ok::<_, PageError>(Arc::default()))?;
         // Concurrent requests wait here instead of each reading every dead letter.
-        let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut summary = locked(&summary);
         queue.client.summarize_dead_letters(&mut summary, SUMMARY_LIMIT)?;
         let is_hidden = |cause: &DeadLetterCause| self.hides_payloads && text::quotes_payload(&cause.pattern);
         let (hidden, causes): (Vec<_>, _) = summary.causes().into_iter().partition(is_hidden);

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use super::job_metrics::JobMetrics;
 use super::message::{Request, Response};
 use super::server::{HttpServer, Reply};
-use crate::base::time::{millis, unix_us};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, io_error, log_targets};
+use crate::base::{millis, unix_us};
+use crate::cli::output::{CliError, JsonObject, io_error, log_targets};
 use crate::election::{Elector, Error, Role, RunLog, Shards};
 
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.

@@ -1,10 +1,11 @@
 //! Keeps the metrics of jobs ready, so that no HTTP request waits for Redis.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use crate::base::locked;
 use crate::cli::output::log_targets;
 use crate::election::{Error, RunLog, Shards, join_metrics};
 
@@ -35,7 +36,7 @@ impl JobMetrics {
     }
 
     pub(super) fn text(&self) -> String {
-        let pages = lock(&self.0).clone();
+        let pages = locked(&self.0).clone();
         join_metrics(pages.values())
     }
 
@@ -63,7 +64,7 @@ fn refresh(
     read: impl Fn(&str) -> Result<String, Error>,
 ) {
     if let Some(pages) = pages.upgrade() {
-        lock(&pages).retain(|name, _| names.contains(name));
+        locked(&pages).retain(|name, _| names.contains(name));
     }
 
     let mut pause = Duration::ZERO;
@@ -72,7 +73,7 @@ fn refresh(
         let Some(pages) = pages.upgrade() else { return };
         pause = match read(name) {
             Ok(page) => {
-                lock(&pages).insert(name.clone(), page);
+                locked(&pages).insert(name.clone(), page);
                 READ_PAUSE
             }
             Err(error) => {
@@ -82,8 +83,4 @@ fn refresh(
             }
         };
     }
-}
-
-fn lock(pages: &Mutex<Pages>) -> MutexGuard<'_, Pages> {
-    pages.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{Request, Response};
 use super::workers::{PendingResponse, Work, Workers};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// How long a client may take to send its request and read an immediate response.
 const CLIENT_LIMIT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use super::json::JsonObject;
 use super::time::UtcTime;
 use crate::base::log::escape_controls;
 use crate::base::text::span;
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";

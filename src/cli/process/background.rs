@@ -2,10 +2,10 @@
 
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use crate::base::clock::Instant;
+use crate::base::{Instant, between, locked};
 use crate::schedule::Schedule;
 
 /// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
@@ -50,7 +50,7 @@ impl Background {
         *self.next_run() = schedule.next_after(done_until).map(|due| {
             let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
             NextRun {
-                due: Instant::now() + due.duration_since(server_now).unwrap_or_default(),
+                due: Instant::now() + between(server_now, due),
                 slack: interval.unwrap_or(Duration::MAX) / 3,
             }
         });
@@ -93,6 +93,6 @@ impl Background {
     }
 
     fn next_run(&self) -> MutexGuard<'_, Option<NextRun>> {
-        self.next_run.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.next_run)
     }
 }

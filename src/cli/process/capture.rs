@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
@@ -61,7 +61,7 @@ impl Capture {
                     // A closed log must not fail the job.
                     Some(target) => _ = target.write_all(&piece),
                     None if buffer.push(piece) => {}
-                    None => tail.lock().unwrap_or_else(PoisonError::into_inner).dropped_lines += 1,
+                    None => locked(&tail).dropped_lines += 1,
                 });
                 buffer.flush();
                 drop(running);
@@ -78,7 +78,7 @@ impl Capture {
     /// Call it when the command has ended.
     pub(crate) fn finish(self) -> Captured {
         self.ended.recv_timeout(DRAIN_LIMIT).ok();
-        std::mem::take(&mut self.tail.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut locked(&self.tail))
     }
 }
 
@@ -115,7 +115,7 @@ fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(V
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             _ => return,
         }
-        let mut kept = tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = locked(&tail);
         kept.end.extend(&piece[prefix.len()..]);
         let excess = kept.end.len().saturating_sub(KEPT_BYTES);
         kept.end.drain(..excess);

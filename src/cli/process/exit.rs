@@ -6,9 +6,8 @@ use std::process::{self, ExitCode};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::base::time::unix_us;
-use crate::cli::output::time::TimeOfDay;
-use crate::cli::output::{CliError, exit_with, flush_messages};
+use crate::base::unix_us;
+use crate::cli::output::{CliError, TimeOfDay, exit_with, flush_messages};
 use crate::election::{Error, PastRun};
 use crate::jobs::planner::RunEnding;
 

@@ -13,7 +13,7 @@ use std::{env, thread};
 use sha1::{Digest, Sha1};
 
 use super::background::Background;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::text::rfc3339;
 
 #[derive(Clone)]

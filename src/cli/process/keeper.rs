@@ -20,7 +20,7 @@ use super::link::SupervisorLink;
 use super::protocol::{Cause, Message, Order, Report};
 use super::timer::Timer;
 use super::{launch, signals, terminal};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::args::KeeperOptions;
 use crate::cli::output::exit_with;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::{env, fmt, io};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// What the supervisor tells the keeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,11 +5,12 @@
 
 use std::io;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::descendants::{self, Children};
+use crate::base::locked;
 
 pub(crate) struct Reaper(Mutex<Known>);
 
@@ -69,7 +70,7 @@ impl Reaper {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 }
 

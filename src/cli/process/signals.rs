@@ -8,7 +8,7 @@ use std::{io, thread};
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
 use rustix::process::{Signal, getpid};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 #[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::signal::*;

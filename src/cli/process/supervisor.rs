@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -23,7 +23,7 @@ use super::protocol::{Report, own_program};
 use super::reaper::Reaper;
 use super::signals::Signals;
 use super::term::Term;
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 use crate::jobs::planner::RunEnding;
 
 /// How much longer than the grace period the keeper may take to stop the command.
@@ -62,7 +62,7 @@ pub(crate) struct SupervisedRun {
 impl Supervisor<'_> {
     /// Returns when the command and everything that it has started have ended.
     pub(crate) fn run(&self, term: &Term<'_>) -> io::Result<SupervisedRun> {
-        let start_lock = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let start_lock = locked(&STARTING);
         if let Some(ending) = self.reason_not_to_start(term) {
             return Ok(SupervisedRun { ending, output: Captured::default(), leftovers: None });
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::output::report;
 use crate::election::{Elector, Error, Leadership, Operation, Reason, ReleaseGuard};
 

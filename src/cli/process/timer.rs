@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 
 use rustix::event::Timespec;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// Wakes this process at a time of the clock that counts a suspend, also after this process was stopped.
 #[cfg(target_os = "linux")]

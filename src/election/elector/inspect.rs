@@ -1,6 +1,6 @@
 //! Looks at an election, or asks its leader to resign, without taking part.
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{
     Action, Error, Group, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, Operation, inspection, look,
 };

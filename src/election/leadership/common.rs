@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use crate::base::deferred::DeferredCalls;
+use crate::base::DeferredCalls;
 use crate::base::log::WarnOnce;
 use crate::election::model::Error;
 

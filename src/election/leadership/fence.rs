@@ -5,8 +5,7 @@ use std::time::Duration;
 use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::Leadership;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::election::model::Error;
 use crate::lua::lua;
 

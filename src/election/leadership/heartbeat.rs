@@ -8,7 +8,7 @@ use std::mem;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 thread_local! {
     static HAS_CALLED_ALIVE: Cell<bool> = const { Cell::new(false) };

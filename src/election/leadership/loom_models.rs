@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use loom::thread::{self, JoinHandle};
 
 use super::*;
-use crate::base::clock::modelled::pass_time_to;
+use crate::base::pass_time_to;
 use crate::election::model::Role;
 
 const fn at(seconds: u64) -> Instant {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::Leadership;
-use crate::base::panics::locked;
+use crate::base::locked;
 
 /// Shared by the run's `Leadership` and its clones.
 #[derive(Default)]

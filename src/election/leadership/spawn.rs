@@ -4,7 +4,7 @@ use std::thread;
 
 use super::heartbeat::Heartbeat;
 use super::{Leadership, Setback};
-use crate::base::panics::caught;
+use crate::base::caught;
 use crate::election::model::{Error, WorkResult};
 
 const THREAD_NAME: &str = "tr-spawn";

@@ -16,9 +16,9 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership};
-use crate::base::clock::Instant;
+use crate::base::Instant;
+use crate::base::caught;
 use crate::base::log;
-use crate::base::panics::caught;
 use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Role, Status};
 
 /// Asks the driver who holds the lease. The answer goes to the sender.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cause::Cause;
 
-use crate::base::causes::with_causes;
+use crate::base::with_causes;
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 
 /// What leader work returns. The `?` operator makes one of any error.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// The end of a term.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::status::Status;
-use crate::base::log;
-use crate::base::metrics::{Histogram, MetricsText};
+use crate::base::{Histogram, MetricsText, log};
 use crate::redis::ErrorClass;
 
 /// The upper bounds of the round trips, in seconds.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::answer::{Answer, HeldLease};
 use super::error::{Error, ErrorKind, Operation};
 use super::key::{Group, InstanceId, name_in};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::redis::CallError;
 
 /// How long an inspection may take.

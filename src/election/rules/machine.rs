@@ -24,7 +24,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::succession::Ranking;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{
     Action, Answer, HeldLease, InstanceId, Leader, Operation, Reason, RenewErrorPolicy, Strictness, Timing,
 };

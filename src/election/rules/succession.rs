@@ -24,7 +24,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Rank, Timing};
 
 /// How long after the reply to a release the other followers are notified. Woken together, they would slow the successor.

@@ -11,8 +11,7 @@ use super::calls::{Call, CallQueue, TermCall};
 use super::clean_up::CleanUp;
 use super::commands::Command;
 use super::late_callbacks::LateCallbacks;
-use crate::base::clock::Instant;
-use crate::base::panics::caught;
+use crate::base::{Instant, caught};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Timing};
 

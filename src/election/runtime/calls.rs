@@ -8,9 +8,7 @@ use super::callback_rules::{CallbackRules, CallbackWait};
 use super::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
 use super::handle::ElectionHandle;
 use super::running_call::{CallProgress, RunningCall};
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason};
 

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, ErrorKind, Reason, Timing, ttl_for};
 

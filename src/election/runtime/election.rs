@@ -13,8 +13,7 @@ use super::events::EventSenders;
 use super::handle::ElectionHandle;
 use super::send_queue::{Purpose, QueuedOperation};
 use super::warnings::Topic;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::election::leadership::{Event, IfEnded, Leadership, SharedState};
 use crate::election::model::{
     Action, Answer, Demotion, EndReason, Error, ErrorKind, Group, Inspection, InstanceId, Leader,

@@ -214,7 +214,7 @@ impl<T> LatestEntries<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::clock::Instant;
+    use crate::base::Instant;
     use crate::election::model::Reason;
 
     fn demoted(token: u64) -> Event {

@@ -7,8 +7,7 @@ use super::commands::{Command, Commands, ElectionId};
 use super::leader_work::LeaderWork;
 use super::reports::Reports;
 use super::warnings::{Topic, Warnings};
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Group};
 

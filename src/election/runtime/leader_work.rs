@@ -10,8 +10,7 @@ use crossbeam_channel::{Sender, bounded};
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, ThreadRole};
 use super::work_threads::WorkThreads;
-use crate::base::clock::Instant;
-use crate::base::panics::message_of;
+use crate::base::{Instant, message_of};
 use crate::election::leadership::Leadership;
 use crate::election::model::{Error, WorkResult};
 

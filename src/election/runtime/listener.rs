@@ -8,9 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unboun
 
 use super::reconnects::Reconnects;
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, Group};
 use crate::election::store::{Listener, ListenerEvent};
 use crate::redis::{CallError, Deadline, ErrorClass, Waker};

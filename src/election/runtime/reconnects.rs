@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
+use crate::base::{Backoff, Instant};
 
 /// The random part of each pause, so that instances do not come back together.
 const JITTER: Duration = Duration::from_millis(50);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::handle::ElectionHandle;
 use super::warnings::{Topic, Warnings};
-use crate::base::panics::{caught, locked};
+use crate::base::{caught, locked};
 use crate::election::model::{Error, Group, Leader};
 
 /// How many reports wait for slow callbacks.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::callback_rules::CallbackRules;
 use super::calls::{Callback, TermCall};
 use super::handle::ElectionHandle;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::Error;
 
 /// How the callbacks keep up.

@@ -10,7 +10,7 @@ use crossbeam_channel::Sender;
 
 use super::commands::ElectionId;
 use super::reconnects::Reconnects;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Action, Error, Inspection, LeaseOperation};
 use crate::election::rules::machine::Moment;
 

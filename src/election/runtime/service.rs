@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use super::leader_work::WorkFunction;
-use crate::base::causes::with_causes;
-use crate::base::panics::message_of;
+use crate::base::{message_of, with_causes};
 use crate::election::leadership::Leadership;
 use crate::election::model::WorkResult;
 

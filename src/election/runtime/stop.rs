@@ -11,9 +11,7 @@ use super::callback_rules::CallbackWait;
 use super::driver::PING_LIMIT;
 use super::late_callbacks::HAS_WAITED_FOR_RELEASE;
 use super::thread::{Thread, ThreadRole};
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, ErrorKind};
 use crate::redis::Lookups;
 

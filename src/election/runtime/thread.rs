@@ -4,8 +4,7 @@ use std::cell::Cell;
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::deferred::defer_on_this_thread;
-use crate::base::thread::JoinableThread;
+use crate::base::{JoinableThread, defer_on_this_thread};
 use crate::election::model::Error;
 
 thread_local! {

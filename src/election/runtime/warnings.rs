@@ -5,9 +5,8 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
 use crate::base::log::{self, WarningLimit};
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::redis::shortened;
 

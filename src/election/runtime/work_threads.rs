@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use crossbeam_channel::Receiver;
 
 use super::thread::{ElectorId, Thread, ThreadRole};
-use crate::base::panics::locked;
+use crate::base::locked;
 use crate::election::model::Error;
 
 /// The threads that are not joined yet. Clones share them.

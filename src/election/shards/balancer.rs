@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::assignment::{Placement, assign};
 use super::member::{KnownShard, Member, UNLIMITED};
 use super::probation::{LeaseProbation, WorkProbation};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{InstanceId, Leader, Timing, digest};
 use crate::election::rules::machine::ElectionActivity;
 use crate::election::store::membership::{MemberEntry, MembershipReply, MembershipRequest, Texts};

@@ -11,7 +11,7 @@ use super::balancer::Balancer;
 use super::coordinator::{Coordinator, ShardsCommand};
 use super::handle::{Shards, check_name};
 use super::state::SharedShards;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict, WorkResult};
 use crate::election::runtime::{

@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, Sender, select};
 
 use super::balancer::{Balancer, ShardOrder};
 use super::state::SharedShards;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::leadership::Event;
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::election::rules::machine::ElectionActivity;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::member::Member;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Error, ErrorKind, Group, INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
 use crate::election::store::{Deadline, IntoLeaseStore, lend_membership, lend_session};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::Timing;
 
 /// A probation lasts 2 ttls, and doubles with each repetition up to 2 to this power.

@@ -3,8 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::balancer::Holders;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Measurements, Status};
 use crate::election::runtime::Runtime;

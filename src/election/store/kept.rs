@@ -6,7 +6,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
-use crate::base::panics::locked;
+use crate::base::locked;
 use crate::election::model::Error;
 
 /// How many idle sessions of each kind stay open.

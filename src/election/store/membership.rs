@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::Group;
 use crate::redis::{CallError, Lookups};
 

@@ -14,9 +14,7 @@ use std::{fmt, io};
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
 use super::strict::StrictState;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
-use crate::base::time::since_epoch;
+use crate::base::{Instant, locked, since_epoch};
 use crate::election::model::{
     Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
 };

@@ -30,8 +30,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 use crate::election::model::{Action, Answer, DataSetId, Group, LeaseOperation, ScriptReply, Strictness};
 use crate::redis::{CallError, ErrorClass, Outcome};
 

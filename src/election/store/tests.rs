@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::sealed::Open;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{
     Action, Answer, Group, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation, Rank, Strictness,
 };

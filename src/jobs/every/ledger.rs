@@ -6,8 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use super::period::Period;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, between, locked};
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::run_log::{EndedRun, RunLog, begin_run, next_due_updates};
 use crate::records::store::RawRecord;
@@ -129,5 +128,5 @@ fn announce(due: SystemTime, record: &RawRecord, updates: &mut Vec<Update>) -> D
     if !record.has(fields::NEXT_DUE, Some(due)) {
         updates.extend(next_due_updates(Some(due)));
     }
-    due.duration_since(record.now()).unwrap_or_default()
+    between(record.now(), due)
 }

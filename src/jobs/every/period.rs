@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::base::time::unix_ms;
+use crate::base::unix_ms;
 use crate::election::Error;
 use crate::schedule::interval::schedule_text;
 

@@ -7,6 +7,7 @@ use super::progress::{DueStep, Progress, SkipReason, TICK};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use super::stored::{Change, StoredJob, Write};
+use crate::base::between;
 use crate::base::text::rfc3339;
 use crate::records::RunOutcome;
 
@@ -238,5 +239,5 @@ impl Planner {
 
 /// `None` is a time that never comes.
 fn time_until(time: Option<SystemTime>, from: SystemTime) -> Duration {
-    time.map_or(Duration::MAX, |time| time.duration_since(from).unwrap_or_default())
+    time.map_or(Duration::MAX, |time| between(from, time))
 }

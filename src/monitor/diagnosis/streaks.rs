@@ -5,7 +5,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::base::time::between;
+use crate::base::between;
 use crate::records::{FailedTerms, RunOutcome, RunRecord};
 use crate::runner::diagnosis::outcomes::{Check, LONG_STREAK};
 use crate::runner::model::{Streak, commonest_error};

@@ -5,7 +5,6 @@
 mod groups;
 mod queues;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::election::{GroupKind, GroupStatus, Leader, Reason, TermEnd, TermRecord};
@@ -24,20 +23,7 @@ fn group(kind: GroupKind) -> GroupSnapshot {
     let blank = RawRecord::default().status("lease", Some("shop"));
     let mut status = GroupStatus { kind: Some(kind), exists: true, now: ago(0), ..blank };
     status.lease.leader = Some(Leader { id: "web-1/id".to_owned(), token: Some(1), metadata: None });
-    GroupSnapshot {
-        status,
-        shards: None,
-        queues: BTreeMap::new(),
-        error: None,
-        is_skipped: false,
-        last_term: None,
-        runs: Vec::new(),
-        unheld_since: None,
-        failed_shards: Vec::new(),
-        roster: None,
-        crontab: None,
-        machine_seen: None,
-    }
+    GroupSnapshot::of(status)
 }
 
 /// The group after its last leader was stopped this many seconds ago.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::between;
 use crate::base::text::{counted, instance_name, number, relative};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::runner::diagnosis::action::GroupAction;
@@ -50,9 +51,11 @@ fn uses(group: &GroupSnapshot) -> Vec<String> {
     let members = group.shards.as_ref().map_or(0, |found| found.members.len() as u64);
     let runners = group.queues.values().flatten().map(|queue| queue.stats.instances.into());
     let (now, last_token) = (group.status.now, group.last_term.as_ref().map(|term| term.token));
-    let failure = group.status.last_failure.as_ref().filter(|it| {
-        Some(it.token) == last_token && now.duration_since(it.at).unwrap_or_default() < FAILURE_PAUSE
-    });
+    let failure = group
+        .status
+        .last_failure
+        .as_ref()
+        .filter(|it| Some(it.token) == last_token && between(it.at, now) < FAILURE_PAUSE);
     let mut uses = vec![
         failure.map(|it| {
             format!(

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::election::Group;
 use crate::election::store::{MemoryState, MemoryStore};
 use crate::records::fields::{HOLDER, REVISION, TOKEN};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Group, LEASE_PREFIX};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};

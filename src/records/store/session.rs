@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::redis::CallError;
 
 /// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.

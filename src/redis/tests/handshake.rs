@@ -11,7 +11,7 @@ use proptest::sample::select;
 
 use super::values::{encode, mutated, value};
 use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cases::cases;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::handshake::Handshake;

@@ -4,10 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::deferred::defer_on_this_thread;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, defer_on_this_thread, locked, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::lookup::{Lookup, Lookups};
 

@@ -10,8 +10,7 @@ use rustls::RootCertStore;
 
 use super::files::can_be_read_again;
 use super::renewal::LastGood;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 
 /// How long one reading serves new connections. It takes hundreds of files, which is too much for each of them.
 const MAX_AGE: Duration = Duration::from_secs(5);

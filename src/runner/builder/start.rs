@@ -8,7 +8,7 @@ use crossbeam_channel::bounded;
 use serde_json::value::RawValue;
 
 use super::Builder;
-use crate::base::deferred::defer_on_this_thread;
+use crate::base::defer_on_this_thread;
 use crate::election::{self, Elector, RedisStore};
 use crate::runner::client::{Client, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};

@@ -9,9 +9,7 @@ use crossbeam_channel::Receiver;
 
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
-use crate::base::time::from_unix_ms;
+use crate::base::{Instant, from_unix_ms, locked};
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Effects;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::handle::Client;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{DeadLetter, DeadLetterFilter, DeadLetterSummary, FailingTask, Requeued};
 

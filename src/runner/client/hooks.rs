@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::base::panics::caught;
+use crate::base::caught;
 use crate::runner::error::{Error, ErrorKind};
 
 type DispatchHook = dyn Fn(&str, &mut BTreeMap<String, String>) + Send + Sync;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::handle::Client;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::{Leader, RedisStore};
 use crate::runner::error::Error;
 #[cfg(doc)]

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::handle::Client;
 use super::payload::{check_size, to_json, write_between};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     AnyTask, DelayedDraft, Fingerprint, IdempotencyKey, LaneList, PreparedTask, Tag, TaskMessage, UniqueLock,

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use super::dispatch::StoredDispatch;
 use super::handle::Client;
-use crate::base::clock::Instant;
-use crate::base::log;
 use crate::base::text::counted;
+use crate::base::{Instant, log};
 use crate::election::{Leadership, WorkResult};
 use crate::runner::error::{Error, ErrorKind};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::Client;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::{Leader, RedisStore};
 use crate::runner::error::Error;
 use crate::runner::model::{QueueSnapshots, Stats};

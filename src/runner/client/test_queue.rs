@@ -11,9 +11,7 @@ use serde_json::value::RawValue;
 
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
-use crate::base::time::from_unix_ms;
+use crate::base::{Instant, from_unix_ms, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, Fingerprint, PreparedTask, Tag,

@@ -22,7 +22,7 @@ use super::payload::to_json;
 use super::test_queue::{DispatchedTask, TestQueue};
 use super::test_registration::Registration;
 use super::workflow::{TaskWithResult, storing_result};
-use crate::base::panics::message_of;
+use crate::base::message_of;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Effects, FailedTask, NextAttempt, Progress, Task, TextError};
 use crate::runner::settings::Queue;

@@ -5,8 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use super::problem::{Problem, ProblemKind};
+use crate::base::between;
 use crate::base::text::{counted, number, relative};
-use crate::base::time::between;
 use crate::runner::model::Streak;
 
 /// How long work may stand still by default. A shorter wait is normal while workers are busy.

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use super::action::QueueAction;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
+use crate::base::millis;
 use crate::base::text::{counted, duration, relative, span};
-use crate::base::time::millis;
 use crate::runner::model::{DEFAULT_HUNG_AFTER, Holder, LimitInfo, Line, LongRun};
 use crate::runner::text::task_name;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::delayed::PAUSE_FACTOR;
 use super::term::Chores;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::predicted_wait;
 use crate::runner::settings::Queue;

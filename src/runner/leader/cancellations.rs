@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::queue_of_batch;
 use crate::runner::store::{BoundedConnection, CancelledPass, Forwarder, QueueStore};

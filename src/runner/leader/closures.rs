@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select, unbounded};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::threads::StopSignal;
 

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::runner::error::ErrorKind;
 use crate::runner::store::{BoundedConnection, ChoreError, LegacyQueue, Migrated, Migration, is_denied};
 

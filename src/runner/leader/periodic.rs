@@ -9,10 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::time::millis;
+use crate::base::{Backoff, Instant, log, millis};
 use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::StoredSchedule;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::term::LeaderTerm;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Retention;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, SweepCursor};
 
 const BETWEEN_PASSES: Duration = Duration::from_secs(5 * 60);

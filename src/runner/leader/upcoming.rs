@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::planner::Router;
 use super::term::LeaderTerm;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::DelayedMessage;
 use crate::runner::store::{BoundedConnection, DelayedSet, DueEntries, PlannedMove};

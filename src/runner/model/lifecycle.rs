@@ -54,7 +54,7 @@ use super::entry::Entry;
 use super::message::Retried;
 use super::retry::NextAttempt;
 use super::workflow::is_batch_of_other_group;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::Error;
 
 /// What [`Client::cancel`](crate::runner::Client::cancel) has done.

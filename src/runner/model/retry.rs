@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
-use crate::base::causes::with_causes;
+use crate::base::with_causes;
 
 /// The longest time between two attempts, whatever a task asks for.
 pub(super) const LONGEST_BACKOFF: Duration = Duration::from_secs(365 * 24 * 60 * 60);

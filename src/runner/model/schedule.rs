@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::message::TaskMessage;
 use super::task::AnyTask;
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::runner::error::{Error, ErrorKind};
 use crate::schedule::{Missed, Schedule, ScheduleTiming};
 

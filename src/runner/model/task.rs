@@ -15,8 +15,7 @@ use serde_json::value::RawValue;
 use super::limit::Limits;
 use super::message::TaskMessage;
 use super::retry::LONGEST_BACKOFF;
-use crate::base::panics::caught;
-use crate::base::time::millis;
+use crate::base::{caught, millis};
 use crate::runner::error::{Error, ErrorKind};
 
 const DEFAULT_RETRIES: u32 = 10;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::base::time::{from_unix_ms, from_unix_us};
+use crate::base::{from_unix_ms, from_unix_us};
 
 /// When the task with this id was dispatched. `None` for a task that was delayed, whose id is a UUID.
 pub(crate) fn dispatched_at(id: &str) -> Option<SystemTime> {

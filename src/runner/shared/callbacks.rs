@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
-use crate::base::clock::Instant;
 use crate::base::log::{self, WarningLimit};
-use crate::base::panics::{caught, locked};
+use crate::base::{Instant, caught, locked};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Measurement;
 

@@ -6,7 +6,7 @@ use crossbeam_channel::{Receiver, Select, never};
 
 use super::callbacks::CallbackQueue;
 use super::wakeups::Wakeups;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::store::{ChoreError, Topic};
 use crate::runner::threads::StopSignal;

@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use super::progress::ProgressTracker;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
-use crate::base::time::millis;
+use crate::base::{Instant, locked, millis};
 use crate::redis::Generation;
 use crate::runner::model::{Entry, ReturnedEntry};
 use crate::runner::threads::StopSignal;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::base::time::micros;
+use crate::base::micros;
 use crate::runner::error::Error;
 use crate::runner::store::{BoundedConnection, QueueStore, ReportedTimes};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
-use crate::base::panics::locked;
+use crate::base::locked;
 use crate::runner::store::Topic;
 use crate::runner::threads::StopSignal;
 

@@ -13,8 +13,7 @@ use rustix::io::Errno;
 
 use self::pool::{Borrower, ConnectionPool, stopping};
 use super::reply::{decode, unsigned};
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 use crate::redis::{
     CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Usage, slot,
 };

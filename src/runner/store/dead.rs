@@ -28,7 +28,7 @@ use super::keys::unique_lock;
 use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
-use crate::base::time::{from_unix_ms, millis};
+use crate::base::{from_unix_ms, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued};

@@ -11,7 +11,7 @@ use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
 use super::reply::decode;
 use super::script::{FenceCheck, Script};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::{Error, ErrorKind};
 

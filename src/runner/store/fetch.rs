@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::reply::unsigned;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::error::Error;
 

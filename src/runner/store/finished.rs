@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::reply::{bytes, lossy, malformed};
 use super::workflow::records::READ;
 use super::{BoundedConnection, QueueKeys, QueueStore};
-use crate::base::time::{from_unix_ms, millis};
+use crate::base::{from_unix_ms, millis};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
 

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::reply::{array, int, malformed, pairs, text};
 use super::{BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script};
-use crate::base::time::{from_unix_ms, millis};
+use crate::base::{from_unix_ms, millis};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Retention;

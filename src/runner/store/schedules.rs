@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{StoredSchedule, TaskMessage, UniqueLock};

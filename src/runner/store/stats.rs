@@ -16,7 +16,7 @@ use super::registry::Registry;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
 use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, coalesce, script};
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};

@@ -9,7 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use super::TaskRunner;
 use super::page::{PageWriter, render};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::diagnosis::of_queue;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 use crate::runner::error::Error;

@@ -7,11 +7,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::{RunnerThreads, TaskRunner};
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
 use crate::base::text::counted;
-use crate::base::time::millis;
+use crate::base::{Instant, locked, log, millis};
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;

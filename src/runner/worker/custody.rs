@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::redis::CallError;
 use crate::runner::store::BoundedConnection;
 

@@ -8,8 +8,7 @@ use std::time::SystemTime;
 
 use super::held_task::HeldTask;
 use super::queue::QueueState;
-use crate::base::log;
-use crate::base::time::unix_ms;
+use crate::base::{log, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, TaskMessage};
 use crate::runner::store::{BoundedConnection, RunUpdate};

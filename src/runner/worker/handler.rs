@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::metrics::TaskMetricsByQueue;
-use crate::base::panics::caught;
+use crate::base::caught;
 use crate::runner::client::{BareHandler, Context, Hooks, TaskResult};
 use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError};
 use crate::runner::shared::timings::RunTimes;

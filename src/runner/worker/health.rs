@@ -3,8 +3,7 @@
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::panics::{caught, locked};
+use crate::base::{Instant, caught, locked};
 use crate::runner::error::Error;
 
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::{QueueState, all_of};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::model::RunReport;
 use crate::runner::store::{BoundedConnection, EndedRuns};

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::instance::Instance;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::runner::error::Error;
 use crate::runner::store::BoundedConnection;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RepairCursor};

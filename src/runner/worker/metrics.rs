@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::base::panics::locked;
+use crate::base::locked;
 use crate::runner::model::OutcomeReport;
 use crate::runner::store::EndedRuns;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::handler::Handler;
 use super::instance::Instance;
 use super::process::substitute_workers;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 
 /// How often to look for tasks that do not end when they should.

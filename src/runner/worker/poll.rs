@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::base::clock::Instant;
-use crate::base::log;
+use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::{BoundedConnection, PollRequest, Registry, Topic};
 

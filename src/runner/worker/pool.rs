@@ -7,8 +7,7 @@ use std::thread::{self, Thread, ThreadId};
 use std::time::Duration;
 
 use super::cap::{CappedWorker, WorkerCap};
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;

@@ -15,7 +15,7 @@ use self::settle::{settle_cancelled, settle_expired, settle_other_group, settle_
 use super::held_task::full_id;
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::base::panics::caught;
+use crate::base::caught;
 use crate::runner::error::Error;
 use crate::runner::model::NextInstance;
 use crate::runner::shared::fetched::EntryBatch;

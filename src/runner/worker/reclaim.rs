@@ -13,7 +13,7 @@ use super::handler::Handler;
 use super::instance::{Delivery, Instance};
 use super::queue::QueueState;
 use super::returns::return_withdrawn;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::text::counted;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;

@@ -4,9 +4,8 @@
 use super::confirm::confirm;
 use super::instance::Instance;
 use super::queue::QueueState;
-use crate::base::clock::Instant;
-use crate::base::log;
 use crate::base::text::counted;
+use crate::base::{Instant, log};
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};

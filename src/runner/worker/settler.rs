@@ -36,7 +36,7 @@ use super::settlement::{
     Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry, Settlement, StartedTask,
 };
 use super::upkeep::finish_at_stop;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
 

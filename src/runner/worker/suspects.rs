@@ -3,8 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::runner::model::{CrashRecord, SUSPECT_ROUND};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// How far ahead entries are fetched, besides two round trips: a moment in which a busy machine runs other threads.
 const FETCH_AHEAD: Duration = Duration::from_millis(20);

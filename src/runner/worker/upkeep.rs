@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::instance::Instance;
 use super::queue::{QueueState, all_of};
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::super::chance::Seed;
 use super::liveness::{CHECK_INTERVAL, Liveness};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{
     Action, DataSetId, Group, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing, look,
 };

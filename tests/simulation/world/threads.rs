@@ -5,7 +5,7 @@ use super::super::checker::Cause;
 use super::super::instance::{JobCondition, LastEvent, Proof, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::{Action, Answer, InstanceId, Reason};
 use crate::election::rules::machine::{Effect, Input, Machine, Moment};
 

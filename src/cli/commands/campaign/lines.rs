@@ -3,10 +3,8 @@
 use std::time::SystemTime;
 
 use crate::base::log::escape_controls;
-use crate::base::time::unix_us;
-use crate::cli::output::Format;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::time::TimeOfDay;
+use crate::base::unix_us;
+use crate::cli::output::{Format, JsonObject, TimeOfDay};
 use crate::election::{ErrorKind, Event, Reason};
 
 /// A line of `campaign`. All times are Unix microseconds.

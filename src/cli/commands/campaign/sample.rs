@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
 use super::lines::{CampaignLine, LineContent};
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::election::{Elector, Instant};
 
 /// Reads every `period` until `quit` disconnects, and then once more, so that the last line shows the state after that.

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::output::{CliError, io_error};
 
 const START_LIMIT: Duration = Duration::from_secs(20);

@@ -4,8 +4,7 @@ use super::console::Console;
 use super::target::{Target, unfinished_error};
 use crate::base::text::counted;
 use crate::cli::args::queue::AdmitOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 
 pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

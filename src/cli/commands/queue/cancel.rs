@@ -4,8 +4,7 @@ use super::console::Console;
 use super::target::{Target, write_error};
 use crate::base::log::escape_controls;
 use crate::cli::args::queue::CancelOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::Cancellation;
 
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \

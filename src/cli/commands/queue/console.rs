@@ -1,14 +1,14 @@
 //! Writes results to standard output, and notes and progress to standard error.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use crate::base::clock::Instant;
 use crate::base::log::escape_controls;
+use crate::base::{Instant, locked};
 use crate::cli::output::secrets::redact;
 use crate::cli::output::{CliError, io_error, print};
 
@@ -99,7 +99,7 @@ impl Console {
     }
 
     fn progress(&self) -> MutexGuard<'_, ProgressLine> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.progress)
     }
 }
 

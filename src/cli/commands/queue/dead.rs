@@ -10,8 +10,7 @@ use super::{dead_letter, legacy};
 use crate::base::log::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::queue::{DeadChangeOptions, DeadListOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::DeadLetterFilter;
 
 const WHY_SKIPPED: &str = "because a newer task with the same coalescing key has succeeded";

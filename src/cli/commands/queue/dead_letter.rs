@@ -3,8 +3,7 @@
 use super::console::Console;
 use super::text::{UNREADABLE, short, without_task};
 use crate::base::log::escape_controls;
-use crate::cli::output::Format;
-use crate::cli::output::json::JsonObject;
+use crate::cli::output::{Format, JsonObject};
 use crate::runner::DeadLetter;
 
 pub(super) fn lines(letter: &DeadLetter, queue: &str, format: Format, console: &Console) -> Vec<String> {

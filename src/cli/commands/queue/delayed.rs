@@ -3,10 +3,9 @@
 use super::console::Console;
 use super::target::{Target, read_error};
 use super::text::{or_empty_notice, time_text};
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::cli::args::queue::ListOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::DelayedTaskInfo;
 
 pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {

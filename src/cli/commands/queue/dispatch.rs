@@ -7,10 +7,9 @@ use super::console::Console;
 use super::json_lines::{JsonLines, parse};
 use super::target::{Target, builder, write_error};
 use crate::base::text::counted;
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::cli::args::queue::DispatchOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, io_error, usage};
+use crate::cli::output::{CliError, Format, JsonObject, io_error, usage};
 use crate::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 
 pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), CliError> {

@@ -7,10 +7,9 @@ use super::target::{Target, read_error, write_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, or_empty_notice, short, without_task};
 use crate::base::log::escape_controls;
 use crate::base::text::counted;
-use crate::base::time::unix_us;
+use crate::base::{between, unix_us};
 use crate::cli::args::queue::{ListOptions, RetryOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::FailingTask;
 
 pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
@@ -75,7 +74,7 @@ fn json(failing: &FailingTask, queue: &str) -> String {
 
 fn text(failing: &FailingTask, queue: &str, console: &Console) -> [String; 2] {
     let FailingTask { id, task, error, due, payload, .. } = failing;
-    let left = due.map(|due| due.duration_since(SystemTime::now()).unwrap_or_default());
+    let left = due.map(|due| between(SystemTime::now(), due));
     let due = left.map_or_else(|| "never".to_owned(), |left| format!("in {}", short(left)));
     let columns = format!("{id:<15}  {due:>6}  {} ", task.as_deref().unwrap_or(UNREADABLE));
     [

@@ -4,8 +4,7 @@ use super::console::Console;
 use super::target::{Target, read_error, unfinished_error};
 use crate::base::text::counted;
 use crate::cli::args::queue::QueueOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::ProblemKind;
 
 pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {

@@ -10,8 +10,7 @@ use super::target::{Target, builder, read_error, write_error};
 use super::text::or_empty_notice;
 use crate::base::log::escape_controls;
 use crate::cli::args::queue::{ListOptions, MigrateOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, usage};
+use crate::cli::output::{CliError, Format, JsonObject, usage};
 use crate::runner::{Client, DeadLetterFilter, Error, LegacyQueue, Queue};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.

@@ -1,7 +1,7 @@
 //! Rate and concurrency limits, as the `queue` commands print them.
 
-use crate::base::time::millis;
-use crate::cli::output::json::JsonObject;
+use crate::base::millis;
+use crate::cli::output::JsonObject;
 use crate::runner::{LimitInfo, TaskInfo};
 
 pub(super) fn json(limit: &LimitInfo) -> JsonObject {

@@ -3,8 +3,7 @@
 use super::console::Console;
 use super::target::{Target, write_error};
 use crate::cli::args::queue::{PauseOptions, QueueOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 
 pub(super) fn pause(options: &PauseOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

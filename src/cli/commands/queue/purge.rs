@@ -9,8 +9,7 @@ use super::list::PAGE;
 use super::target::{Target, read_error, unfinished_error};
 use crate::base::text::counted;
 use crate::cli::args::queue::PurgeOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format, usage};
+use crate::cli::output::{CliError, Format, JsonObject, usage};
 use crate::runner::{Error, Stats, TaskQuery, TaskState};
 
 pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliError> {

@@ -6,10 +6,9 @@ use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::short;
 use crate::base::log::escape_controls;
-use crate::base::time::unix_us;
+use crate::base::{between, unix_us};
 use crate::cli::args::queue::{ScheduleAction, ScheduleOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::{Client, Error, ScheduleInfo};
 
 pub(super) fn run(options: &ScheduleOptions, console: &Console) -> Result<(), CliError> {
@@ -90,10 +89,8 @@ fn text(schedules: &[ScheduleInfo], now: SystemTime) -> Vec<String> {
                 format!("{} late", short(late.duration()))
             }
         };
-        let last = last.map_or_else(
-            || "never".to_owned(),
-            |last| format!("{} ago", short(now.duration_since(last).unwrap_or_default())),
-        );
+        let last =
+            last.map_or_else(|| "never".to_owned(), |last| format!("{} ago", short(between(last, now))));
         lines.push(line(name, &next, &last, timing));
     }
     if is_late {

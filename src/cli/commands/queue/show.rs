@@ -9,11 +9,10 @@ use super::text::UNREADABLE;
 use super::workflow::{self, Rows};
 use crate::base::log::escape_controls;
 use crate::base::text::span;
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::cli::args::queue::ShowOptions;
 use crate::cli::output::group_status::timestamp;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::{Completion, Error, FinishedTask, TaskInfo, TaskState};
 
 pub(super) fn run(options: &ShowOptions, console: &Console) -> Result<(), CliError> {

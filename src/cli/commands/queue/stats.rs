@@ -9,10 +9,9 @@ use super::text::time_text;
 use super::{legacy, limits};
 use crate::base::log::escape_controls;
 use crate::base::text::counted;
-use crate::base::time::{micros, millis, unix_us};
+use crate::base::{micros, millis, unix_us};
 use crate::cli::args::queue::{QueueOptions, StatsOptions};
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::Stats;
 
 pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {

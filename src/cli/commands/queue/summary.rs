@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use super::console::Console;
 use super::target::Target;
 use super::text::short;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::cli::commands::problems;
+use crate::cli::output::JsonObject;
 use crate::cli::output::group_status::table;
-use crate::cli::output::json::JsonObject;
 use crate::runner::{Error, Problem, ProblemKind, QueueSnapshot, Severity, Stats};
 
 pub(super) struct Summary {

@@ -3,10 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use crate::base::log::escape_controls;
-use crate::base::time::unix_us;
+use crate::base::unix_us;
 use crate::cli::args::queue::ListOptions;
-use crate::cli::output::Format;
-use crate::cli::output::time::UtcTime;
+use crate::cli::output::{Format, UtcTime};
 
 /// Stands in for the name of a task whose message is invalid.
 pub(super) const UNREADABLE: &str = "(unreadable)";

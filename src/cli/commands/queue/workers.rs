@@ -9,8 +9,7 @@ use super::text::{NO_PAYLOAD, UNREADABLE};
 use crate::base::log::escape_controls;
 use crate::base::text::{counted, span};
 use crate::cli::args::queue::QueueOptions;
-use crate::cli::output::json::JsonObject;
-use crate::cli::output::{CliError, Format};
+use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::InstanceInfo;
 
 pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliError> {

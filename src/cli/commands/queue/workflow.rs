@@ -1,7 +1,7 @@
 //! How `queue show` prints batches, results and progress.
 
 use crate::base::log::escape_controls;
-use crate::cli::output::json::JsonObject;
+use crate::cli::output::JsonObject;
 use crate::runner::{BatchInfo, Completion, Progress};
 
 /// Labels and their values. A row without a value is not printed.

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::args::RunOptions;
 use crate::cli::output::{CliError, report};
-use crate::cli::process::exit::EarlyExit;
-use crate::cli::process::signals::{CHECK_INTERVAL, Signals};
-use crate::cli::process::supervisor::KEEPER_ALLOWANCE;
-use crate::cli::process::term::{Holder, Term, report_unless_logged};
+use crate::cli::process::{
+    CHECK_INTERVAL, EarlyExit, Holder, KEEPER_ALLOWANCE, Signals, Term, report_unless_logged,
+};
 use crate::election::{Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status};
 
 /// Shorter waits are not reported.

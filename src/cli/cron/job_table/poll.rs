@@ -4,8 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::slot::SlotState;
 use super::{JobTable, PollResult, ROUND};
-use crate::base::clock::Instant;
-use crate::base::time::since_epoch;
+use crate::base::{Instant, since_epoch};
 use crate::cli::cron::scheduled_job::pause_after_redis_errors;
 use crate::cli::output::report_repeated;
 use crate::election::Error;

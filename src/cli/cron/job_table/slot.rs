@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::cron::crontab::CronJob;
 use crate::cli::cron::job_thread::ThreadChannels;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report_repeated;
-use crate::cli::process::background::Background;
+use crate::cli::process::Background;
 use crate::election::Leadership;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::evidence::Evidence;

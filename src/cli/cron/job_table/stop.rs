@@ -7,7 +7,7 @@ use signal_hook::consts::SIGTERM;
 
 use super::JobTable;
 use super::slot::SlotState;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::records::crontab::MachineState;
 
 /// For how long a failed record of the stop is retried, and the pause between the attempts.

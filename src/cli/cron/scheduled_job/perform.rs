@@ -7,13 +7,10 @@ use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
 use super::{RETRY_PAUSE, ScheduledJob, job_change};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::text::rfc3339;
 use crate::cli::output::{CliError, io_error};
-use crate::cli::process::background::Background;
-use crate::cli::process::executor::{Executor, ended_run};
-use crate::cli::process::exit::EarlyExit;
-use crate::cli::process::term::Term;
+use crate::cli::process::{Background, EarlyExit, Executor, Term, ended_run};
 use crate::election::{RunOutcome, RunRecord};
 use crate::jobs::planner::{DueRun, FinishedRun, RunEnding, RunResult, Start, Work};
 use crate::jobs::run_log::{EndedRun, JobChange};

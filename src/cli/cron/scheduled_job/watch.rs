@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 
 use super::ScheduledJob;
-use crate::base::clock::Instant;
-use crate::cli::process::background::Background;
+use crate::base::Instant;
+use crate::cli::process::Background;
 use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::jobs::planner::{DueRun, POLL_INTERVAL, RunEnding, RunResult};
 use crate::jobs::run_log::{EndedRun, JobChange};

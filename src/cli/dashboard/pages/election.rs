@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use askama::Template;
 
 use super::{Frame, PageResult, render};
+use crate::base::between;
 use crate::base::text::{instance_name, span};
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
@@ -82,7 +83,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
 /// The terms are newest first.
 fn term_rows(terms: &[TermRecord], now: SystemTime) -> Vec<TermRow<'_>> {
     let origin = terms.last().map_or(now, |term| term.started_at);
-    let offset = |time: SystemTime| time.duration_since(origin).unwrap_or_default().as_secs_f64();
+    let offset = |time: SystemTime| between(origin, time).as_secs_f64();
     let percent = |time| (100.0 * offset(time) / offset(now).max(0.001)).min(100.0);
     let next_starts = [now].into_iter().chain(terms.iter().map(|term| term.started_at));
     let rows = terms.iter().zip(next_starts).map(|(term, next_start)| {

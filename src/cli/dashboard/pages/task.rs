@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use askama::Template;
 
 use super::{Frame, PageResult, render, tasks};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::source::{OpenQueue, Source, knows_task};
 use crate::cli::dashboard::text;

@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::{Instant, locked};
 
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a line takes besides its text.
@@ -94,7 +94,7 @@ impl LineBuffer {
     }
 
     fn lock(&self) -> MutexGuard<'_, Buffered> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 

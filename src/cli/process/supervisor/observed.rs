@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGKILL, SIGTERM};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::output::report_repeated;
 use crate::cli::process::background::ShellExit;
 use crate::cli::process::invocation::Invocation;

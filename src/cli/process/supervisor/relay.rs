@@ -9,7 +9,7 @@ use signal_hook::consts::SIGTERM;
 
 use super::observed::Observed;
 use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::output::report;
 use crate::cli::process::background::BackgroundLimit;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;

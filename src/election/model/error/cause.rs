@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::sync::{Arc, LazyLock};
 
-use crate::base::deferred::{DeferredCalls, must_defer};
+use crate::base::{DeferredCalls, must_defer};
 
 static DROPS: LazyLock<Arc<DeferredCalls>> = LazyLock::new(|| DeferredCalls::new("tr-drop"));
 

@@ -9,8 +9,7 @@ use std::thread;
 use crossbeam_channel::bounded;
 
 use super::*;
-use crate::base::clock::Instant;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked};
 use crate::election::leadership::Event;
 use crate::election::model::{Group, Options};
 use crate::election::runtime::{ElectionHandle, EventReceivers, EventSenders, Runtime, Settings, Started};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use crate::base::log::{self, WarnOnce};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, parse_token,

@@ -3,7 +3,7 @@
 use redis::Value;
 
 use super::codec::explain_wrong_type;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::Group;
 use crate::election::store::membership::{
     MemberEntry, MembershipReply, MembershipRequest, MembershipSession,

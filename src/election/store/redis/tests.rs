@@ -13,7 +13,7 @@ use redis::Value;
 
 use super::codec::*;
 use super::*;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::election::model::*;
 use crate::election::model::{Group, InstanceId};
 use crate::election::store::ListenerEvent;

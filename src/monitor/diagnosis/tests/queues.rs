@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
-use crate::base::time::unix_ms;
+use crate::base::unix_ms;
 use crate::election::GroupKind;
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::FailedTerms;

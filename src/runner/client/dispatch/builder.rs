@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::receipt::Dispatched;
 use super::send::{Dispatcher, SendOptions, due_at, fail_all};
-use crate::base::time::unix_ms;
+use crate::base::unix_ms;
 use crate::runner::client::handle::Client;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, IdempotencyKey, Task};

@@ -9,8 +9,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use super::receipt::Dispatched;
-use crate::base::clock::Instant;
-use crate::base::time::since_epoch;
+use crate::base::{Instant, since_epoch};
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
 use crate::runner::error::Error;

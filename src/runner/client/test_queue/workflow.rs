@@ -3,7 +3,7 @@
 use std::sync::MutexGuard;
 
 use super::{DispatchedTask, State, TestQueue, coalesce};
-use crate::base::panics::locked;
+use crate::base::locked;
 use crate::runner::model::{
     BatchInfo, Completion, Effects, FollowUp, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
 };

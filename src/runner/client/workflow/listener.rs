@@ -5,9 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::panics::locked;
+use crate::base::{Instant, locked, log};
 use crate::redis::{CallError, ErrorClass, Outcome};
 use crate::runner::error::Error;
 use crate::runner::shared::wakeups::Wakeup;

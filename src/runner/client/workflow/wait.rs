@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::backoff::BACKOFF;
 use crate::runner::client::handle::{Backend, Client};
 use crate::runner::error::{Error, ErrorKind};

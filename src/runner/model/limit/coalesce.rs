@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use super::{Limit, LimitInfo, Limits};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::model::task::{Task, key_function};
 
 /// Like the delay of a batch's member, it has to end before the batch expires.

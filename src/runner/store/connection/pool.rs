@@ -6,10 +6,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
-use crate::base::outage::OutageGate;
-use crate::base::panics::locked;
+use crate::base::{Backoff, Instant, OutageGate, locked};
 use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
 use crate::runner::threads::StopSignal;
 

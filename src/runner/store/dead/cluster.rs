@@ -3,7 +3,7 @@
 use redis::{Value, cmd};
 
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::model::{DeadLetterFilter, Entry, FIELD, RETRY_FIELD, Requeued};
 use crate::runner::store::inspect::index::index_member;

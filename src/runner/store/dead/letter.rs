@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::runner::model::{
     CauseKey, DeadLetter, DelayedMessage, Entry, Field, Retried, TaskMessage, UniqueLock, error_pattern,
 };

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use super::letter::{cause, died_at, is_own, task_name};
 use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
-use crate::base::time::{from_unix_ms, unix_ms};
+use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
     DeadLetter, DeadLetterFilter, NEW_DEAD_LETTER, NewDeadLetters, Outage, TaskStreaks, error_pattern,

@@ -2,7 +2,7 @@
 
 use redis::Value;
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::model::Retention;
 use crate::runner::store::reply::text;
 use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::letter::{cause, died_at, is_own, task_id};
 use super::{LetterBatch, read_letters};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
 use crate::runner::store::{BoundedConnection, QueueStore};

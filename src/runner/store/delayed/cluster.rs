@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::{Value, cmd};
 
 use super::due::{MoveReport, MoveResult, MoveTarget, PlannedMove, moving, source_key, target_key};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 
 use super::micros_of;
+use crate::base::millis;
 use crate::base::text::counted;
-use crate::base::time::millis;
 use crate::runner::error::Error;
 use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock};
 use crate::runner::store::connection::USAGE;

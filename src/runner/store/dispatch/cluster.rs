@@ -9,7 +9,7 @@ use redis::Value;
 
 use super::parts::{PartSender, error_for_remaining, is_unknown};
 use super::{duplicate, entry_id};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, PreparedTask};

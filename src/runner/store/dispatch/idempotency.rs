@@ -1,6 +1,6 @@
 //! The keys and the window that `idempotency.lua` takes.
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::model::Fingerprint;
 use crate::runner::store::QueueKeys;
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 
 /// For how long the server's time can be estimated.
 const READING_LASTS: Duration = Duration::from_millis(100);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::redis::{Outcome, Reply, Request};
 use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};

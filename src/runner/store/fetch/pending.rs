@@ -7,8 +7,7 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 use sha1::{Digest, Sha1};
 
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT};
 use crate::runner::store::reply::{list, malformed, text, texts};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use super::missing_group::check_groups;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::{CallError, Request};
 use crate::runner::model::{Entry, Fields};
 use crate::runner::settings::MAX_PLAIN_READ;

@@ -1,7 +1,7 @@
 //! Looking a task up by its id.
 
 use super::queue::InspectedQueue;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
 use crate::runner::store::reply::parse_id;

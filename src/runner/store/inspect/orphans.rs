@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::Value;
 
 use super::queue::InspectedQueue;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
 use crate::runner::store::{BoundedConnection, Script, script};

@@ -5,9 +5,8 @@ use std::time::Duration;
 use redis::Value;
 
 use super::queue::InspectedQueue;
-use crate::base::clock::Instant;
-use crate::base::log;
 use crate::base::text::counted;
+use crate::base::{Instant, log};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Ending, TaskState};

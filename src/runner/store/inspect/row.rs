@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use redis::{Cmd, Value};
 
 use super::queue::InspectedQueue;
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::redis::CallError;
 use crate::runner::model::{
     DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,

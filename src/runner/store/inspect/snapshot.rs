@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use redis::cmd;
 
-use crate::base::time::from_unix_ms;
+use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
@@ -61,8 +61,7 @@ impl QueueStore {
             }
         }
         let oldest = details.lines.iter().map(|line| line.since).min();
-        let longest_limited_wait =
-            oldest.zip(details.now).map(|(since, now)| now.duration_since(since).unwrap_or_default());
+        let longest_limited_wait = oldest.zip(details.now).map(|(since, now)| between(since, now));
         Ok(QueueSnapshot { stats, longest_limited_wait, details, error: failure })
     }
 

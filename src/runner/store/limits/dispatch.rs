@@ -2,7 +2,7 @@
 
 use redis::Cmd;
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::model::PreparedTask;
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{QueueStore, Script, coalesce, script};

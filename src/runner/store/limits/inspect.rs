@@ -3,7 +3,7 @@
 use redis::Value;
 use serde::Deserialize;
 
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Holder, LimitInfo, Line, due_time};
 use crate::runner::store::reply::{pairs, parse_id, text};

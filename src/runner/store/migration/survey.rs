@@ -7,8 +7,8 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, cmd};
 
 use super::keys::Migration;
+use crate::base::millis;
 use crate::base::text::{counted, shell_option};
-use crate::base::time::millis;
 use crate::runner::error::Error;
 use crate::runner::store::keys::replication;
 use crate::runner::store::registry::instances::read_instances;

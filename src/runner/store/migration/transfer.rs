@@ -10,8 +10,8 @@ use redis::Value;
 
 use super::keys::{Migration, Part};
 use super::survey::Survey;
+use crate::base::millis;
 use crate::base::text::counted;
-use crate::base::time::millis;
 use crate::runner::error::Error;
 use crate::runner::model::TaskMessage;
 use crate::runner::store::keys::{beside, unique_lock};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;

@@ -9,7 +9,7 @@ use redis::Value;
 
 use super::instances::INSTANCE_LASTS;
 use super::{Registry, parse_registry_reply};
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::store::fetch::OTHER_GROUPS;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::model::UniqueLock;

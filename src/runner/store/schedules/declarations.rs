@@ -15,8 +15,7 @@ use std::collections::BTreeMap;
 use redis::cmd;
 use serde_json::json;
 
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::DeclaredSchedule;

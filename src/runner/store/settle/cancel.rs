@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use crate::base::log;
-use crate::base::time::millis;
+use crate::base::{log, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};

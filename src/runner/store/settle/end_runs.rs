@@ -6,8 +6,7 @@
 use std::slice;
 use std::time::Duration;
 
-use crate::base::clock::Instant;
-use crate::base::time::millis;
+use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
 use crate::runner::store::delayed::micros_of;

@@ -19,7 +19,7 @@ use redis::cmd;
 
 use super::backlog_arguments;
 use super::streaks::{from_unix_seconds, parse_streaks};
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     HistoryPoint, HistorySpan, LongRun, OutcomeReport, QueueHistory, RunReport, Streak, TaskHistory,

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use serde::Deserialize;
 
-use crate::base::time::from_unix_ms;
+use crate::base::from_unix_ms;
 use crate::runner::model::{ErrorTally, Streak, TaskStreaks};
 
 #[derive(Deserialize)]

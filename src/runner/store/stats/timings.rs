@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::Value;
 
 use super::parse_metrics_field;
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::TaskTiming;
 use crate::runner::store::keys::beside;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redis::Cmd;
 
-use crate::base::time::millis;
+use crate::base::millis;
 use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock};
 use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::store::pack::Packer;

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::time::millis;
+use crate::base::{Instant, log, millis};
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, queue_of_batch};

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::check::RunnableTask;
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Effects, Entry, FailureKind, NextAttempt};

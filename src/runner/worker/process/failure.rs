@@ -4,8 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::settle::{end, end_without_effects};
-use crate::base::log;
-use crate::base::time::millis;
+use crate::base::{log, millis};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Counts, Effects, Ending, FailedTask, FailureKind, MAX_ERROR_CHARS, NextAttempt, NextInstance, TextError,

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::operation::{CAPACITY, Operation, OperationContext, TURN};
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
+use crate::base::{Backoff, Instant};
 use crate::runner::backoff::BACKOFF;
 
 /// Operations of one kind, the oldest first. After a failure they all pause.

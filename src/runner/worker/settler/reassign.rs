@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::operation::{Operation, OperationContext, TURN, clear_and_end_heartbeats};
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;

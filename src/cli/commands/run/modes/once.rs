@@ -6,9 +6,7 @@ use std::time::Duration;
 use crate::cli::args::{OnFailure, RunOptions};
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
-use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::EarlyExit;
-use crate::cli::process::signals::Signals;
+use crate::cli::process::{EarlyExit, Executor, Signals};
 use crate::election::{PeriodicRun, Reason, RedisStore, RunOutcome};
 use crate::jobs::planner::RunEnding;
 

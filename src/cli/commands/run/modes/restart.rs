@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use crate::base::backoff::Backoff;
-use crate::base::clock::Instant;
+use crate::base::{Backoff, Instant};
 use crate::cli::args::RunOptions;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
-use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::EarlyExit;
+use crate::cli::process::{EarlyExit, Executor};
 use crate::jobs::planner::RunEnding;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);

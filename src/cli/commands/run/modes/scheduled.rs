@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::Instant;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::cron::scheduled_job::ScheduledJob;
-use crate::cli::process::executor::Executor;
-use crate::cli::process::exit::EarlyExit;
-use crate::cli::process::term::Term;
+use crate::cli::process::{EarlyExit, Executor, Term};
 use crate::jobs::planner::{NextStep, POLL_INTERVAL, RunEnding};
 
 /// `wait` is the longest that this machine stays out of the election after a failure.

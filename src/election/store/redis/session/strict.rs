@@ -3,9 +3,7 @@
 use redis::{Cmd, Value, cmd};
 
 use super::{RedisSession, Replies};
-use crate::base::clock::Instant;
-use crate::base::log;
-use crate::base::time::millis;
+use crate::base::{Instant, log, millis};
 use crate::election::model::{Answer, DataSetId, LeaseOperation, ScriptReply};
 use crate::election::store::redis::codec::command;
 use crate::election::store::strict::{Evaluation, ReplicaWait, StrictState, after_follow_up};
