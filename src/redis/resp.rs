@@ -323,6 +323,7 @@ fn number<T: FromStr>(line: &[u8]) -> Result<T, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::tests::values::without_attributes;
 
     const LONGEST: usize = 64 << 10;
 
@@ -357,16 +358,6 @@ mod tests {
         let mut reader = ReplyReader::new(LONGEST);
         reader.add(bytes);
         reader.take()
-    }
-
-    /// A value without its attributes, which the reader leaves out.
-    fn plain(value: Value) -> Value {
-        let all = |values: Vec<Value>| values.into_iter().map(plain).collect();
-        match value {
-            Value::Attribute { data, .. } => plain(*data),
-            Value::Array(values) => Value::Array(all(values)),
-            value => value,
-        }
     }
 
     #[test]
@@ -418,7 +409,7 @@ mod tests {
     fn it_reads_what_the_crate_reads_and_no_part_of_it() {
         for value in VALUES {
             let shown = String::from_utf8_lossy(value);
-            let expected = plain(redis::parse_redis_value(value).expect("a value"));
+            let expected = without_attributes(redis::parse_redis_value(value).expect("a value"));
             assert_eq!(take(value), Ok(Some(expected.clone())), "{shown:?}");
             assert_eq!(take(&[value, &b"+next\r\n"[..]].concat()), Ok(Some(expected.clone())), "{shown:?}");
             let mut reader = ReplyReader::new(LONGEST);

@@ -120,9 +120,17 @@ fn bound_accepts(listener: impl AsFd) {
     sys::sockopt::set_socket_timeout(listener, sys::sockopt::Timeout::Recv, Some(CAP)).expect("a timeout");
 }
 
+pub(crate) fn bulk(text: &str) -> Value {
+    Value::BulkString(text.as_bytes().to_vec())
+}
+
 /// The key of all commands here, and its slot.
 const KEY: &str = "example";
 const SLOT: u16 = 15350;
+
+fn moved(to: SocketAddr) -> String {
+    format!("-MOVED {SLOT} {to}\r\n")
+}
 
 static USAGE: Usage = Usage { longest_reply: 64 << 10, rights: &[] };
 
@@ -148,7 +156,7 @@ fn run(connection: &mut Connection, count: usize, time: Duration) -> Vec<Result>
 }
 
 fn check(replies: Vec<Reply>) -> Vec<Result> {
-    let vacant = Value::Array(vec![Value::BulkString(b"vacant".to_vec())]);
+    let vacant = Value::Array(vec![bulk("vacant")]);
     replies.into_iter().map(|reply| reply.map(|reply| assert_eq!(reply, vacant))).collect()
 }
 
@@ -484,26 +492,19 @@ fn the_handshake_is_one_write_with_login_name_and_database() {
 
 #[test]
 fn a_handshake_that_fails_says_what_can_be_done() {
-    let hello = |mode: &str, role: &str| {
-        format!(
-            "%2\r\n$4\r\nmode\r\n${}\r\n{mode}\r\n$4\r\nrole\r\n${}\r\n{role}\r\n",
-            mode.len(),
-            role.len()
-        )
-    };
     for (reply, class, what) in [
-        (hello("standalone", "replica"), ErrorClass::WrongNode, "is a replica"),
-        (hello("standalone", "slave"), ErrorClass::WrongNode, "is a slave"),
-        (hello("sentinel", "master"), ErrorClass::Permanent, "Sentinel"),
-        ("-NOAUTH HELLO must be called\r\n".to_owned(), ErrorClass::Permanent, "NOAUTH"),
-        ("-WRONGPASS invalid username-password pair\r\n".to_owned(), ErrorClass::Permanent, "WRONGPASS"),
-        ("-ERR max number of clients reached\r\n".to_owned(), ErrorClass::Transient, "max number of clients"),
-        ("-LOADING Redis is loading\r\n".to_owned(), ErrorClass::Transient, "LOADING"),
+        (fake::hello("standalone", "replica"), ErrorClass::WrongNode, "is a replica"),
+        (fake::hello("standalone", "slave"), ErrorClass::WrongNode, "is a slave"),
+        (fake::hello("sentinel", "master"), ErrorClass::Permanent, "Sentinel"),
+        (b"-NOAUTH HELLO must be called\r\n".to_vec(), ErrorClass::Permanent, "NOAUTH"),
+        (b"-WRONGPASS invalid username-password pair\r\n".to_vec(), ErrorClass::Permanent, "WRONGPASS"),
+        (b"-ERR max number of clients reached\r\n".to_vec(), ErrorClass::Transient, "max number of clients"),
+        (b"-LOADING Redis is loading\r\n".to_vec(), ErrorClass::Transient, "LOADING"),
     ] {
         let (url, server) = serve(move |listener| {
             let mut peer = Peer::accept(&listener);
             peer.expect("HELLO");
-            peer.send(reply.as_bytes());
+            peer.send(&reply);
             peer.wait_for_close();
         });
         let error = look(&mut connection(&url), LONG).expect_err("no handshake");
@@ -758,7 +759,6 @@ fn a_name_that_stops_resolving_keeps_its_last_good_addresses() {
         connection.disconnect();
         look(&mut connection, time)
     });
-    assert!(matches!((), ()));
     assert_eq!(connection.lookups().running(), 1);
 }
 
@@ -797,7 +797,7 @@ fn every_address_of_a_name_gets_its_share() {
     ];
     let endpoint = Endpoint::parse("redis://leases.test").expect("a good URL");
     let endpoint = endpoint.with_resolver(Resolver::new(move |_, _| Ok(addresses.to_vec())));
-    assert!(matches!(with_enough_time(|time| look(&mut connection_to(&endpoint), time)), ()));
+    with_enough_time(|time| look(&mut connection_to(&endpoint), time));
 }
 
 #[test]

@@ -36,6 +36,8 @@ mod dispatch;
 mod fence;
 mod fetch;
 mod finished;
+#[cfg(test)]
+mod fixtures;
 mod inspect;
 mod keys;
 mod limits;

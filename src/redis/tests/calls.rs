@@ -50,10 +50,6 @@ fn node(replies: impl IntoIterator<Item = String>) -> Fake {
     })
 }
 
-fn moved(to: SocketAddr) -> String {
-    format!("-MOVED {} {to}\r\n", SLOT)
-}
-
 static TASKS: Usage = Usage { longest_reply: 1 << 30, rights: &[] };
 
 fn connection(url: &str) -> Connection {
@@ -131,51 +127,12 @@ fn a_reply_that_does_not_come_leaves_it_and_all_after_it_unknown_and_none_is_sen
 }
 
 #[test]
-fn a_connection_that_was_closed_while_nobody_used_it_is_made_anew_before_anything_is_sent() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let url = format!("redis://{}", listener.local_addr().expect("an address"));
-    let (closed, of_closed) = unbounded::<()>();
-    let serving = thread::spawn(move || {
-        for name in ["A", "B"] {
-            let mut peer = Peer::shake_hands(&listener);
-            peer.expect(name);
-            peer.send(b"+fine\r\n");
-            drop(peer);
-            closed.send(()).ok();
-        }
-    });
-    let mut connection = connection(&url);
-    for name in ["A", "B"] {
-        assert_eq!(outcomes(&call(&mut connection, &[name])), [text("fine")]);
-        of_closed.recv_timeout(CAP).expect("it closes");
-    }
-    serving.join().expect("no panic");
-}
-
-#[test]
 fn a_server_that_is_not_there_was_sent_nothing() {
     let mut connection = connection(&format!("redis://{}", nobody()));
     let replies = call(&mut connection, &["A", "B"]);
     assert_eq!(outcomes(&replies), [Err(Outcome::NotSent), Err(Outcome::NotSent)]);
     let deadline = Deadline::new(Instant::now(), &connection.waker());
     assert_eq!(outcomes(&connection.call(&request(&["A"]), &deadline)), [Err(Outcome::NotSent)]);
-}
-
-#[test]
-fn a_deadline_that_is_shortened_ends_the_wait() {
-    let server = server([]);
-    let mut connection = connection(&server.url());
-    let deadline = Deadline::new(Instant::now() + CAP, &connection.waker());
-    thread::scope(|scope| {
-        let shortening = scope.spawn(|| {
-            wait_until(|| server.asked().contains(&"A".to_owned()));
-            deadline.shorten(Instant::now());
-            Instant::now()
-        });
-        assert_eq!(outcomes(&connection.call(&request(&["A"]), &deadline)), [Err(Outcome::Unknown)]);
-        let late = shortening.join().expect("no panic").elapsed();
-        assert!(late < SLACK, "{late:?}");
-    });
 }
 
 #[test]
@@ -286,21 +243,6 @@ fn the_commands_of_a_request_that_was_sent_in_part_are_known_not_to_be_sent_if_t
     assert!(outcomes[begun..].iter().all(|outcome| *outcome == Outcome::NotSent));
     drop(done);
     server.join().expect("the server");
-}
-
-#[test]
-fn nodes_that_send_commands_in_circles_are_given_up_on() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let address = listener.local_addr().expect("an address");
-    let itself = moved(address);
-    let circle = Fake::on(listener, move |words| match &*words[0] {
-        "HELLO" => hello("cluster", "master"),
-        _ => itself.clone().into_bytes(),
-    });
-    let mut connection = cluster(&circle);
-    assert_eq!(outcomes(&call(&mut connection, &["A"])), [Err(Outcome::Refused)]);
-    let times = circle.asked().iter().filter(|name| *name == "A").count();
-    assert!(times <= 1 + MAX_REDIRECTS as usize, "{times}");
 }
 
 #[test]

@@ -26,10 +26,6 @@ fn node_on(
     })
 }
 
-fn moved(to: SocketAddr) -> String {
-    format!("-MOVED {SLOT} {to}\r\n")
-}
-
 fn cluster(seeds: &[SocketAddr]) -> Endpoint {
     Endpoint::cluster(seeds.iter().map(|seed| format!("redis://{seed}"))).expect("good URLs")
 }
@@ -41,10 +37,7 @@ fn look_within(endpoint: &Endpoint, time: Duration) -> Result {
 
 #[track_caller]
 fn finds_it_vacant(endpoint: &Endpoint) {
-    match look_within(endpoint, LONG) {
-        Ok(()) => {}
-        other => panic!("{other:?}"),
-    }
+    look_within(endpoint, LONG).expect("it is vacant");
 }
 
 #[test]
@@ -209,7 +202,7 @@ fn seeds_that_are_dead_or_silent_cost_their_share() {
     let silent: SocketAddr = silent_url["redis://".len()..].parse().expect("an address");
     let good = node([]);
     let store = cluster(&[nobody(), silent, good.address]);
-    assert!(matches!(with_enough_time(|time| look_within(&store, time)), ()));
+    with_enough_time(|time| look_within(&store, time));
 }
 
 #[test]

@@ -10,16 +10,12 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::values::{encode, mutated, value};
-use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value};
+use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value, bulk};
 use crate::base::Instant;
 use crate::cases::cases;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::handshake::Handshake;
 use crate::redis::stream::{Socket, Stream};
-
-fn bulk(text: &str) -> Value {
-    Value::BulkString(text.as_bytes().to_vec())
-}
 
 /// What a server may say to HELLO, SELECT and ROLE, or to other things that it took them for.
 fn greeting() -> impl Strategy<Value = Value> {

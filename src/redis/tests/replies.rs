@@ -3,9 +3,8 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
-use redis::Value;
 
-use super::values::{NILS, encode, encoded, mutated, value};
+use super::values::{NILS, encode, encoded, mutated, value, without_attributes};
 use crate::cases::cases;
 use crate::redis::resp::ReplyReader;
 
@@ -64,24 +63,6 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
 /// How many bytes come at once: some one by one, others as many as the system gives.
 fn sizes() -> impl Strategy<Value = Vec<usize>> {
     vec(prop_oneof![Just(1), 1..20_usize, 1..5_000_usize, Just(4096)], 1..8)
-}
-
-/// The reader leaves attributes out.
-fn without_attributes(value: Value) -> Value {
-    let all = |values: Vec<Value>| values.into_iter().map(without_attributes).collect();
-    match value {
-        Value::Attribute { data, .. } => without_attributes(*data),
-        Value::Array(values) => Value::Array(all(values)),
-        Value::Set(values) => Value::Set(all(values)),
-        Value::Push { kind, data } => Value::Push { kind, data: all(data) },
-        Value::Map(pairs) => Value::Map(
-            pairs
-                .into_iter()
-                .map(|(key, value)| (without_attributes(key), without_attributes(value)))
-                .collect(),
-        ),
-        value => value,
-    }
 }
 
 proptest! {

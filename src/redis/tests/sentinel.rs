@@ -60,10 +60,7 @@ fn connection_by(sentinels: &[SocketAddr]) -> Connection {
 
 #[track_caller]
 fn finds_it_vacant(connection: &mut Connection, time: Duration) {
-    match look(connection, time) {
-        Ok(()) => {}
-        other => panic!("{other:?}"),
-    }
+    look(connection, time).expect("it is vacant");
 }
 
 /// Replicas, and the numbers of those that are dialled.

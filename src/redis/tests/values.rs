@@ -195,3 +195,21 @@ pub(crate) fn mutated(sent: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Val
         bytes
     })
 }
+
+/// The reader leaves attributes out.
+pub(crate) fn without_attributes(value: Value) -> Value {
+    let all = |values: Vec<Value>| values.into_iter().map(without_attributes).collect();
+    match value {
+        Value::Attribute { data, .. } => without_attributes(*data),
+        Value::Array(values) => Value::Array(all(values)),
+        Value::Set(values) => Value::Set(all(values)),
+        Value::Push { kind, data } => Value::Push { kind, data: all(data) },
+        Value::Map(pairs) => Value::Map(
+            pairs
+                .into_iter()
+                .map(|(key, value)| (without_attributes(key), without_attributes(value)))
+                .collect(),
+        ),
+        value => value,
+    }
+}

@@ -154,6 +154,7 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::tests::bulk;
 
     #[test]
     fn a_delivery_with_an_invalid_id_is_refused() {
@@ -164,7 +165,6 @@ mod tests {
 
     #[test]
     fn entries_are_read_as_servers_write_them() {
-        let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
         let fields = || Value::Array(vec![bulk("payload"), bulk("{}")]);
         let entry = Entry::from_value(Value::Array(vec![bulk("1-0"), fields()])).expect("an entry");
         assert_eq!((&*entry.id, entry.attempt(), entry.message()), ("1-0", 1, Some(&b"{}"[..])));

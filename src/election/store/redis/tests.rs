@@ -23,9 +23,8 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 use crate::rounds::rounds;
 
 fn operation(action: Action) -> LeaseOperation {
-    let group = Group::new("example").expect("a good name");
     LeaseOperation {
-        group,
+        group: example(),
         id: InstanceId::from("me"),
         ttl: Duration::from_secs(5),
         action,

@@ -156,20 +156,8 @@ impl QueueStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::RedisStore;
-
-    fn store(queue: &str) -> QueueStore {
-        let redis = RedisStore::open("redis://127.0.0.1:1/").expect("a valid URL");
-        QueueStore::new(redis, "g", &queue.into()).expect("a valid queue")
-    }
-
-    fn bulk(text: &str) -> Value {
-        Value::BulkString(text.as_bytes().to_vec())
-    }
-
-    fn time() -> Value {
-        Value::Array(vec![bulk("1790000000"), bulk("500000")])
-    }
+    use crate::redis::tests::bulk;
+    use crate::runner::store::fixtures::{store, time};
 
     #[test]
     fn instances_that_reported_lately_are_counted_with_their_workers() {

@@ -84,6 +84,7 @@ impl FencedStore<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::tests::bulk;
 
     #[test]
     fn a_decision_replaces_those_of_other_terms_and_earlier_ones_of_its_own() {
@@ -95,7 +96,6 @@ mod tests {
 
     #[test]
     fn what_is_decided_is_read_and_nothing_else() {
-        let bulk = |text: &str| Value::BulkString(text.as_bytes().to_vec());
         let read = |fields: [&str; 3]| CapacityDecision::from_values(&fields.map(bulk));
         let of = |workers| Some(CapacityDecision { token: 7, sequence: 2, workers });
         assert_eq!(read(["7", "2", "30"]), of(Some(30)));

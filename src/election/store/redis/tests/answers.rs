@@ -9,11 +9,12 @@ use redis::{PushKind, Value};
 
 use super::super::codec::parse_reply;
 use super::super::listener::read_notification;
+use super::{example, operation};
 use crate::cases::cases;
-use crate::election::model::{Action, Answer, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, Rank};
+use crate::election::model::{Action, Answer, Group, LONGEST_TOKEN, LeaseOperation, Rank};
 use crate::election::store::ListenerEvent;
-use crate::redis::tests::message as read_message;
 use crate::redis::tests::values::value;
+use crate::redis::tests::{bulk, message as read_message};
 
 /// Words of the scripts, similar words, and numbers at the limits.
 const WORDS: &[&str] = &[
@@ -60,10 +61,6 @@ const SHAPES: &[&[&str]] = &[
     &["held", "you", "900", "41"],
     &["held", "me", "-1", ""],
 ];
-
-fn bulk(text: &str) -> Value {
-    Value::BulkString(text.as_bytes().to_vec())
-}
 
 /// A valid reply, or a similar value.
 fn reply() -> impl Strategy<Value = Value> {
@@ -125,10 +122,6 @@ fn action() -> impl Strategy<Value = Action> {
     )
 }
 
-fn group() -> Group {
-    Group::new("example").expect("a good name")
-}
-
 /// Parses a token.
 fn token(value: &Value) -> Option<u64> {
     let Value::BulkString(digits) = value else { return None };
@@ -164,7 +157,7 @@ proptest! {
     #[test]
     fn an_operation_succeeds_only_with_the_exact_reply(reply in reply(), action in action()) {
         let ttl = Duration::from_secs(5);
-        let operation = LeaseOperation { group: group(), id: InstanceId::from("me"), ttl, action, strict: None, reason: None, data_set: None };
+        let operation = LeaseOperation { ttl, ..operation(action) };
         let answer = |reply: &Value| parse_reply(&operation, reply).map(|reply| reply.answer);
         let is_success = |answer: &Answer| {
             matches!(answer, Answer::Won { .. } | Answer::Renewed { .. } | Answer::Released)
@@ -187,7 +180,7 @@ proptest! {
 
     #[test]
     fn only_a_token_on_the_channel_of_a_group_is_a_notification(message in message()) {
-        let group = group();
+        let group = example();
         let data = match &message {
             Value::Push { kind: PushKind::Message, data } => &data[..],
             Value::Array(items) if items.first().is_some_and(|word| is_text(word, "message")) => &items[1..],
@@ -214,7 +207,7 @@ fn is_text(value: &Value, text: &str) -> bool {
 /// A random message, often a release notification.
 fn message() -> impl Strategy<Value = Value> {
     let channel = |name: &str| format!("{}:wake", Group::new(name).expect("a good name").lease());
-    let group = group();
+    let group = example();
     let others = [group.lease(), &channel("foreign"), ":wake", "message", ""].map(str::to_owned);
     let names: Vec<_> = std::iter::repeat_n(channel("example"), 5).chain(others).collect();
     let name = select(names).prop_map(|name| bulk(&name));

@@ -10,12 +10,6 @@ const ACQUIRES: Action =
 const RENEWS: Action = Action::Renew { token: 42 };
 const RELEASES: Action = Action::Release { token: 42 };
 
-fn operation(action: Action) -> LeaseOperation {
-    let group = Group::new("example").expect("a good name");
-    let (id, ttl) = (InstanceId::from("me"), Duration::from_millis(5_000));
-    LeaseOperation { group, id, ttl, action, strict: None, reason: None, data_set: None }
-}
-
 fn strict(action: Action) -> LeaseOperation {
     let strict = Some(Strictness { replicas: 3, longest: Duration::from_millis(7_000) });
     LeaseOperation { strict, ..operation(action) }
