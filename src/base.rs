@@ -24,4 +24,6 @@ pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, locked, message_of};
 pub(crate) use thread::JoinableThread;
-pub(crate) use time::{between, from_unix_ms, from_unix_us, micros, millis, since_epoch, unix_ms, unix_us};
+#[cfg(feature = "runner")]
+pub(crate) use time::micros;
+pub(crate) use time::{between, from_unix_ms, from_unix_us, millis, since_epoch, unix_ms, unix_us};

@@ -1,19 +1,13 @@
 //! The entries of a crontab's record: its machines, and the catalog of its jobs' names.
 
-// Without `cli`, entries are only parsed, and some of their fields are unused.
+// Without `cli`, nothing writes these entries, and some of their fields are unused.
 #![cfg_attr(not(feature = "cli"), allow(unreachable_pub, dead_code))]
 
 use std::time::SystemTime;
 
-use crate::base::from_unix_ms;
-#[cfg(feature = "cli")]
-use crate::base::unix_ms;
+use super::value::{Encode, Parse, words};
+use crate::base::{from_unix_ms, unix_ms};
 
-#[cfg(feature = "cli")]
-use super::value::Encode;
-use super::value::{Parse, words};
-
-#[cfg(feature = "cli")]
 const MAX_LOADS: usize = 1000;
 
 /// The group's newest file, from which the catalog dates. Stored as `FILE RECORDED CHANGED`.
@@ -83,7 +77,6 @@ pub(crate) struct MachineFailure {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Loads(Vec<(String, String)>);
 
-#[cfg(feature = "runner")]
 impl Loads {
     pub(crate) fn last_file(&self, name: &str) -> Option<&str> {
         self.0.iter().rfind(|(_, it)| it == name).map(|(file, _)| &**file)
@@ -94,7 +87,6 @@ impl Loads {
         self.0.iter().any(|(it, name)| it == file && self.last_file(name) != Some(file))
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) fn add(&mut self, name: &str, file: &str) {
         let load = (file.to_owned(), name.to_owned());
         self.0.retain(|it| *it != load);
@@ -109,7 +101,6 @@ impl Parse for Loads {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Encode for Loads {
     fn encode(&self) -> String {
         self.0.encode()
@@ -138,7 +129,6 @@ impl Parse for Edition {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Encode for Edition {
     fn encode(&self) -> String {
         // Without that time, it must stay as an older release wrote it.
@@ -155,7 +145,6 @@ impl Parse for CrontabMachine {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Encode for CrontabMachine {
     fn encode(&self) -> String {
         let Self { id, file, loaded_at, seen_at, state } = self;
@@ -171,7 +160,6 @@ impl Parse for MachineFailure {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Encode for MachineFailure {
     fn encode(&self) -> String {
         format!("{} {} {}\t{}", self.since.encode(), self.job, self.machine, self.error)
@@ -189,7 +177,6 @@ impl Parse for CatalogEntry {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Encode for CatalogEntry {
     fn encode(&self) -> String {
         let [since, removed] = [self.since, self.removed_at].map(|time| time.map(unix_ms).encode());
