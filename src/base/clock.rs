@@ -75,7 +75,6 @@ impl Instant {
     }
 
     /// The time until this instant, or zero if it has passed.
-    #[cfg(feature = "cli")]
     pub(crate) fn time_left(self) -> Duration {
         self.saturating_duration_since(Self::now())
     }

@@ -268,7 +268,7 @@ impl Leadership {
     fn wait_until(&self, end: Instant) -> Result<(), Error> {
         loop {
             self.check()?;
-            let left = end.saturating_duration_since(Instant::now());
+            let left = end.time_left();
             if left.is_zero() {
                 return Ok(());
             }

@@ -1,7 +1,7 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use redis::ServerError;
 
@@ -39,21 +39,21 @@ impl ClusterMap {
     }
 
     pub(super) fn moves(&self, slot: u16) -> u64 {
-        self.learned().moves.get(&slot).copied().unwrap_or(0)
+        locked(&self.learned).moves.get(&slot).copied().unwrap_or(0)
     }
 
     /// All known nodes. Each can say which one has a slot.
     pub(super) fn nodes(&self) -> Vec<Address> {
-        self.seeds.iter().chain(&self.learned().named).cloned().collect()
+        self.seeds.iter().chain(&locked(&self.learned).named).cloned().collect()
     }
 
     /// The node that has the slot, if it is known.
     pub(super) fn node_of(&self, slot: u16) -> Option<Address> {
-        self.learned().slots.get(&slot).cloned()
+        locked(&self.learned).slots.get(&slot).cloned()
     }
 
     pub(super) fn learn(&self, slot: u16, node: &Address) {
-        let mut learned = self.learned();
+        let mut learned = locked(&self.learned);
         let before = learned.slots.insert(slot, node.clone());
         let is_new = before.as_ref() != Some(node);
         if is_new && before.is_some() {
@@ -74,18 +74,14 @@ impl ClusterMap {
 
     /// Forgets which slots a node has, for it may have lost them.
     pub(super) fn forget_slots(&self, node: &Address) {
-        let Learned { slots, moves, .. } = &mut *self.learned();
+        let Learned { slots, moves, .. } = &mut *locked(&self.learned);
         slots.extract_if(|_, other| other == node).for_each(|(slot, _)| *moves.entry(slot).or_default() += 1);
     }
 
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.
     pub(super) fn forget_node(&self, node: &Address) {
         self.forget_slots(node);
-        self.learned().named.retain(|other| other != node);
-    }
-
-    fn learned(&self) -> MutexGuard<'_, Learned> {
-        locked(&self.learned)
+        locked(&self.learned).named.retain(|other| other != node);
     }
 }
 
@@ -169,7 +165,7 @@ mod tests {
         }
         assert_eq!(map.nodes().len(), 1 + MAX_NAMED);
         assert_eq!(map.nodes()[0], node("seed", 1));
-        assert_eq!(map.learned().slots.len(), 7);
+        assert_eq!(locked(&map.learned).slots.len(), 7);
     }
 
     #[test]

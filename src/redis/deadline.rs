@@ -52,7 +52,7 @@ impl Deadline {
 
     /// The time that is left; `None` once it is over.
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        let left = self.at().saturating_duration_since(Instant::now());
+        let left = self.at().time_left();
         (!left.is_zero()).then_some(left)
     }
 

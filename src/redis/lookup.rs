@@ -9,7 +9,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Lookups {
     /// Waits until this time for all of them to end, and returns how many still run.
     pub(crate) fn wait(&self, until: Instant) -> usize {
         let (count, ended) = &*self.0;
-        let limit: Duration = until.saturating_duration_since(Instant::now());
+        let limit: Duration = until.time_left();
         *ended
             .wait_timeout_while(locked(count), limit, |count| *count > 0)
             .unwrap_or_else(PoisonError::into_inner)
@@ -112,7 +112,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
         function: impl FnOnce() -> io::Result<T> + Send + 'static,
         deadline: &Deadline,
     ) -> Result<T, CallError> {
-        let last_good = self.state().last_good.clone();
+        let last_good = locked(&self.state).last_good.clone();
         let deadline = deadline.share(if last_good.is_none() { 1 } else { PARTS });
         match (self.run(thread, doing, function, &deadline), last_good) {
             (Err(error), Some(last_good)) => {
@@ -143,7 +143,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
                 _ => CallError::not_sent(format!("could not wait for {doing}")).with_source(error),
             });
         }
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         // Several may have waited for it; the next call starts another one.
         state.running.take_if(|other| Arc::ptr_eq(other, &running));
         match running.result.get() {
@@ -164,7 +164,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
         thread: &str,
         function: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<Arc<RunningLookup<T>>> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if let Some(running) = &state.running {
             return Ok(Arc::clone(running));
         }
@@ -184,15 +184,11 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
     /// Drops the result of a look-up that nobody has waited for to its end, so that the next call starts another.
     #[cfg(feature = "tls")]
     pub(super) fn forget_late_result(&self) {
-        self.state().running.take_if(|running| running.result.get().is_some());
+        locked(&self.state).running.take_if(|running| running.result.get().is_some());
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.state().running.as_ref().is_some_and(|running| running.result.get().is_none())
-    }
-
-    fn state(&self) -> MutexGuard<'_, LookupState<T>> {
-        locked(&self.state)
+        locked(&self.state).running.as_ref().is_some_and(|running| running.result.get().is_none())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Sentinels, and which server is the primary according to them.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
@@ -53,7 +53,7 @@ impl Sentinels {
 
     /// Closes this connection when its server is replaced.
     pub(super) fn track(&self, server: &Address, connection: Closer) {
-        self.tracker().track(server.clone(), connection);
+        locked(&self.tracker).track(server.clone(), connection);
     }
 
     /// The threads that poll the Sentinels. If none run, `start` starts one for each Sentinel, given its number.
@@ -112,7 +112,7 @@ impl Sentinels {
         let is_silent = answer.is_err() && deadline.remaining().is_none();
         sentinel.set_silent_since(is_silent.then(Instant::now));
 
-        let mut tracker = self.tracker();
+        let mut tracker = locked(&self.tracker);
         let had_votes = tracker.has_votes();
         let moved_to = tracker.record(number, asked_at, answer.as_ref().ok().cloned());
         let was_last = had_votes && !tracker.has_votes();
@@ -127,10 +127,6 @@ impl Sentinels {
             (Err(error), _) => log::debug!("{error}"),
         }
         answer
-    }
-
-    fn tracker(&self) -> MutexGuard<'_, PrimaryTracker> {
-        locked(&self.tracker)
     }
 
     /// The numbers of all Sentinels, the silent ones last.

@@ -160,7 +160,7 @@ impl Subscription {
     }
 
     fn until_next_check(&self, connected: &Connected) -> Duration {
-        let of_name = connected.check_name_at.saturating_duration_since(Instant::now());
+        let of_name = connected.check_name_at.time_left();
         let of_node = self.subscribed_at.elapsed().clamp(FIRST_NODE_CHECK, NODE_CHECK_INTERVAL);
         if self.slot.is_some() { of_name.min(of_node) } else { of_name }
     }

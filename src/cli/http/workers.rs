@@ -2,12 +2,12 @@
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::message::Response;
+use crate::base::caught;
 
 /// How many requests may wait for a thread.
 const BACKLOG: usize = 32;
@@ -32,7 +32,7 @@ impl Workers {
             thread::Builder::new().name("tr-http-worker".to_owned()).spawn(move || {
                 for (work, sender, mut done) in backlog {
                     let is_cancelled = matches!(done.read(&mut [0]), Ok(0));
-                    if !is_cancelled && let Ok(response) = catch_unwind(AssertUnwindSafe(work)) {
+                    if !is_cancelled && let Ok(response) = caught(work) {
                         // The client may have timed out.
                         sender.send(response).ok();
                     }

@@ -2,7 +2,7 @@
 
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use crate::base::{Instant, between, locked};
@@ -47,7 +47,7 @@ struct NextRun {
 impl Background {
     /// Makes the processes end at the first due time after `done_until`.
     pub(crate) fn make_way_for(&self, schedule: &Schedule, done_until: SystemTime, server_now: SystemTime) {
-        *self.next_run() = schedule.next_after(done_until).map(|due| {
+        *locked(&self.next_run) = schedule.next_after(done_until).map(|due| {
             let interval = schedule.next_after(due).and_then(|next| next.duration_since(due).ok());
             NextRun {
                 due: Instant::now() + between(server_now, due),
@@ -58,7 +58,7 @@ impl Background {
 
     /// Makes the processes end now, because an operator has asked for a run.
     pub(crate) fn make_way_now(&self) {
-        if let Some(next) = &mut *self.next_run() {
+        if let Some(next) = &mut *locked(&self.next_run) {
             next.due = Instant::ORIGIN;
         }
     }
@@ -76,7 +76,7 @@ impl Background {
     /// `None` while the shell runs. A job is moving if its term has ended, and its lease only waits for these processes.
     pub(crate) fn limit(&self, grace: Duration, is_job_moving: bool) -> Option<BackgroundLimit> {
         let exit = self.exit.get()?;
-        let next = self.next_run().unwrap_or(NextRun { due: Instant::NEVER, slack: Duration::MAX });
+        let next = locked(&self.next_run).unwrap_or(NextRun { due: Instant::NEVER, slack: Duration::MAX });
         let linger = SHORT_LINGER.min(next.slack);
         let grace = grace.min(next.slack);
 
@@ -90,9 +90,5 @@ impl Background {
             next.due
         };
         Some(BackgroundLimit { stop_at: needed_at.max(exit.at + linger), grace })
-    }
-
-    fn next_run(&self) -> MutexGuard<'_, Option<NextRun>> {
-        locked(&self.next_run)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
@@ -29,14 +29,14 @@ impl Reaper {
 
     pub(crate) fn spawn(&self, command: &mut Command) -> io::Result<Pid> {
         // Locked first, or another thread would take the child for a leftover.
-        let mut known = self.lock();
+        let mut known = locked(&self.0);
         let keeper = Pid::from_child(&command.spawn()?);
         known.keepers.push(keeper);
         Ok(keeper)
     }
 
     pub(crate) fn resume(&self, keeper: Pid) {
-        if self.lock().keepers.contains(&keeper) {
+        if locked(&self.0).keepers.contains(&keeper) {
             kill_process(keeper, Signal::CONT).ok();
         }
     }
@@ -44,7 +44,7 @@ impl Reaper {
     /// Kills a keeper's process group, and all leftovers. Returns how many were still there, or `None` once it is certain that
     /// none is.
     pub(crate) fn kill_leftovers(&self, keeper: Pid) -> io::Result<Option<usize>> {
-        let mut known = self.lock();
+        let mut known = locked(&self.0);
         known.retire(keeper);
         loop {
             match descendants::reap()? {
@@ -67,10 +67,6 @@ impl Reaper {
         // Without `/proc` nobody knows what is left. macOS has none, and there only the process group is ended.
         let is_known = !others.is_empty() || !cfg!(target_os = "linux");
         Ok((!left.is_empty() || !is_known).then_some(left.len()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        locked(&self.0)
     }
 }
 

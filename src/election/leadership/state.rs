@@ -151,7 +151,7 @@ impl ProvenTerm {
     }
 
     fn remaining(&self) -> Duration {
-        self.ends_at().saturating_duration_since(Instant::now())
+        self.ends_at().time_left()
     }
 }
 
@@ -165,7 +165,7 @@ impl ElectorState {
 
     pub(super) fn lease_remaining(&self, token: u64) -> Duration {
         let until = self.lease_until.filter(|_| self.last_token == Some(token));
-        until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+        until.map_or(Duration::ZERO, Instant::time_left)
     }
 
     /// Fails while leader work or a guard outlives its grace period.
@@ -250,7 +250,7 @@ impl SharedState {
             if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
                 return Err(error.clone());
             }
-            let left = deadline.saturating_duration_since(Instant::now());
+            let left = deadline.time_left();
             if left.is_zero() {
                 return Err(Error::timeout(timeout.unwrap_or_default()));
             }
@@ -466,8 +466,7 @@ impl Leadership {
                 Some(term) if !term.is_started => {}
                 term => return Some(term.is_some()),
             }
-            let left =
-                Some(until.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero())?;
+            let left = Some(until.time_left()).filter(|left| !left.is_zero())?;
             state = self.shared.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }

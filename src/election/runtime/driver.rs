@@ -104,7 +104,7 @@ impl Driver {
     pub(crate) fn ping(&self, limit: Duration) -> bool {
         let (until, (done, answer)) = (Instant::now() + limit, bounded(1));
         self.inbox.send_timeout(Message::Ping(done), limit).is_ok()
-            && answer.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok()
+            && answer.recv_timeout(until.time_left()).is_ok()
     }
 
     /// Sends commands to the election with this number, which may be added later.

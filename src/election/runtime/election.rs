@@ -640,7 +640,7 @@ impl Election {
         self.shared.update_status(|status| status.role = Role::Follower);
         let outcome = unreleased.map_or(Ok(()), |lease| {
             let UnreleasedLease { token, expires_at, work_runs, error } = lease;
-            let expires_in = expires_at.saturating_duration_since(Instant::now());
+            let expires_in = expires_at.time_left();
             Err(Error::unreleased(
                 self.handle.group.name(),
                 token,

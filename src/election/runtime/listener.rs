@@ -193,7 +193,7 @@ impl ListenerLoop {
     fn pause(&mut self, pause: Duration) -> bool {
         let until = Instant::now() + pause;
         loop {
-            match self.changes.recv_timeout(until.saturating_duration_since(Instant::now())) {
+            match self.changes.recv_timeout(until.time_left()) {
                 Ok(change) if self.apply(&change) => {}
                 Err(RecvTimeoutError::Timeout) => return true,
                 Ok(_) | Err(RecvTimeoutError::Disconnected) => return false,

@@ -106,9 +106,7 @@ impl Stopper {
     fn join(&self, until: Instant) -> Vec<&'static str> {
         let (runtime, mut running) = (&*self.runtime, Vec::new());
         let mut wait = |what, ended: Receiver<()>, until: Instant| {
-            if ended.recv_timeout(until.saturating_duration_since(Instant::now()))
-                == Err(RecvTimeoutError::Timeout)
-            {
+            if ended.recv_timeout(until.time_left()) == Err(RecvTimeoutError::Timeout) {
                 running.push(what);
             }
         };
@@ -181,7 +179,7 @@ impl Runtime {
         let asked_at = Instant::now();
         let mut release_from = asked_at;
         loop {
-            let left = (release_from + limit + SLACK).saturating_duration_since(Instant::now());
+            let left = (release_from + limit + SLACK).time_left();
             match answer.recv_timeout(left) {
                 Err(RecvTimeoutError::Timeout) => {}
                 outcome => return outcome.map(Some),

@@ -81,7 +81,7 @@ impl Coordinator {
                     Ok(command) => self.execute(command),
                     Err(_) => commands = crossbeam_channel::never(),
                 },
-                default(due.saturating_duration_since(Instant::now())) => {}
+                default(due.time_left()) => {}
             }
             if Instant::now() >= due {
                 commands.try_iter().take(commands.len()).for_each(|command| self.execute(command));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
@@ -117,7 +117,7 @@ impl Shards {
     /// The present state of this instance. Does no I/O.
     #[must_use]
     pub fn status(&self) -> ShardsStatus {
-        let known = self.lock_names().len();
+        let known = locked(&self.names).len();
         self.state.lock().status(&self.runtime, known)
     }
 
@@ -155,7 +155,7 @@ impl Shards {
     /// The names that this instance knows, sorted.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
-        self.lock_names().iter().map(ToString::to_string).collect()
+        locked(&self.names).iter().map(ToString::to_string).collect()
     }
 
     /// Adds a shard to those that this instance knows, and returns whether it is new. Does not wait.
@@ -169,7 +169,7 @@ impl Shards {
     pub fn add(&self, shard: &str) -> Result<bool, Error> {
         check_name(shard)?;
         // The lock keeps the commands in the order of the changes. Sending never waits.
-        let (mut names, name) = (self.lock_names(), Arc::<str>::from(shard));
+        let (mut names, name) = (locked(&self.names), Arc::<str>::from(shard));
         self.check_running()?;
         if !names.contains(shard) {
             self.send(ShardsCommand::ChangeNames { added: vec![Arc::clone(&name)], removed: Vec::new() })?;
@@ -185,7 +185,7 @@ impl Shards {
     ///
     /// [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn remove(&self, shard: &str) -> Result<bool, Error> {
-        let mut names = self.lock_names();
+        let mut names = locked(&self.names);
         self.send(ShardsCommand::ChangeNames { added: Vec::new(), removed: vec![shard.into()] })?;
         Ok(names.remove(shard))
     }
@@ -198,9 +198,9 @@ impl Shards {
     pub fn set_names(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Error> {
         let new: BTreeSet<Arc<str>> = names.into_iter().map(|name| name.as_ref().into()).collect();
         // Checking can log a warning, which must neither repeat with every reload nor happen under the lock.
-        let unchecked: Vec<_> = new.difference(&self.lock_names()).cloned().collect();
+        let unchecked: Vec<_> = new.difference(&locked(&self.names)).cloned().collect();
         unchecked.iter().try_for_each(|name| check_name(name))?;
-        let mut names = self.lock_names();
+        let mut names = locked(&self.names);
         let (added, removed) =
             (new.difference(&names).cloned().collect(), names.difference(&new).cloned().collect());
         self.send(ShardsCommand::ChangeNames { added, removed })?;
@@ -321,10 +321,6 @@ impl Shards {
     fn send(&self, command: ShardsCommand) -> Result<(), Error> {
         self.check_running()?;
         self.commands.send(command).map_err(|_| Error::stopped())
-    }
-
-    fn lock_names(&self) -> MutexGuard<'_, BTreeSet<Arc<str>>> {
-        locked(&self.names)
     }
 }
 

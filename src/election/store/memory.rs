@@ -331,7 +331,7 @@ impl MemoryListener {
             Some(cuts) if cuts == connection.cuts() => return Ok(false),
             // The cut was reported already.
             None if connection.is_cut() => return Ok(false),
-            Some(_) | None => self.queue.releases().clear(),
+            Some(_) | None => locked(&self.queue.releases).clear(),
         }
         if self.listening.take().is_some() {
             return Err(MemoryConnection::error());
@@ -348,7 +348,7 @@ impl Listener for MemoryListener {
                 return Ok(ListenerEvent::Listening);
             }
             let Some(left) = deadline.remaining() else { return Ok(ListenerEvent::Nothing) };
-            let release = self.queue.releases().pop_front();
+            let release = locked(&self.queue.releases).pop_front();
             match release {
                 Some((lease, token, None)) if group.lease() == lease => {
                     return Ok(ListenerEvent::Released(token));
@@ -392,15 +392,11 @@ impl ReleaseQueue {
     /// A listener that falls further behind misses the oldest releases.
     const MOST_RELEASES: usize = 64;
 
-    fn releases(&self) -> MutexGuard<'_, VecDeque<ReleaseMessage>> {
-        locked(&self.releases)
-    }
-
     fn push(&self, lease: &str, token: u64, successor: Option<&InstanceId>) {
         if self.connection.is_cut() {
             return;
         }
-        let mut releases = self.releases();
+        let mut releases = locked(&self.releases);
         if releases.len() == Self::MOST_RELEASES {
             releases.pop_front();
         }

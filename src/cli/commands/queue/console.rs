@@ -1,7 +1,7 @@
 //! Writes results to standard output, and notes and progress to standard error.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
@@ -36,9 +36,9 @@ impl Console {
                 let is_terminal = io::stderr().is_terminal();
                 let period = if is_terminal { REDRAW_EVERY } else { LOG_EVERY };
                 while finished.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
-                    console.progress().draw(is_terminal);
+                    locked(&console.progress).draw(is_terminal);
                 }
-                console.progress().erase();
+                locked(&console.progress).erase();
             };
             thread::Builder::new()
                 .name("tr-progress".to_owned())
@@ -54,21 +54,21 @@ impl Console {
         if lines.is_empty() {
             return Ok(());
         }
-        let mut progress = self.progress();
+        let mut progress = locked(&self.progress);
         progress.erase();
         print(lines.join("\n"))
     }
 
     /// Prints a message on standard error. Unlike the log, this waits for a slow reader and drops nothing.
     pub(super) fn note(&self, message: &str) {
-        let mut progress = self.progress();
+        let mut progress = locked(&self.progress);
         progress.erase();
         write_stderr(&format!("taskrunner: {}\n", escape_controls(&redact(message.to_owned()))));
     }
 
     /// Ends the progress display, and reads the user's answer to a question.
     pub(super) fn ask(&self, question: &str) -> Result<String, CliError> {
-        std::mem::take(&mut *self.progress()).erase();
+        std::mem::take(&mut *locked(&self.progress)).erase();
         write_stderr(&escape_controls(&redact(question.to_owned())));
         let answer = io::stdin().lines().next().transpose();
         answer.map(Option::unwrap_or_default).map_err(|error| io_error("cannot read standard input", &error))
@@ -76,13 +76,13 @@ impl Console {
 
     /// Names the operation to show if the command takes long.
     pub(super) fn begin(&self, operation: &'static str) {
-        let mut progress = self.progress();
+        let mut progress = locked(&self.progress);
         (progress.operation, progress.done) = (Some((operation, Instant::now())), None);
     }
 
     /// Sets how many tasks the operation has handled.
     pub(super) fn advance(&self, done: u64) {
-        self.progress().done = Some(done);
+        locked(&self.progress).done = Some(done);
     }
 
     /// Joins and escapes both parts. On a terminal, the payload is truncated to fit the line; `columns` never is.
@@ -96,10 +96,6 @@ impl Console {
             }
             _ => columns + &payload,
         }
-    }
-
-    fn progress(&self) -> MutexGuard<'_, ProgressLine> {
-        locked(&self.progress)
     }
 }
 

@@ -95,7 +95,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
 fn find_elsewhere(queue: &OpenQueue, id: &str) -> Result<Option<String>, Error> {
     let (inspector, deadline) = (queue.client.inspector(), Instant::now() + LOOKUP_LIMIT);
     for name in inspector.queue_names()?.into_iter().filter(|name| *name != queue.stats.queue) {
-        let limit = deadline.saturating_duration_since(Instant::now());
+        let limit = deadline.time_left();
         match queue.client.for_queue(&name).and_then(|client| knows_task(&client, id, limit)) {
             Ok(true) => return Ok(Some(name)),
             Err(error) if error.kind() != ErrorKind::Permanent => return Err(error),

@@ -36,7 +36,7 @@ impl LineBuffer {
 
     /// Starts the thread that writes the lines, unless it is running.
     pub(super) fn start(&'static self, target: BorrowedFd<'_>) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         if !state.has_writer {
             let target = File::from(target.try_clone_to_owned()?);
             thread::Builder::new().name("tr-lines".to_owned()).spawn(move || self.write_to(target))?;
@@ -65,12 +65,13 @@ impl LineBuffer {
 
     /// Waits however far behind the reader is. Returns how many lines are left.
     pub(super) fn flush_within(&self, limit: Duration) -> usize {
-        let waited = self.changed.wait_timeout_while(self.lock(), limit, |state| !state.lines.is_empty());
+        let waited =
+            self.changed.wait_timeout_while(locked(&self.state), limit, |state| !state.lines.is_empty());
         waited.unwrap_or_else(PoisonError::into_inner).0.lines.len()
     }
 
     fn wait_while(&self, waits: impl Fn(&Buffered) -> bool) -> MutexGuard<'_, Buffered> {
-        let mut state = self.lock();
+        let mut state = locked(&self.state);
         while waits(&state)
             && let Some(left) =
                 state.lines.front().and_then(|(at, _)| (*at + MAX_LAG).checked_duration_since(Instant::now()))
@@ -82,19 +83,15 @@ impl LineBuffer {
 
     fn write_to(&self, mut target: File) {
         loop {
-            let state = self.changed.wait_while(self.lock(), |state| state.lines.is_empty());
+            let state = self.changed.wait_while(locked(&self.state), |state| state.lines.is_empty());
             let line = std::mem::take(&mut state.unwrap_or_else(PoisonError::into_inner).lines[0].1);
             // A closed log must not fail the job.
             target.write_all(&line).ok();
-            let mut state = self.lock();
+            let mut state = locked(&self.state);
             state.lines.pop_front();
             state.bytes -= line.capacity() + LINE_OVERHEAD;
             self.changed.notify_all();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Buffered> {
-        locked(&self.state)
     }
 }
 
@@ -109,7 +106,7 @@ mod tests {
         static BUFFER: LineBuffer = LineBuffer::new();
         let (mut reader, writer) = io::pipe().expect("a pipe");
         BUFFER.push(vec![b'x'; 2 << 20]);
-        BUFFER.lock().lines[0].0 = Instant::ORIGIN;
+        locked(&BUFFER.state).lines[0].0 = Instant::ORIGIN;
         BUFFER.start(writer.as_fd()).expect("it starts");
         assert_eq!(BUFFER.flush_within(Duration::from_millis(1)), 1);
         thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
