@@ -16,7 +16,7 @@ pub(crate) mod evidence;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use crate::election::model::name_in;
+use crate::base::text::instance_name;
 use crate::election::{Group, LeaseStore};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
@@ -101,7 +101,7 @@ impl CrontabRecord {
         // The entry of a stopped machine stays for a while.
         let [old, new] = [old, new].map(|side| {
             let ids = side.filter(|it| it.seen_at >= since + DEPLOY).map(|it| &*it.id);
-            let names = BTreeSet::from_iter(ids.map(|id| name_in(id).unwrap_or(id)));
+            let names = BTreeSet::from_iter(ids.map(instance_name));
             Vec::from_iter(names).join(", ")
         });
         (!old.is_empty() && !new.is_empty())

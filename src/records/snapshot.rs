@@ -109,7 +109,8 @@ impl GroupStatus {
             && self.lease.leader.as_ref().is_some_and(|it| it.token == Some(run.token))
     }
 
-    pub(super) fn label(&self) -> &str {
+    /// Its name, or else its lease key.
+    pub(crate) fn label(&self) -> &str {
         self.name.as_ref().unwrap_or(&self.lease.key)
     }
 }

@@ -32,7 +32,7 @@ fn row(status: &GroupStatus) -> [String; 5] {
         (None, None) => (*kind == Some(GroupKind::Job)).then(|| "never".to_owned()),
     };
     let cells = [
-        Some(status.name.as_ref().unwrap_or(&lease.key).clone()),
+        Some(status.label().to_owned()),
         kind.map(|kind| kind.to_string()),
         lease.leader.as_ref().map(|leader| instance_name(&leader.id).to_owned()),
         last_run,

@@ -30,7 +30,7 @@ pub(crate) fn outcome(control: JobControl, has_changed: bool) -> &'static str {
         (JobControl::Pause, false) => "the job is paused already",
         (JobControl::Resume, true) => "resumed the job",
         (JobControl::Resume, false) => "the job is not paused",
-        (_, true) => "asked the run to stop",
-        (_, false) => "the job is not running",
+        (JobControl::Abort, true) => "asked the run to stop",
+        (JobControl::Abort, false) => "the job is not running",
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::base::log::escape_controls;
-use crate::base::text::span;
+use crate::base::text::{instance_name, span};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::election::{
@@ -82,7 +82,7 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
 
 /// The id of the only standby or leader with this name or id.
 fn find_instance(status: &GroupStatus, name: &str) -> Result<String, CliError> {
-    let is_named = |id: &&str| *id == name || id.rsplit_once('/').is_some_and(|(it, _)| it == name);
+    let is_named = |id: &&str| *id == name || instance_name(id) == name;
     let standbys: Vec<&str> = status.standbys.iter().map(|standby| standby.id.as_str()).collect();
     let leader = status.lease.leader.as_ref().map(|leader| leader.id.as_str());
     let problem =

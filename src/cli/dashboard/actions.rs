@@ -104,7 +104,7 @@ impl Action {
                 Cancellation::Requested => {
                     Notice::done("Asked the running task to stop. It will not be retried.")
                 }
-                _ => Notice::warning("The task had already ended."),
+                Cancellation::NotFound => Notice::warning("The task had already ended."),
             },
             Self::RetryMatches => {
                 let retried = for_each(self.matches(searches, link)?.0, |client, id| client.retry_task(id))?;

@@ -81,9 +81,8 @@ pub(crate) fn group_row(group: &GroupSnapshot, problems: &[ProblemRow]) -> Group
 }
 
 fn of_group<'a>(status: &'a GroupStatus, problems: &'a [ProblemRow]) -> impl Iterator<Item = &'a ProblemRow> {
-    let (name, is_sharded) =
-        (status.name.as_ref().unwrap_or(&status.lease.key), status.kind == Some(GroupKind::Shards));
+    let (name, is_sharded) = (status.label(), status.kind == Some(GroupKind::Shards));
     problems
         .iter()
-        .filter(move |row| row.problem.group.as_ref() == Some(name) && row.is_about_shards() == is_sharded)
+        .filter(move |row| row.problem.group.as_deref() == Some(name) && row.is_about_shards() == is_sharded)
 }

@@ -1,10 +1,9 @@
-//! Numbers, times and JSON as people read them. Templates pass references, hence `Borrow`.
+//! Numbers, times and JSON as people read them.
 
-use std::borrow::Borrow;
 use std::fmt::Display;
-use std::time::SystemTime;
 
 pub(crate) use crate::base::text::{capitalized, duration, excerpt, instance_name, number, relative, span};
+pub(crate) use crate::cli::output::group_status::timestamp;
 pub(crate) use crate::runner::text::task_name;
 
 /// What the runner's own errors say before they quote from a payload or a message.
@@ -13,10 +12,6 @@ const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "coul
 /// With thousands separators.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {
     crate::base::text::counted(number(count), noun)
-}
-
-pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
-    crate::cli::output::group_status::timestamp(*time.borrow())
 }
 
 /// The start of an error, without the runner's introduction.

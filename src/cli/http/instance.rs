@@ -124,7 +124,7 @@ fn elector_state(elector: &Elector) -> String {
         Role::Leader => "leader",
         Role::Releasing => "releasing",
         Role::Stopped => "stopped",
-        _ => "follower",
+        Role::Follower => "follower",
     };
     let is_new = |(_, at): &(_, _)| status.failing_since.is_some_and(|since| *at >= since);
     let error = status.last_error.filter(is_new).map(|(error, _)| error.to_string());

@@ -1,5 +1,6 @@
 //! Text and JSON that `status`, `history` and `groups` share.
 
+use std::borrow::Borrow;
 use std::time::SystemTime;
 
 use super::json::JsonObject;
@@ -80,9 +81,9 @@ pub(crate) fn outcome(run: &RunRecord) -> String {
     }
 }
 
-/// RFC 3339, in whole seconds.
-pub(crate) fn timestamp(time: SystemTime) -> String {
-    format!("{:.19}Z", UtcTime(unix_us(time)).to_string())
+/// RFC 3339, in whole seconds. Templates pass references, hence `Borrow`.
+pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
+    format!("{:.19}Z", UtcTime(unix_us(*time.borrow())).to_string())
 }
 
 /// A due time stays the next one until its run has finished.

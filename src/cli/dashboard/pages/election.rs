@@ -107,7 +107,7 @@ fn tone_of_end(end: TermEnd) -> Tone {
     match end {
         TermEnd::Released(Reason::Stopped | Reason::SteppedDown | Reason::Resigned) => Tone::Neutral,
         TermEnd::Released(_) | TermEnd::Abandoned => Tone::Critical,
-        _ => Tone::Neutral,
+        TermEnd::Unused | TermEnd::Unknown => Tone::Neutral,
     }
 }
 
@@ -116,7 +116,7 @@ fn run_row(run: &RunRecord, now: SystemTime) -> RunRow<'_> {
         RunOutcome::Running => (Tone::Active, Some(now)),
         RunOutcome::Succeeded => (Tone::Good, run.ended_at),
         RunOutcome::Interrupted | RunOutcome::Skipped => (Tone::Neutral, run.ended_at),
-        _ => (Tone::Critical, run.ended_at),
+        RunOutcome::Failed | RunOutcome::TimedOut | RunOutcome::Abandoned => (Tone::Critical, run.ended_at),
     };
     RunRow { run, tone, duration: end.map_or_else(|| "unknown".to_owned(), |end| span(run.started_at, end)) }
 }
