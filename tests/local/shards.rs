@@ -445,7 +445,12 @@ fn a_shard_whose_start_runs_the_jobs_loop_is_rebalanced() {
         leadership.check()?;
         std::thread::sleep(Duration::from_millis(10));
     };
-    for job in [sleeps, polls] {
+    let checks_another_term_first = |leadership: Leadership| {
+        let other = Leadership::for_test(1);
+        other.check().and(other.check()).and(other.sleep(Duration::ZERO))?;
+        leadership.sleep(HOUR)
+    };
+    for job in [sleeps, polls, checks_another_term_first] {
         let store = MemoryStore::new();
         let instance = || {
             let builder = Shards::builder(store.clone(), "loops", ["a", "b"]).ttl(Duration::from_secs(2));
