@@ -16,12 +16,12 @@ use self::times::split_schedule;
 use self::variables::Variables;
 use super::local_zone::local_zone;
 use super::shell::is_known_shell;
-use super::syntax::{ends_in_background, handles_signal, in_foreground, mask_quoted};
+use super::syntax::{ends_in_background, in_foreground, mask_quoted};
 use crate::cli::args::CronOptions;
 use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
-use crate::cli::process::{is_program, report_detached, short_digest};
+use crate::cli::process::{REPORT_DETACHED, is_program, short_digest};
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
@@ -70,7 +70,7 @@ impl CronJob {
     pub(super) fn words(&self) -> Vec<String> {
         let mut line = in_foreground(&self.command).to_owned();
         if self.detaches_last_command() {
-            line += &report_detached(|name, number| handles_signal(&self.command, name, number));
+            line += REPORT_DETACHED;
         }
 
         let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);

@@ -50,18 +50,6 @@ pub(super) fn in_foreground(command: &str) -> &str {
     rest
 }
 
-/// Whether a `trap` in the command runs code on this signal. Not every shell can be asked that at run time.
-pub(super) fn handles_signal(command: &str, name: &str, number: i32) -> bool {
-    let spellings = [name.to_owned(), format!("SIG{name}"), number.to_string()];
-    let is_signal = |word: &&str| spellings.iter().any(|it| it.eq_ignore_ascii_case(word));
-    let (code, _) = split_comment(command);
-    code.split([';', '&', '|']).any(|part| {
-        let words = Vec::from_iter(part.split_whitespace().filter(|word| !["{", "then", "--"].contains(word)));
-        // The empty action, whose quotes are masked, ignores the signal, and `-` restores its default.
-        matches!(&words[..], ["trap", action, signals @ ..] if !["\"\"", "-"].contains(action) && signals.iter().any(is_signal))
-    })
-}
-
 /// Whether a command only prepares for the next one.
 fn is_setup(command: &str) -> bool {
     let program = command.split_whitespace().find(|word| !word.contains('='));
@@ -84,25 +72,6 @@ mod tests {
         }
         for line in ["work; sleep 60 &", "a & b &", "cd / && a; b &", "a '(' ; b &", r"echo \&"] {
             assert_eq!(in_foreground(line), line);
-        }
-    }
-
-    #[test]
-    fn only_a_trap_that_runs_code_handles_its_signals() {
-        for line in [
-            "trap 'a; b' EXIT TERM; job &",
-            "cd / && trap stop 15; job &",
-            "{ trap -- stop SIGTERM; }; job &",
-        ] {
-            assert!(handles_signal(line, "TERM", 15), "{line}");
-        }
-        for line in [
-            "trap a EXIT; kill -s TERM 1 &",
-            "trap '' TERM; a &",
-            "trap - TERM; a &",
-            "(trap a TERM; b) & c &",
-        ] {
-            assert!(!handles_signal(line, "TERM", 15), "{line}");
         }
     }
 

@@ -8,23 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM, SIGURG};
+use signal_hook::consts::SIGURG;
+
+/// Follows the line. If the `&` was in a comment after all, a failure stays the shell's own. SIGURG is ignored by
+/// default, so it does no harm if a wrapper stands between the keeper and the shell.
+///
+/// The line's own traps take precedence. They are saved in a file, because dash lists none in a command substitution.
+pub(crate) const REPORT_DETACHED: &str = r#"
+(exit $?) && {
+    own_traps=$(command -p mktemp 2>/dev/null) && trap >>"$own_traps"
+    trap 'exit 0' INT QUIT TERM
+    if [ -f "$own_traps" ]; then . "$own_traps"; command -p rm -f "$own_traps"; fi
+    kill -s URG $PPID; wait $!
+}"#;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is. It is within the keeper's allowance.
 pub(crate) const SHORTEST_TRAP_TIME: Duration = Duration::from_millis(400);
 
-/// The code that follows the line. It leaves a stop signal alone if the line `handles` that itself, given its name and number.
-///
-/// If the `&` was in a comment after all, a failure stays the shell's own. SIGURG is ignored by default, so it does no harm if a
-/// wrapper stands between the keeper and the shell.
-pub(crate) fn report_detached(handles: impl Fn(&str, i32) -> bool) -> String {
-    let signals = [("INT", SIGINT), ("QUIT", SIGQUIT), ("TERM", SIGTERM)];
-    let unhandled = signals.into_iter().filter(|(name, number)| !handles(name, *number));
-    let traps = String::from_iter(unhandled.map(|(name, _)| format!("trap 'exit 0' {name}; ")));
-    format!("\n(exit $?) && {{ {traps}kill -s URG $PPID; wait $!; }}")
-}
-
-/// The keeper's end of [`report_detached`].
+/// The keeper's end of [`REPORT_DETACHED`].
 pub(crate) struct DetachSignal(Arc<AtomicBool>);
 
 impl DetachSignal {

@@ -66,7 +66,7 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
 #[test]
 fn a_line_keeps_its_own_trap_for_the_stop_signal() {
     for shell in SHELLS {
-        let line = "trap 'echo TERM >> out' TERM; trap 'echo EXIT >> out' EXIT; sh job.sh &";
+        let line = "set -euC; for it in TERM EXIT; do trap \"echo $it >> out\" $it; done; sh job.sh &";
         let job = due(shell, "", line, "exec sleep 600");
         let machine = job.start("first", &["--finish", "0"]);
         job.wait_for_runs(&[Succeeded]);
