@@ -1,9 +1,11 @@
-//! What every other folder uses. It knows nothing of Redis, leases or tasks, and imports no other folder.
+//! What every other folder uses. It imports none of them, and knows nothing of Redis, leases or tasks, except
+//! for their log targets.
 
 mod backoff;
 mod causes;
 mod clock;
 mod deferred;
+mod escape;
 pub(crate) mod log;
 mod metrics;
 mod outage;
@@ -19,6 +21,7 @@ pub use clock::Instant;
 #[cfg(all(test, loom))]
 pub(crate) use clock::modelled::pass_time_to;
 pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
+pub(crate) use escape::escape_controls;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;

@@ -27,8 +27,7 @@ pub(crate) mod store;
 #[path = "../tests/simulation/mod.rs"]
 mod simulation;
 
-pub use crate::base::Instant;
-pub use crate::base::join_metrics;
+pub use crate::base::{Instant, join_metrics};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use elector::{Builder, Elector, Observer, inspect, resign, resign_to};
@@ -48,7 +47,7 @@ pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore
 
 // For `records` and `jobs`.
 pub(crate) use leadership::{RunScope, Setback};
-pub(crate) use model::{Group, UNUSED, parse_token};
+pub(crate) use model::{Group, UNUSED, instance_name, parse_token};
 
 // These build on this folder, and only this file may name them.
 pub use crate::checks::Finding;

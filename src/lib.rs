@@ -64,6 +64,7 @@
 #[cfg(not(unix))]
 compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux container");
 
+// CONTRIBUTING.md has the layers. A scheduled job is planned and recorded in `jobs`, and diagnosed in `monitor`.
 // Only on Unix, so that no other error buries that one.
 #[cfg(unix)]
 mod base;

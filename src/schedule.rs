@@ -1,6 +1,7 @@
-//! When something is due. Scheduled jobs and periodic tasks both build on this folder.
+//! Calendar arithmetic: the times of a cron expression or an interval.
 //!
-//! Nothing here does I/O or reads a clock. A program that only elects has just [`interval`].
+//! Nothing here runs anything, does I/O or reads a clock. `jobs/planner` decides the runs of commands with it, and
+//! `runner/leader/periodic.rs` those of tasks. A program that only elects has just [`interval`].
 
 #[cfg(feature = "runner")]
 mod cron;
@@ -8,11 +9,9 @@ mod cron;
 mod definition;
 pub(crate) mod interval;
 #[cfg(feature = "runner")]
-mod missed;
-#[cfg(feature = "runner")]
 mod timing;
 
 #[cfg(feature = "runner")]
 pub(crate) use timing::ScheduleTiming;
 #[cfg(feature = "runner")]
-pub use {definition::Schedule, missed::Missed};
+pub use {definition::Schedule, timing::Missed};

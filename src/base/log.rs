@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::clock::Instant;
 use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
+use super::escape::escape_controls;
 use super::panics::locked;
 
 /// A process has one logger, so it has one queue for it.
@@ -134,18 +135,6 @@ pub(crate) fn flushing<T>(stop: impl FnOnce() -> T) -> T {
 /// How many messages this process has dropped.
 pub(crate) fn dropped() -> u64 {
     DROPPED.load(Ordering::Relaxed)
-}
-
-/// Escapes control characters, so that text from a user or a server cannot forge a log line or control a terminal.
-pub(crate) fn escape_controls(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character.is_control() {
-            true => line.extend(character.escape_default()),
-            false => line.push(character),
-        }
-    }
-    line
 }
 
 /// The names that a warning has been logged for.

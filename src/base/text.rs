@@ -66,11 +66,6 @@ pub(crate) fn excerpt(text: &str, max_characters: usize) -> String {
         .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
-/// The instance's name, or its id if it has none.
-pub(crate) fn instance_name(id: &str) -> &str {
-    id.rsplit_once('/').map_or(id, |(name, _)| name)
-}
-
 /// An argument for a shell, in quotes if it needs them.
 pub(crate) fn shell_word(argument: &str) -> Cow<'_, str> {
     let is_plain = |character: char| character.is_alphanumeric() || "-_.:/@".contains(character);

@@ -35,7 +35,7 @@ use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped,
 use crate::base::Instant;
 use crate::base::text::counted;
 use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
-use crate::jobs::crontab::edition::Load;
+use crate::jobs::crontab::edition::LoadCause;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.
 const LOGIN_WAIT: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
 
     let job_count = crontab.jobs.len();
     let mut jobs = JobTable::new(options, &shards, log, reaper, sender);
-    jobs.load(crontab, Load::Start);
+    jobs.load(crontab, LoadCause::Start);
     check_login(&shards)?;
     report(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
 
@@ -133,7 +133,7 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
     match file.load() {
         Ok(crontab) => {
             let job_count = crontab.jobs.len();
-            jobs.load(crontab, Load::Reload);
+            jobs.load(crontab, LoadCause::Reload);
             report(&format!("reloaded; scheduling {}", counted(job_count, "job")));
         }
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {

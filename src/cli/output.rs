@@ -18,8 +18,8 @@ use env_logger::fmt::{Formatter, Target};
 use log::{Level, Record};
 
 use self::secrets::{is_secret, redact};
-use crate::base::log::{WarningLimit, escape_controls};
-use crate::base::{Instant, locked, unix_us};
+use crate::base::log::WarningLimit;
+use crate::base::{Instant, escape_controls, locked, unix_us};
 use crate::election::{Error, ErrorKind};
 
 pub(crate) use json::JsonObject;

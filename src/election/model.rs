@@ -19,7 +19,7 @@ pub(crate) use answer::{Answer, HeldLease, PARKED_PREFIX, ScriptReply, StrictHol
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
 pub(crate) use identity::Identity;
-pub(crate) use key::{Group, InstanceId, LEASE_PREFIX, digest, name_in};
+pub(crate) use key::{Group, InstanceId, LEASE_PREFIX, digest, instance_name, name_in};
 pub use kind::GroupKind;
 pub(crate) use measurements::Measurements;
 pub(crate) use options::{Options, Timing, ttl_for};

@@ -16,8 +16,7 @@ pub(crate) mod evidence;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use crate::base::text::instance_name;
-use crate::election::{Group, LeaseStore};
+use crate::election::{Group, LeaseStore, instance_name};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
 use crate::records::store::{RawRecord, lend_records};

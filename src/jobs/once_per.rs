@@ -5,8 +5,9 @@ use std::{fmt, thread};
 
 use super::run_log::RunLog;
 use crate::base::{Instant, log};
-use crate::election::model::name_in;
-use crate::election::{Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult};
+use crate::election::{
+    Elector, Error, IntoLeaseStore, Leadership, Operation, RenewErrorPolicy, WorkResult, instance_name,
+};
 use crate::records::store::RawRecord;
 use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;
@@ -128,7 +129,7 @@ impl PastRun {
     /// The name that the instance was given: the part of its id before the last slash. Without a name, the id.
     #[must_use]
     pub fn name(&self) -> &str {
-        name_in(&self.by).unwrap_or(&self.by)
+        instance_name(&self.by)
     }
 }
 

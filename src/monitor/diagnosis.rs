@@ -1,6 +1,7 @@
 //! What is wrong with a group, since when, why, and what fixes it. The guide's page on problems lists these rules.
 //!
-//! [jobs] judges scheduled runs, and [crontabs] the machines that share them. The rules for a queue are in `runner/diagnosis`.
+//! A group goes to [elections] or [shards]. The first asks [jobs] about its runs, also for each job of a crontab, and the second
+//! asks [crontabs] about a crontab's machines. The rules for a queue are in `runner/diagnosis`.
 //!
 //! Nothing here does I/O or reads a clock: every rule is a function of a [`Snapshot`].
 

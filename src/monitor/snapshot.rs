@@ -30,7 +30,7 @@ pub struct Snapshot {
     pub groups: Vec<GroupSnapshot>,
     /// The [server's settings](election::RedisStore::check_settings), or why they could not be read.
     pub server: Result<Vec<Finding>, election::Error>,
-    pub(crate) stuck_after: Duration,
+    pub(super) stuck_after: Duration,
 }
 
 /// One group of a [`Snapshot`].
@@ -44,21 +44,21 @@ pub struct GroupSnapshot {
     /// Its queues by name, or why each could not be read.
     pub queues: BTreeMap<String, Result<QueueSnapshot, Error>>,
     /// Why the group could not be read in full.
-    pub(crate) error: Option<String>,
+    pub(super) error: Option<String>,
     /// Whether the time ran out before more than its status was read.
     pub(crate) is_skipped: bool,
     /// Read only if nobody leads or the last run has not succeeded.
-    pub(crate) last_term: Option<TermRecord>,
+    pub(super) last_term: Option<TermRecord>,
     /// The newest first. Read only if the last run has not succeeded, or goes on in the background.
-    pub(crate) runs: Vec<RunRecord>,
+    pub(super) runs: Vec<RunRecord>,
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
-    pub(crate) unheld_since: Option<SystemTime>,
-    pub(crate) failed_shards: Vec<(String, FailedTerms)>,
+    pub(super) unheld_since: Option<SystemTime>,
+    pub(super) failed_shards: Vec<(String, FailedTerms)>,
     /// Read only if a sharded group has no members.
-    pub(crate) roster: Option<Roster>,
-    pub(crate) crontab: Option<CrontabRecord>,
+    pub(super) roster: Option<Roster>,
+    pub(super) crontab: Option<CrontabRecord>,
     /// For a crontab's job without a leader: when a machine that has the job was last heard of.
-    pub(crate) machine_seen: Option<SystemTime>,
+    pub(super) machine_seen: Option<SystemTime>,
 }
 
 impl GroupSnapshot {
@@ -82,7 +82,7 @@ impl GroupSnapshot {
     }
 
     /// What its users call one of its shards.
-    pub(crate) fn shard_noun(&self) -> &'static str {
+    pub(super) fn shard_noun(&self) -> &'static str {
         if self.crontab.is_some() { "job" } else { "shard" }
     }
 
@@ -98,7 +98,7 @@ impl GroupSnapshot {
         Some(self.name().rsplit_once('/').filter(|_| self.status.lease.key.contains(":shard:"))?.0)
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.status.name.as_ref().unwrap_or(&self.status.lease.key)
     }
 }

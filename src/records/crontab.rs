@@ -26,8 +26,8 @@ pub(crate) struct Edition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub name: String,
-    pub command: String,
-    pub timing: String,
+    pub(crate) command: String,
+    pub(crate) timing: String,
 }
 
 /// Stored as a line `NAME JOB COMMAND TIMING SINCE REMOVED [missing]`, with times in Unix ms.
@@ -36,11 +36,11 @@ pub struct Listed {
 pub struct CatalogEntry {
     pub line: Listed,
     /// The same for all names of one job, of which at most one is in the file.
-    pub job: u64,
-    pub since: Option<SystemTime>,
+    pub(crate) job: u64,
+    pub(crate) since: Option<SystemTime>,
     pub removed_at: Option<SystemTime>,
     /// Whether only a guessed rollback has removed the job, so that somebody may still want it. Older releases ignore this.
-    pub is_missing: bool,
+    pub(crate) is_missing: bool,
 }
 
 /// Stored as a line `SEEN LOADED FILE STATE ID`.

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::missed::Missed;
-use super::timing::ScheduleTiming;
+use super::timing::{Missed, ScheduleTiming};
 use crate::base::{from_unix_ms, unix_ms};
 
 /// When a task is dispatched again and again; see [`Builder::periodic`](crate::runner::Builder::periodic).

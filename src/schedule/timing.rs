@@ -1,4 +1,4 @@
-//! The due times of a cron expression or an interval.
+//! The due times of a cron expression or an interval, and what becomes of those that were missed.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +12,6 @@ use jiff::tz::TimeZone;
 
 use super::cron;
 use super::interval::{UNITS, schedule_text};
-use super::missed::Missed;
 use crate::base::millis;
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -20,6 +19,40 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// A schedule that is further ahead of the clock than this many ms, and than its own interval, restarts from now. After a
 /// smaller correction it waits, and so repeats nothing.
 const MAX_AHEAD: u64 = 300_000;
+/// An occurrence that is this many ms late counts as missed even if there was a leader: the server's clock has jumped, or
+/// the machine was suspended.
+const CLOCK_JUMP: u64 = 60_000;
+
+/// What happens with the times that a periodic task has missed because its group had no leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Missed {
+    /// The task runs once, however many times it has missed.
+    #[default]
+    Once,
+    /// It runs again when it is next due.
+    Skip,
+    /// It runs once for each of them, the earliest first.
+    All,
+}
+
+impl Missed {
+    pub(crate) const ALL: [Self; 3] = [Self::Once, Self::Skip, Self::All];
+
+    /// The time up to which occurrences count as missed, for a schedule that has been able to run `since`. In Unix ms.
+    pub(crate) fn until(since: u64, now: u64) -> u64 {
+        since.max(now.saturating_sub(CLOCK_JUMP))
+    }
+
+    /// `once`, `skip` or `all`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Once => "once",
+            Self::Skip => "skip",
+            Self::All => "all",
+        }
+    }
+}
 
 /// When a schedule is due.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use proptest::sample::select;
 
 use super::Args;
 use super::errors::message;
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cases::cases;
 
 /// A part of every password here, which is part of nothing else.

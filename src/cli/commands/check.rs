@@ -1,6 +1,6 @@
 //! `taskrunner check`: what endangers a group's lease on its server.
 
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::ReportOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};

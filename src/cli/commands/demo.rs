@@ -12,9 +12,10 @@ use std::{env, fmt};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
+use crate::base::Instant;
 use crate::cli::args::DemoOptions;
 use crate::cli::output::{CliError, print};
-use crate::election::{Elector, Error, Instant, MemoryStore, Reason, Switch, inspect};
+use crate::election::{Elector, Error, MemoryStore, Reason, Switch, inspect};
 
 const GROUP: &str = "demo";
 const NAMES: [&str; 3] = ["a", "b", "c"];

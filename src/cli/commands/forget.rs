@@ -1,6 +1,6 @@
 //! `taskrunner forget`.
 
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::args::GroupOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::runner::Monitor;

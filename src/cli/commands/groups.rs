@@ -1,10 +1,10 @@
 //! `taskrunner groups`: the groups on a server.
 
-use crate::base::text::{instance_name, span};
+use crate::base::text::span;
 use crate::cli::args::GroupsOptions;
 use crate::cli::output::group_status::{status_json, table, until_due};
 use crate::cli::output::{CliError, Format, print_all, report};
-use crate::election::{GroupKind, GroupStatus, RunOutcome, groups};
+use crate::election::{GroupKind, GroupStatus, RunOutcome, groups, instance_name};
 
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;

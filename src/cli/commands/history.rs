@@ -3,13 +3,12 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
-use crate::base::log::escape_controls;
-use crate::base::text::{instance_name, span};
-use crate::base::unix_us;
+use crate::base::text::span;
+use crate::base::{escape_controls, unix_us};
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
 use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
-use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history};
+use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name};
 
 enum HistoryEntry {
     Term(TermRecord),

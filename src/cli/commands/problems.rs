@@ -5,9 +5,8 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use super::shards::is_covered;
-use crate::base::log::escape_controls;
 use crate::base::text::{counted, span};
-use crate::base::{Instant, unix_us};
+use crate::base::{Instant, escape_controls, unix_us};
 use crate::cli::args::ProblemsOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
 use crate::election::{Error, RunOutcome};

@@ -3,13 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::base::Instant;
-use crate::base::log::escape_controls;
-use crate::base::text::{instance_name, span};
+use crate::base::text::span;
+use crate::base::{Instant, escape_controls};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::election::{
-    Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, resign, resign_to,
+    Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, instance_name, resign,
+    resign_to,
 };
 
 /// How long the leader's work may take to stop, by default.

@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::base::log::escape_controls;
-use crate::base::millis;
+use crate::base::{escape_controls, millis};
 use crate::cli::args::ShardsOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};
 use crate::election::{ShardsInspection, inspect_shards};

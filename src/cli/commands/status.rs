@@ -2,15 +2,16 @@
 
 use std::time::SystemTime;
 
-use crate::base::log::escape_controls;
-use crate::base::millis;
-use crate::base::text::{instance_name, span};
+use crate::base::text::span;
+use crate::base::{escape_controls, millis};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::group_status::{
     NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
 };
 use crate::cli::output::{CliError, Format, print_all, report};
-use crate::election::{GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards};
+use crate::election::{
+    GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards, instance_name,
+};
 
 const CHECK_FAILED: u8 = 3;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use super::crontab::{CronJob, Crontab};
-use crate::base::text::instance_name;
 use crate::cli::output::report;
 use crate::cli::process::short_digest;
-use crate::election::{Error, RunLog, Shards};
+use crate::election::{Error, RunLog, Shards, instance_name};
 use crate::jobs::crontab::CrontabRecord;
 use crate::jobs::crontab::catalog::{Catalog, Listing};
-use crate::jobs::crontab::edition::{Load, LoadedFile};
+use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
 use crate::records::crontab::{CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -67,7 +66,7 @@ impl<'a> CatalogSync<'a> {
     }
 
     /// The next successful poll records the file. Comments and the order of the jobs do not count.
-    pub(super) fn load(&mut self, crontab: &Crontab, load: Load, commands_differ: bool) {
+    pub(super) fn load(&mut self, crontab: &Crontab, load: LoadCause, commands_differ: bool) {
         let listed = |job: &CronJob| Listed {
             name: job.name.clone(),
             command: short_digest(job.text().as_bytes()),
@@ -157,10 +156,10 @@ impl<'a> CatalogSync<'a> {
             file.changed_at = record.now - file.changed_at.elapsed().unwrap_or_default();
         }
         // An operator's reload leaves no doubt about which file is meant.
-        let is_guess = file.load != Some(Load::Reload) && has_newer_file_died(record, &file);
+        let is_guess = file.load != Some(LoadCause::Reload) && has_newer_file_died(record, &file);
         if self.has_swapped_file(record) {
-            file.load = Some(Load::Reload);
-        } else if file.load != Some(Load::Reload) {
+            file.load = Some(LoadCause::Reload);
+        } else if file.load != Some(LoadCause::Reload) {
             file.load = self.succession(record).or(file.load);
         }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
@@ -197,19 +196,19 @@ impl<'a> CatalogSync<'a> {
     }
 
     /// How this file replaces the newest one, if the machines with that have left and this is the one to go back to.
-    fn succession(&self, record: &CrontabRecord) -> Option<Load> {
+    fn succession(&self, record: &CrontabRecord) -> Option<LoadCause> {
         if record.edition.is_none() || record.machines.iter().any(|it| record.is_newest(&it.file)) {
             return None;
         }
         if record.is_newest_withdrawn() && !self.is_replaced {
-            return Some(Load::Reload);
+            return Some(LoadCause::Reload);
         }
         // They have died. Somebody who starts this file after that has probably rolled back a canary.
         // A machine that is running already may have started before or after their death. If it is stale, it stays so.
         let is_starting = self.loaded_at.is_none();
         let is_rollback =
             !self.has_run_beside_newest && (is_starting || self.had_newest || !self.is_replaced);
-        is_rollback.then_some(Load::Rollback)
+        is_rollback.then_some(LoadCause::Rollback)
     }
 
     /// Whether this machine had the newest file before its restart. Then somebody has given it this one, however old.

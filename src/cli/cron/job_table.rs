@@ -48,7 +48,7 @@ pub(super) struct JobTable<'a> {
     /// Whether this machine is failing or stale, and so takes only the jobs that no other does.
     is_last_resort: bool,
     failures_elsewhere: FailuresElsewhere,
-    /// When to read the crontab's record next, by [`now`]. Zero means at once.
+    /// When to read the crontab's record next.
     poll_at: Instant,
     /// `None` while Redis does not answer.
     last_poll: Option<PollResult>,

@@ -12,8 +12,8 @@ use super::pages::Notice;
 use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
-use crate::base::text::instance_name;
 use crate::base::unix_us;
+use crate::election::instance_name;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {

@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 
-pub(crate) use crate::base::text::{capitalized, duration, excerpt, instance_name, number, relative, span};
+pub(crate) use crate::base::text::{capitalized, duration, excerpt, number, relative, span};
 pub(crate) use crate::cli::output::group_status::timestamp;
+pub(crate) use crate::election::instance_name;
 pub(crate) use crate::runner::text::task_name;
 
 /// What the runner's own errors say before they quote from a payload or a message.

@@ -1,6 +1,6 @@
 //! Parses requests and encodes responses. No I/O.
 
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::output::secrets::redact;
 
 /// The limit for the request line with all headers, and separately for the body.

@@ -5,9 +5,8 @@ use std::time::SystemTime;
 
 use super::json::JsonObject;
 use super::time::UtcTime;
-use crate::base::log::escape_controls;
 use crate::base::text::span;
-use crate::base::unix_us;
+use crate::base::{escape_controls, unix_us};
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";

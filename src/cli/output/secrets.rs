@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use serde_json::Value;
 
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 
 pub(crate) const MASK: &str = "***";
 

@@ -115,7 +115,7 @@ fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(V
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             _ => return,
         }
-        let mut kept = locked(&tail);
+        let mut kept = locked(tail);
         kept.end.extend(&piece[prefix.len()..]);
         let excess = kept.end.len().saturating_sub(KEPT_BYTES);
         kept.end.drain(..excess);

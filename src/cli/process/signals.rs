@@ -7,8 +7,6 @@ use std::{io, thread};
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
 use rustix::process::{Signal, getpid};
-
-use crate::base::Instant;
 #[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::signal::*;
@@ -16,6 +14,7 @@ use signal_hook::{flag, iterator};
 
 use super::exit::EarlyExit;
 use super::{descendants, terminal};
+use crate::base::Instant;
 use crate::cli::output::{CliError, io_error, report};
 
 /// These stop the command, and then this process.

@@ -189,6 +189,11 @@ pub(crate) fn name_in(id: &str) -> Option<&str> {
     id.rsplit_once('/').map(|(name, _)| name)
 }
 
+/// The instance's name, or its id if it has none.
+pub(crate) fn instance_name(id: &str) -> &str {
+    name_in(id).unwrap_or(id)
+}
+
 impl PartialEq for InstanceId {
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id

@@ -13,11 +13,11 @@ pub(crate) struct LoadedFile {
     /// By the clock of Redis.
     pub(crate) changed_at: SystemTime,
     /// Why it was loaded, until it has been compared with the group's file.
-    pub(crate) load: Option<Load>,
+    pub(crate) load: Option<LoadCause>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Load {
+pub(crate) enum LoadCause {
     Start,
     Reload,
     /// This machine has started after those with the newest file had died. They may be a canary, or only cut off.
@@ -44,7 +44,7 @@ impl LoadedFile {
             None => is_newer && (is_same || theirs.is_some() || edition.is_none()),
             // With `--commands-differ`, an edited command leaves the digest as it was.
             _ if is_same && catalog.is_some_and(|it| it.has_file(&self.lines)) => is_newer,
-            Some(Load::Start) if !is_same && !is_newer && catalog.is_some() => {
+            Some(LoadCause::Start) if !is_same && !is_newer && catalog.is_some() => {
                 // A name must be in the catalog before it runs, since it may be another name of a running job.
                 let catalog = catalog?.with_older_file(&self.lines, now)?;
                 return Some((Edition { recorded_at: now, ..edition?.clone() }, catalog));
@@ -55,7 +55,7 @@ impl LoadedFile {
             return None;
         }
         // A rollback is a guess, so the newer file wins again if one of its machines returns.
-        if !is_newer && load != Some(Load::Rollback) {
+        if !is_newer && load != Some(LoadCause::Rollback) {
             self.changed_at = now;
         }
         let catalog =

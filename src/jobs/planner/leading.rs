@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::{Duration, SystemTime};
 
-use super::progress::{DueStep, Progress, SkipReason, TICK};
+use super::progress::{DueProgress, DueStep, SkipReason, TICK};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use super::stored::{Change, StoredJob, Write};
@@ -110,7 +110,7 @@ impl Planner {
     }
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
-    fn restore_progress(&mut self, record: &StoredJob, effects: &mut Effects) -> Progress {
+    fn restore_progress(&mut self, record: &StoredJob, effects: &mut Effects) -> DueProgress {
         let known = *self.memory.progress.get_or_insert_with(|| record.into());
 
         let is_lost = record.is_blank() || known.is_ahead_of(record);
@@ -124,7 +124,7 @@ impl Planner {
             ));
         }
 
-        Progress {
+        DueProgress {
             now: record.now,
             resumed_at: self.memory.pause.resumed_at,
             listed_at: self.definition.listing.since,
@@ -180,7 +180,7 @@ impl Planner {
     /// Records the due times from `first` to `done_until` as skipped, and notifies if their work is lost.
     fn skip(
         &mut self,
-        progress: &Progress,
+        progress: &DueProgress,
         first: SystemTime,
         done_until: SystemTime,
         reason: SkipReason,

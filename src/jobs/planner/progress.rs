@@ -15,7 +15,7 @@ const MAX_COUNTED: usize = 1000;
 
 /// How far the group has got.
 #[derive(Clone, Copy)]
-pub(super) struct Progress {
+pub(super) struct DueProgress {
     pub(super) now: SystemTime,
     /// All due times up to this one are done. `None` for a new schedule.
     pub(super) done_until: Option<SystemTime>,
@@ -66,7 +66,7 @@ impl SkipReason {
     }
 }
 
-impl From<&StoredJob> for Progress {
+impl From<&StoredJob> for DueProgress {
     fn from(record: &StoredJob) -> Self {
         let succeeded = record.last_run.filter(|run| run.outcome == RunOutcome::Succeeded);
         let unfinished = record.last_run.filter(|run| run.outcome != RunOutcome::Succeeded);
@@ -82,7 +82,7 @@ impl From<&StoredJob> for Progress {
     }
 }
 
-impl Progress {
+impl DueProgress {
     /// Whether Redis has lost this progress, as in a failover or a restart from a snapshot.
     pub(super) fn is_ahead_of(&self, record: &StoredJob) -> bool {
         // A time in the future means that the clock was set back.
@@ -179,9 +179,9 @@ mod tests {
     }
 
     /// What a leader that is promoted at 135 s finds. `stored` has `done_until`, `announced` and `unfinished`, in seconds.
-    fn progress(stored: [Option<u64>; 3]) -> Progress {
+    fn progress(stored: [Option<u64>; 3]) -> DueProgress {
         let [done_until, announced, unfinished] = stored.map(|it| it.map(time));
-        Progress {
+        DueProgress {
             now: time(135),
             done_until,
             announced,
@@ -232,12 +232,12 @@ mod tests {
         let limited = Timetable { max_late: Some(Duration::from_secs(10)), ..once.clone() };
         assert_eq!(behind.step(&limited, time(135)), skip(110, 125, SkipReason::TooLate));
         assert_eq!(
-            Progress { done_until: Some(time(125)), ..behind }.step(&limited, time(135)),
+            DueProgress { done_until: Some(time(125)), ..behind }.step(&limited, time(135)),
             run(130, 135)
         );
-        let resumed = Progress { resumed_at: Some(time(132)), ..behind };
+        let resumed = DueProgress { resumed_at: Some(time(132)), ..behind };
         assert_eq!(resumed.step(&once, time(135)), skip(110, 132, SkipReason::Paused));
-        let by_hand = Progress { ran_unscheduled_at: Some(time(115)), ..behind };
+        let by_hand = DueProgress { ran_unscheduled_at: Some(time(115)), ..behind };
         assert_eq!(by_hand.step(&once, time(135)), skip(110, 115, SkipReason::Covered));
         assert_eq!(by_hand.step(&every(10, Missed::All), time(135)), run(110, 110));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
 use super::stored::{StoredJob, Write};
-use crate::base::text::instance_name;
+use crate::election::instance_name;
 use crate::records::RunOutcome;
 
 /// A standby looks at the record at least this often, and repeats a disagreement more often.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::progress::Progress;
+use super::progress::DueProgress;
 use super::stored::{Change, Pause, Run, StoredJob, Write};
 use super::{RunEnding, Timetable};
 use crate::jobs::crontab::catalog::Listing;
@@ -61,7 +61,7 @@ pub(crate) struct Planner {
 #[derive(Clone, Default)]
 pub(super) struct Memory {
     /// As this machine last knew them, in case Redis loses the record.
-    pub(super) progress: Option<Progress>,
+    pub(super) progress: Option<DueProgress>,
     pub(super) pause: Pause,
     /// The last run, until its result has reached Redis.
     pub(super) unrecorded: Option<FinishedRun>,
@@ -188,7 +188,7 @@ impl Memory {
             return;
         }
 
-        let mut progress = Progress::from(record);
+        let mut progress = DueProgress::from(record);
         // A record that was restored has no runs.
         if record.last_run.is_none() {
             progress.unfinished = self.progress.and_then(|known| known.unfinished);

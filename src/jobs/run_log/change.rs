@@ -1,4 +1,4 @@
-//! How the planner's decisions are written to a job's record.
+//! Records what the planner has decided: a run's result, skipped due times, and the schedule's progress.
 
 use std::time::SystemTime;
 

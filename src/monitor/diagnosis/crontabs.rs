@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::text::{counted, excerpt, instance_name};
-use crate::election::{RunOutcome, ShardsInspection};
+use crate::base::text::{counted, excerpt};
+use crate::election::{RunOutcome, ShardsInspection, instance_name};
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::jobs;
 use super::streaks::failing_terms;
-use crate::base::text::{instance_name, relative};
-use crate::election::{GroupKind, Reason, RunOutcome, TermEnd};
+use crate::base::text::relative;
+use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::streaks::{failed_runs, may_be_chance};
-use crate::base::text::{instance_name, relative};
-use crate::election::{GroupStatus, RunOutcome, RunRecord};
+use crate::base::text::relative;
+use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};

@@ -2,8 +2,8 @@
 
 use super::crontabs;
 use super::streaks::failing_terms;
-use crate::base::text::{counted, excerpt, instance_name};
-use crate::election::ShardsInspection;
+use crate::base::text::{counted, excerpt};
+use crate::election::{ShardsInspection, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
 use crate::runner::model::{Streak, commonest_error};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::base::between;
-use crate::base::text::{counted, instance_name, number, relative};
+use crate::base::text::{counted, number, relative};
+use crate::election::instance_name;
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::{Problem, ProblemKind};
@@ -13,7 +14,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(120);
 
 impl Snapshot {
     /// What keeps the groups with this name from being forgotten. Each continues "it has".
-    pub(crate) fn uses_of(&self, name: &str) -> Vec<String> {
+    pub(in crate::monitor) fn uses_of(&self, name: &str) -> Vec<String> {
         self.groups.iter().filter(|group| group.name() == name).flat_map(uses).collect()
     }
 

@@ -8,7 +8,7 @@ use crate::base::text::excerpt;
 /// How many characters of an error a problem quotes.
 const QUOTED: usize = 300;
 
-/// Something that needs attention, from [`Snapshot::problems`](crate::monitor::snapshot::Snapshot::problems). Branch on its kind and
+/// Something that needs attention, from [`Snapshot::problems`](crate::runner::Snapshot::problems). Branch on its kind and
 /// severity; the words may change in later versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::closures::CHECK_EVERY;
-use super::planner::{Planner, Router};
+use super::planner::{MovePlanner, Router};
 use super::term::{Chores, LeaderTerm};
 use super::upcoming::UpcomingTasks;
 use crate::base::{Backoff, Instant};
@@ -39,7 +39,7 @@ const MAX_REMEMBERED: usize = 1000;
 #[derive(Default)]
 pub(super) struct DelayedScheduler {
     set: DelayedSet,
-    planner: Planner,
+    planner: MovePlanner,
     upcoming: UpcomingTasks,
     /// The pauses between checks for unique keys that are slow to compute.
     key_pause: Duration,

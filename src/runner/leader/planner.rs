@@ -13,14 +13,14 @@ use crate::runner::store::{
 
 /// Plans moves, and keeps track of the one batch that is waiting for closures.
 #[derive(Default)]
-pub(super) struct Planner {
+pub(super) struct MovePlanner {
     /// Each result has the entry's position in its batch.
     pending: Option<PendingResults<(usize, PlannedMove)>>,
     /// The task of each call in that batch.
     names: Vec<Arc<str>>,
 }
 
-impl Planner {
+impl MovePlanner {
     /// Plans these entries in order, leaving out those whose unique key is not known yet.
     pub(super) fn plan_all(
         &mut self,

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::limit::Limits;
 use super::message::TaskMessage;
 use super::retry::LONGEST_BACKOFF;
-use crate::base::{caught, millis};
+use crate::base::{Backoff, caught, millis};
 use crate::runner::error::{Error, ErrorKind};
 
 const DEFAULT_RETRIES: u32 = 10;
@@ -366,8 +366,8 @@ pub(super) fn call_key_function(
 
 /// The default time to wait after a failed attempt. `dice` is a random number from 0 to 1.
 pub(crate) fn default_backoff(attempt: u32, dice: f64) -> Duration {
-    let delay = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
-    delay.min(LONGEST_DEFAULT_BACKOFF).mul_f64(0.9 + 0.2 * dice)
+    let delay = Backoff::doubling(FIRST_BACKOFF, LONGEST_DEFAULT_BACKOFF).nth(attempt.saturating_sub(1));
+    delay.mul_f64(0.9 + 0.2 * dice)
 }
 
 impl From<String> for AnyTask {

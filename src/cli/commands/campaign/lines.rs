@@ -2,8 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::base::log::escape_controls;
-use crate::base::unix_us;
+use crate::base::{escape_controls, unix_us};
 use crate::cli::output::{Format, JsonObject, TimeOfDay};
 use crate::election::{ErrorKind, Event, Reason};
 

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
 use super::lines::{CampaignLine, LineContent};
-use crate::base::unix_us;
-use crate::election::{Elector, Instant};
+use crate::base::{Instant, unix_us};
+use crate::election::Elector;
 
 /// Reads every `period` until `quit` disconnects, and then once more, so that the last line shows the state after that.
 /// Sends the lines that are to be printed.

@@ -2,7 +2,7 @@
 
 use super::console::Console;
 use super::target::{Target, write_error};
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::args::queue::CancelOptions;
 use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::Cancellation;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use crate::base::log::escape_controls;
-use crate::base::{Instant, locked};
+use crate::base::{Instant, escape_controls, locked};
 use crate::cli::output::secrets::redact;
 use crate::cli::output::{CliError, io_error, print};
 

@@ -7,7 +7,7 @@ use super::console::Console;
 use super::target::{Target, read_error, write_error};
 use super::text::{UNREADABLE, or_empty_notice};
 use super::{dead_letter, legacy};
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::base::text::counted;
 use crate::cli::args::queue::{DeadChangeOptions, DeadListOptions};
 use crate::cli::output::{CliError, Format, JsonObject};

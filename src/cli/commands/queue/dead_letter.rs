@@ -2,7 +2,7 @@
 
 use super::console::Console;
 use super::text::{UNREADABLE, short, without_task};
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::output::{Format, JsonObject};
 use crate::runner::DeadLetter;
 

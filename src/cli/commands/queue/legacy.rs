@@ -8,7 +8,7 @@ use super::console::Console;
 use super::dead_letter;
 use super::target::{Target, builder, read_error, write_error};
 use super::text::or_empty_notice;
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::args::queue::{ListOptions, MigrateOptions};
 use crate::cli::output::{CliError, Format, JsonObject, usage};
 use crate::runner::{Client, DeadLetterFilter, Error, LegacyQueue, Queue};

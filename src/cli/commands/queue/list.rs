@@ -9,7 +9,7 @@ use super::console::Console;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, short, without_task};
 use super::{limits, show};
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::args::queue::TaskListOptions;
 use crate::cli::output::{CliError, Format, usage};
 use crate::cli::search::SearchText;

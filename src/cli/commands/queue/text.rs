@@ -2,8 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::base::log::escape_controls;
-use crate::base::unix_us;
+use crate::base::{escape_controls, unix_us};
 use crate::cli::args::queue::ListOptions;
 use crate::cli::output::{Format, UtcTime};
 

@@ -6,7 +6,7 @@ use super::console::Console;
 use super::show;
 use super::target::{Target, read_error};
 use super::text::{NO_PAYLOAD, UNREADABLE};
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::base::text::{counted, span};
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::{CliError, Format, JsonObject};

@@ -1,6 +1,6 @@
 //! How `queue show` prints batches, results and progress.
 
-use crate::base::log::escape_controls;
+use crate::base::escape_controls;
 use crate::cli::output::JsonObject;
 use crate::runner::{BatchInfo, Completion, Progress};
 

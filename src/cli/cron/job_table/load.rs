@@ -9,11 +9,11 @@ use crate::cli::cron::open_files::make_room;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report;
 use crate::jobs::crontab::catalog::Listing;
-use crate::jobs::crontab::edition::Load;
+use crate::jobs::crontab::edition::LoadCause;
 
 impl JobTable<'_> {
     /// The file takes effect with the first poll that has recorded it in Redis.
-    pub(crate) fn load(&mut self, crontab: Crontab, load: Load) {
+    pub(crate) fn load(&mut self, crontab: Crontab, load: LoadCause) {
         self.catalog_sync.load(&crontab, load, self.options.commands_differ);
         self.pending = Some(crontab);
         self.poll();

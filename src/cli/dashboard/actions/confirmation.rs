@@ -1,14 +1,13 @@
 //! What an action would do, and to how many tasks. It changes nothing.
 
 use super::{Action, current_run, dead_letter_filter, purged_state};
-use crate::base::text::instance_name;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::link::Link;
 use crate::cli::dashboard::problems::Tone;
 use crate::cli::dashboard::search::Searches;
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text::{counted, number};
-use crate::election::{JobControl, inspect};
+use crate::election::{JobControl, inspect, instance_name};
 
 pub(crate) struct Confirmation {
     /// The question without its question mark, and the button's label.

@@ -7,14 +7,16 @@ use askama::Template;
 
 use super::{Frame, PageResult, render};
 use crate::base::between;
-use crate::base::text::{instance_name, span};
+use crate::base::text::span;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text;
 use crate::cli::http::Response;
 use crate::cli::output::group_status;
-use crate::election::{GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, TermEnd, TermRecord, history};
+use crate::election::{
+    GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name,
+};
 
 /// The narrowest bar, in percent of the timeline.
 const MIN_WIDTH: f64 = 0.6;

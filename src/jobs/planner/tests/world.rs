@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::jobs::crontab::JobMismatch;
 use crate::jobs::crontab::catalog::Catalog;
-use crate::jobs::crontab::edition::{Load, LoadedFile};
+use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
 use crate::jobs::planner::stored::Pause;
 use crate::jobs::planner::*;
 use crate::jobs::planner::{RunEnding, Timetable};
@@ -140,7 +140,7 @@ impl World {
                 Event::Deploy { file, missed_by } => {
                     for machine in (0..MACHINES).filter(|it| *it != missed_by) {
                         (self.files[machine], self.deployed_at[machine]) = (file, self.now);
-                        self.load(machine, Load::Reload);
+                        self.load(machine, LoadCause::Reload);
                     }
                 }
                 Event::Visit(machine) => {
@@ -153,7 +153,7 @@ impl World {
                 Event::Restart(machine) => {
                     self.kill(machine);
                     self.is_alive[machine] = true;
-                    self.load(machine, Load::Start);
+                    self.load(machine, LoadCause::Start);
                 }
                 Event::Pause(pauses) => self.pause(pauses),
                 Event::Retire => self.retire(),
@@ -178,7 +178,7 @@ impl World {
         record
     }
 
-    fn load(&mut self, machine: usize, load: Load) {
+    fn load(&mut self, machine: usize, load: LoadCause) {
         if !self.is_alive[machine] {
             return;
         }

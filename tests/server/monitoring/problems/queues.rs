@@ -296,8 +296,10 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
     batch.add(step.clone().queue("other"), &1).and(batch.seal()).expect("it is sealed");
     shop.server.command(&["DEL", "shop:other"]);
     shop.reports("stuck_batch", &["critical", "waits for 1 task that no queue has"]);
-    shop.recovers();
+    // Only once, because each cancellation starts the search for the members again.
+    shop.paste_everything();
     completes(&runner, 1);
+    shop.has_no_problem();
 
     let unsealed = shop.client.batch(&step, &0).expect("a batch");
     shop.has_no_problem();

@@ -1,0 +1,13 @@
+//! Keeps text from a user or a server harmless in a log or a terminal.
+
+/// Escapes control characters, so that text from a user or a server cannot forge a log line or control a terminal.
+pub(crate) fn escape_controls(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() {
+            true => line.extend(character.escape_default()),
+            false => line.push(character),
+        }
+    }
+    line
+}
