@@ -1,6 +1,6 @@
 //! What a scheduled job does next on one machine, for `run` and for `cron`. No I/O, clock or thread.
 //!
-//! Each event is a method of [`Planner`] that takes the job's [`StoredJob`], which has the time, and returns a [`Decision`].
+//! Each event is a method of [`Planner`] that takes the job's record, a `GroupStatus` with the time, and returns a [`Decision`].
 //! Every due time ends in the history as a run or as skipped. It is marked as done in the write that records that, so the
 //! next leader repeats a run that has no result.
 //!
@@ -15,14 +15,14 @@ mod progress;
 mod running;
 mod standby;
 mod state;
-mod stored;
 #[cfg(test)]
 mod tests;
 mod timetable;
+mod writes;
 
 pub(crate) use self::ending::RunEnding;
 pub(crate) use self::leading::{HandOver, NextStep, Work};
 pub(crate) use self::running::Start;
 pub(crate) use self::state::{Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult};
-pub(crate) use self::stored::{Change, Run, StoredJob, Write};
 pub(crate) use self::timetable::Timetable;
+pub(crate) use self::writes::{Change, Write};

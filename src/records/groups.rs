@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::crontab::CatalogEntry;
-use super::entries::RunOutcome;
 use super::fields;
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
@@ -160,10 +159,9 @@ fn orphaned_jobs(session: &mut dyn RecordSession, lease: &str) -> Option<BTreeSe
 /// A machine gives up a job that has failed, so for a moment nobody holds it.
 fn has_just_failed(job: &GroupStatus) -> bool {
     const HANDOVER: Duration = Duration::from_secs(30);
-    job.last_run.as_ref().is_some_and(|run| {
-        matches!(run.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
-            && run.ended_at.is_some_and(|end| job.now < end + HANDOVER)
-    })
+    job.last_run
+        .as_ref()
+        .is_some_and(|run| run.has_failed() && run.ended_at.is_some_and(|end| job.now < end + HANDOVER))
 }
 
 fn unreadable(key: &str, error: &CallError) -> GroupStatus {

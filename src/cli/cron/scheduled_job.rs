@@ -11,10 +11,8 @@ use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{report, report_repeated};
-use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome};
-use crate::jobs::planner::{
-    Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Run, StoredJob, Work, Write,
-};
+use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome, RunRecord};
+use crate::jobs::planner::{Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
 use crate::jobs::run_log::JobChange;
 
 /// The pause after each of the first failed Redis calls in a row.
@@ -82,7 +80,7 @@ impl ScheduledJob {
         let Some(deadline) = deadline else { return step };
         let NextStep::Work(Work::Run(planned)) = step else { return step };
 
-        let Some(history) = self.check_call(leadership, self.read_history()) else {
+        let Some(history) = self.check_call(leadership, self.log.runs()) else {
             return NextStep::Sleep(self.retry_pause());
         };
         if self.planner.expected_duration(planned, &history) < deadline.time_left() {
@@ -96,7 +94,7 @@ impl ScheduledJob {
     /// For a standby: reads the record, and returns how long to wait before the next read.
     pub(crate) fn observe(&mut self, own_id: &str) -> Duration {
         let Ok(status) = self.log.status() else { return POLL_INTERVAL };
-        self.decide(|planner| planner.observe(&StoredJob::from(&status), own_id)).unwrap_or(POLL_INTERVAL)
+        self.decide(|planner| planner.observe(&status, own_id)).unwrap_or(POLL_INTERVAL)
     }
 
     /// Reads the records of the job and of its aliases, and lets the planner decide the leader's next step.
@@ -113,26 +111,18 @@ impl ScheduledJob {
             self.last_error = run.detail_with_last_line();
         }
 
-        let record = self.read_record(&status)?;
+        let history = self.history_for(&status)?;
         let mut alias_records = Vec::new();
         for name in self.planner.aliases() {
-            alias_records.push(StoredJob::from(&self.log.sibling(name)?.status()?));
+            alias_records.push(self.log.sibling(name)?.status()?);
         }
 
-        self.decide(|planner| planner.lead(&record, &alias_records))
+        self.decide(|planner| planner.lead(&status, &history, &alias_records))
     }
 
-    /// The planner's view of a status. This reads the history too, if the planner needs it.
-    fn read_record(&self, status: &GroupStatus) -> Result<StoredJob, Error> {
-        let mut record = StoredJob::from(status);
-        if self.planner.needs_history(&record) {
-            record.history = self.read_history()?;
-        }
-        Ok(record)
-    }
-
-    fn read_history(&self) -> Result<Vec<Run>, Error> {
-        Ok(self.log.runs()?.iter().map(Run::from).collect())
+    /// The job's runs, or none if the planner does not need them.
+    fn history_for(&self, status: &GroupStatus) -> Result<Vec<RunRecord>, Error> {
+        if self.planner.needs_history(status) { self.log.runs() } else { Ok(Vec::new()) }
     }
 
     /// Passes an event to the planner, and carries out the effects. If a write fails, the planner stays as it was.

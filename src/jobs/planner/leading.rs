@@ -6,10 +6,10 @@ use std::time::{Duration, SystemTime};
 use super::progress::{DueProgress, DueStep, SkipReason, TICK};
 use super::running::MAX_ABANDONED;
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
-use super::stored::{Change, StoredJob, Write};
+use super::writes::{Change, Pause, Write, is_blank};
 use crate::base::between;
 use crate::base::text::rfc3339;
-use crate::records::RunOutcome;
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
@@ -45,14 +45,19 @@ impl Planner {
         if self.term.is_declared { &[] } else { &self.definition.listing.aliases }
     }
 
-    /// The leader is free, and has read the record and then those of the [`aliases`](Self::aliases).
-    pub(crate) fn lead(&mut self, record: &StoredJob, aliases: &[StoredJob]) -> Decision<NextStep> {
+    /// The leader is free, and has read the record, its history if [needed](Self::needs_history), and the records of the [`aliases`](Self::aliases).
+    pub(crate) fn lead(
+        &mut self,
+        record: &GroupStatus,
+        history: &[RunRecord],
+        aliases: &[GroupStatus],
+    ) -> Decision<NextStep> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
         let next = match self.follow_rename(record, aliases, &mut effects) {
             Some(next) => next,
-            None => self.follow_schedule(record, &mut effects),
+            None => self.follow_schedule(record, history, &mut effects),
         };
         Decision { effects, next }
     }
@@ -62,13 +67,14 @@ impl Planner {
     /// Returns `None` if this name has the job and the latest record already.
     fn follow_rename(
         &mut self,
-        record: &StoredJob,
-        aliases: &[StoredJob],
+        record: &GroupStatus,
+        aliases: &[GroupStatus],
         effects: &mut Effects,
     ) -> Option<NextStep> {
         let aliases = self.definition.listing.aliases.iter().zip(aliases);
 
-        let older_term = aliases.clone().find(|(_, alias)| alias.term.is_some() && alias.term < record.term);
+        let older_term =
+            aliases.clone().find(|(_, alias)| term(alias).is_some() && term(alias) < term(record));
         if let Some((name, _)) = older_term {
             if !self.term.has_waited {
                 self.term.has_waited = true;
@@ -80,8 +86,8 @@ impl Planner {
         }
 
         let later =
-            aliases.filter(|(_, alias)| alias.schedule.is_some() && alias.recency() >= record.recency());
-        let (name, _) = later.max_by_key(|(_, alias)| alias.recency())?;
+            aliases.filter(|(_, alias)| alias.schedule.is_some() && recency(alias) >= recency(record));
+        let (name, _) = later.max_by_key(|(_, alias)| recency(alias))?;
         effects.writes.push(Write::Adopt(name.clone()));
         effects.messages.push(format!("continuing the history of {name}"));
         // The next decision needs the adopted record.
@@ -89,7 +95,12 @@ impl Planner {
     }
 
     /// Decides whether to run, skip or await the next due time. With nothing else to do, it grants a requested run.
-    fn follow_schedule(&mut self, record: &StoredJob, effects: &mut Effects) -> NextStep {
+    fn follow_schedule(
+        &mut self,
+        record: &GroupStatus,
+        history: &[RunRecord],
+        effects: &mut Effects,
+    ) -> NextStep {
         let progress = self.restore_progress(record, effects);
         if !self.term.is_declared {
             self.term.is_declared = true;
@@ -100,20 +111,22 @@ impl Planner {
         let is_paused = self.memory.pause.since.is_some();
         let without_request = match progress.step(&self.definition.timetable, idle_since) {
             _ if is_paused => NextStep::Sleep(Duration::MAX),
-            DueStep::Run { due, done_until } => return self.attempt(record, due, done_until, effects),
+            DueStep::Run { due, done_until } => {
+                return self.attempt(record, history, due, done_until, effects);
+            }
             DueStep::Skip { first, done_until, reason } => {
                 return self.skip(&progress, first, done_until, reason, effects);
             }
             DueStep::Wait { done_until } => self.wait(record, done_until, effects),
         };
-        if record.is_run_requested { NextStep::Work(Work::Run(None)) } else { without_request }
+        if record.job.is_run_requested { NextStep::Work(Work::Run(None)) } else { without_request }
     }
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
-    fn restore_progress(&mut self, record: &StoredJob, effects: &mut Effects) -> DueProgress {
+    fn restore_progress(&mut self, record: &GroupStatus, effects: &mut Effects) -> DueProgress {
         let known = *self.memory.progress.get_or_insert_with(|| record.into());
 
-        let is_lost = record.is_blank() || known.is_ahead_of(record);
+        let is_lost = is_blank(record) || known.is_ahead_of(record);
         if is_lost && let Some(done_until) = known.done_until {
             let change =
                 Change { skipped: None, last_due: Some(done_until), next_due: Some(known.announced) };
@@ -135,19 +148,20 @@ impl Planner {
     /// Decides whether a due time runs here now, waits for its retry, or goes to another machine after a failure here.
     fn attempt(
         &mut self,
-        record: &StoredJob,
+        record: &GroupStatus,
+        history: &[RunRecord],
         due: SystemTime,
         done_until: SystemTime,
         effects: &mut Effects,
     ) -> NextStep {
         let timetable = &self.definition.timetable;
-        let failed_run = record.last_run.filter(|run| run.due == Some(due) && run.has_failed());
+        let failed_run = record.last_run.as_ref().filter(|run| run.due == Some(due) && run.has_failed());
         let failed_at = failed_run.and_then(|run| run.ended_at);
         let retry_at = failed_at
             // If the clock of Redis was set back, the failure can be in the future. Until then it counts as happening now.
             .map(|at| at.min(record.now) + timetable.retry_delay)
             // An operator's request starts a pending retry at once.
-            .filter(|at| *at > record.now && !record.is_run_requested);
+            .filter(|at| *at > record.now && !record.job.is_run_requested);
 
         let next_due = Some(retry_at.unwrap_or(due));
         if record.next_due != next_due {
@@ -166,7 +180,7 @@ impl Planner {
             return NextStep::Sleep(time_until(retry_at, record.now) + TICK);
         }
 
-        let earlier_runs = record.history.iter().filter(|run| run.due == Some(due));
+        let earlier_runs = history.iter().filter(|run| run.due == Some(due));
         let failures = earlier_runs.clone().filter(|run| run.has_failed()).count();
         let abandoned = earlier_runs.filter(|run| run.outcome == RunOutcome::Abandoned).count();
         NextStep::Work(Work::Run(Some(DueRun {
@@ -203,7 +217,7 @@ impl Planner {
     }
 
     /// Announces the next due time. The next step is to sleep until just after it, or to hand over after a failure here.
-    fn wait(&mut self, record: &StoredJob, done_until: SystemTime, effects: &mut Effects) -> NextStep {
+    fn wait(&mut self, record: &GroupStatus, done_until: SystemTime, effects: &mut Effects) -> NextStep {
         // `done_until` goes back only if the clock has. Less than a tick is rounding: a stored time can be more precise.
         if record.last_due >= Some(done_until + TICK) {
             effects.messages.push(
@@ -235,6 +249,16 @@ impl Planner {
         }
         NextStep::Sleep(next_run_in.saturating_add(TICK))
     }
+}
+
+/// When the current term began, and the lease key to break a tie.
+fn term(record: &GroupStatus) -> Option<(SystemTime, &str)> {
+    Some((record.leader_since?, &record.lease.key))
+}
+
+/// Orders the records that a job has under several names.
+fn recency(record: &GroupStatus) -> [Option<SystemTime>; 3] {
+    [record.last_due, record.last_run.as_ref().map(|run| run.started_at), Pause::of(record).decided_at()]
 }
 
 /// `None` is a time that never comes.

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::stored::StoredJob;
 use super::timetable::Timetable;
 use crate::base::text::counted;
-use crate::records::RunOutcome;
+use crate::records::{GroupStatus, RunOutcome};
 use crate::schedule::{Missed, Schedule};
 
 /// The resolution of due times.
@@ -66,16 +65,16 @@ impl SkipReason {
     }
 }
 
-impl From<&StoredJob> for DueProgress {
-    fn from(record: &StoredJob) -> Self {
-        let succeeded = record.last_run.filter(|run| run.outcome == RunOutcome::Succeeded);
-        let unfinished = record.last_run.filter(|run| run.outcome != RunOutcome::Succeeded);
+impl From<&GroupStatus> for DueProgress {
+    fn from(record: &GroupStatus) -> Self {
+        let succeeded = record.last_run.as_ref().filter(|run| run.outcome == RunOutcome::Succeeded);
+        let unfinished = record.last_run.as_ref().filter(|run| run.outcome != RunOutcome::Succeeded);
         Self {
             now: record.now,
             done_until: record.last_due,
-            announced: record.announced,
+            announced: record.job.announced,
             unfinished: unfinished.and_then(|run| run.due),
-            resumed_at: record.pause.resumed_at,
+            resumed_at: record.job.resumed_at,
             listed_at: None,
             ran_unscheduled_at: succeeded.filter(|run| run.due.is_none()).map(|run| run.started_at),
         }
@@ -84,7 +83,7 @@ impl From<&StoredJob> for DueProgress {
 
 impl DueProgress {
     /// Whether Redis has lost this progress, as in a failover or a restart from a snapshot.
-    pub(super) fn is_ahead_of(&self, record: &StoredJob) -> bool {
+    pub(super) fn is_ahead_of(&self, record: &GroupStatus) -> bool {
         // A time in the future means that the clock was set back.
         let known: Option<SystemTime> = self.done_until.filter(|at| *at <= record.now);
         // A difference of less than a tick is only rounding.

@@ -7,9 +7,9 @@ use humantime::format_duration;
 use super::ending::RunEnding;
 use super::progress::SkipReason;
 use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
-use super::stored::{Change, Run, StoredJob, Write};
+use super::writes::{Change, Write};
 use crate::base::text::rfc3339;
-use crate::records::RunOutcome;
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// A due time fails once this many of its runs have lost their machine, since the job may be what takes it down.
 pub(super) const MAX_ABANDONED: usize = 5;
@@ -42,8 +42,8 @@ enum DueOutcome {
 
 impl Planner {
     /// Whether the leader's next decision depends on the earlier runs.
-    pub(crate) fn needs_history(&self, record: &StoredJob) -> bool {
-        let Some(last_run) = record.last_run else { return false };
+    pub(crate) fn needs_history(&self, record: &GroupStatus) -> bool {
+        let Some(last_run) = record.last_run.as_ref() else { return false };
         if self.term.run.started_at.is_some() {
             // Earlier successes say when this run counts as hung.
             self.term.run.hangs_after.is_none() && record.now > last_run.started_at + HUNG_AT_LEAST
@@ -55,8 +55,8 @@ impl Planner {
 
     /// How long a run may take: a quarter more than the longest in the history. Until one has succeeded, a scheduled run
     /// may also take its whole interval, and a requested one a minute.
-    pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[Run]) -> Duration {
-        let longest = history.iter().filter_map(Run::duration).max().unwrap_or_default();
+    pub(crate) fn expected_duration(&self, planned: Option<DueRun>, history: &[RunRecord]) -> Duration {
+        let longest = history.iter().filter_map(RunRecord::duration).max().unwrap_or_default();
         let expected = longest + longest / 4;
         if history.iter().any(|run| run.outcome == RunOutcome::Succeeded) {
             return expected;
@@ -91,12 +91,16 @@ impl Planner {
     }
 
     /// The leader has read the record during a run. Returns a notification, once, if the run hangs.
-    pub(crate) fn watch(&mut self, record: &StoredJob) -> Decision<Option<RunResult>> {
+    pub(crate) fn watch(
+        &mut self,
+        record: &GroupStatus,
+        history: &[RunRecord],
+    ) -> Decision<Option<RunResult>> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
         if self.term.run.succeeded_at.is_none() {
-            return Decision { next: self.report_hang(record, &mut effects), effects };
+            return Decision { next: self.report_hang(record, history, &mut effects), effects };
         }
 
         // The shell has succeeded, so the run must not be repeated, even if this machine dies before its
@@ -201,13 +205,18 @@ impl Planner {
     }
 
     /// Marks a run as hung if it is far too long and blocks a due time. Only the first report returns a notification.
-    fn report_hang(&mut self, record: &StoredJob, effects: &mut Effects) -> Option<RunResult> {
-        let run = record.last_run.filter(|run| run.outcome == RunOutcome::Running)?;
+    fn report_hang(
+        &mut self,
+        record: &GroupStatus,
+        history: &[RunRecord],
+        effects: &mut Effects,
+    ) -> Option<RunResult> {
+        let run = record.last_run.as_ref().filter(|run| run.outcome == RunOutcome::Running)?;
         let age = record.now.duration_since(run.started_at).ok().filter(|age| *age > HUNG_AT_LEAST)?;
 
         let watch = &mut self.term.run;
-        let limit = *watch.hangs_after.get_or_insert_with(|| hang_limit(&record.history));
-        let is_paused = record.pause.since.is_some();
+        let limit = *watch.hangs_after.get_or_insert_with(|| hang_limit(history));
+        let is_paused = record.paused_since.is_some();
         let is_just_reported = watch.reported_at.is_some_and(|at| record.now < at + REMINDER_PAUSE);
         if age <= limit || is_paused || is_just_reported {
             return None;
@@ -283,9 +292,9 @@ impl Planner {
 }
 
 /// How long a run may take before it counts as hung.
-fn hang_limit(history: &[Run]) -> Duration {
+fn hang_limit(history: &[RunRecord]) -> Duration {
     let successes = history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-    let longest = successes.filter_map(Run::duration).max();
+    let longest = successes.filter_map(RunRecord::duration).max();
     longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::state::{Decision, Effects, POLL_INTERVAL, Planner};
-use super::stored::{StoredJob, Write};
+use super::writes::Write;
 use crate::election::instance_name;
-use crate::records::RunOutcome;
+use crate::records::{GroupStatus, RunOutcome};
 
 /// A standby looks at the record at least this often, and repeats a disagreement more often.
 const STANDBY_PAUSE: Duration = Duration::from_secs(60);
@@ -13,7 +13,7 @@ const DISAGREE_EVERY: Duration = Duration::from_secs(10);
 
 impl Planner {
     /// A standby has read the record. Returns when to read it again.
-    pub(crate) fn observe(&mut self, record: &StoredJob, own_id: &str) -> Decision<Duration> {
+    pub(crate) fn observe(&mut self, record: &GroupStatus, own_id: &str) -> Decision<Duration> {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
@@ -43,17 +43,20 @@ impl Planner {
     }
 
     /// How the leader's schedule or command differs from this machine's, if it does.
-    fn difference(&self, record: &StoredJob, own_name: &str) -> Option<String> {
+    fn difference(&self, record: &GroupStatus, own_name: &str) -> Option<String> {
         // A crontab's leader follows a reload or a stop only after its run.
         let may_follow = self.definition.listing.is_in_crontab
             && self.memory.disagrees_since.is_none()
-            && record.last_run.is_some_and(|run| run.outcome == RunOutcome::Running);
+            && record.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running);
         if may_follow || self.definition.is_stopping {
             return None;
         }
 
-        let (digest, leader) =
-            record.declared.as_ref().filter(|(_, id)| record.leader.as_ref() == Some(id))?;
+        let (digest, leader) = record
+            .job
+            .declared
+            .as_ref()
+            .filter(|(_, id)| record.lease.leader.as_ref().is_some_and(|leader| leader.id == *id))?;
         let ours = self.definition.timetable.schedule.timing();
         let theirs = record.schedule.as_deref()?;
         let name = instance_name(leader);

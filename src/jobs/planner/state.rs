@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use super::progress::DueProgress;
-use super::stored::{Change, Pause, Run, StoredJob, Write};
+use super::writes::{Change, Pause, Write, is_blank};
 use super::{RunEnding, Timetable};
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::evidence::{Evidence, OUTAGES_APART};
-use crate::records::RunOutcome;
+use crate::records::{GroupStatus, RunOutcome};
 
 /// How often a job looks for an operator's requests.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,7 +162,7 @@ impl Planner {
     }
 
     /// Takes note of a record that was just read.
-    pub(super) fn remember(&mut self, record: &StoredJob, effects: &mut Effects) {
+    pub(super) fn remember(&mut self, record: &GroupStatus, effects: &mut Effects) {
         self.memory.note_progress(record);
         self.memory.note_successes(record);
         self.memory.note_failure_elsewhere(record);
@@ -183,8 +183,8 @@ impl Planner {
 
 impl Memory {
     /// Copies the record's progress, unless Redis has lost some of it.
-    fn note_progress(&mut self, record: &StoredJob) {
-        if record.is_blank() || self.progress.is_some_and(|known| known.is_ahead_of(record)) {
+    fn note_progress(&mut self, record: &GroupStatus) {
+        if is_blank(record) || self.progress.is_some_and(|known| known.is_ahead_of(record)) {
             return;
         }
 
@@ -196,7 +196,7 @@ impl Memory {
         self.progress = Some(progress);
     }
 
-    fn note_successes(&mut self, record: &StoredJob) {
+    fn note_successes(&mut self, record: &GroupStatus) {
         if record.last_success > self.last_success {
             self.later_successes = self.later_successes.saturating_add(1);
         }
@@ -204,8 +204,8 @@ impl Memory {
     }
 
     /// Notes when the job begins to fail on another machine.
-    fn note_failure_elsewhere(&mut self, record: &StoredJob) {
-        if let Some(run) = record.last_run.filter(Run::has_failed) {
+    fn note_failure_elsewhere(&mut self, record: &GroupStatus) {
+        if let Some(run) = record.last_run.as_ref().filter(|run| run.has_failed()) {
             let is_elsewhere = Some(run.started_at) > self.failed_at;
             let has_recovered_since_last = self.failed_elsewhere_at <= record.last_success;
             let is_new_outage = self.failed_elsewhere_at.is_none_or(|at| run.started_at > at + OUTAGES_APART);
@@ -216,7 +216,7 @@ impl Memory {
     }
 
     /// Lets this machine take a job again that has long succeeded elsewhere.
-    fn end_avoidance_if_due(&mut self, record: &StoredJob) {
+    fn end_avoidance_if_due(&mut self, record: &GroupStatus) {
         if let Some(failed_at) = self.failed_at
             && self.later_successes >= AVOID_RUNS
             && record.last_success > Some(failed_at + AVOID_FOR)
@@ -226,12 +226,12 @@ impl Memory {
     }
 
     /// Copies the record's pause, or restores a pause or its end that Redis has lost.
-    fn note_pause(&mut self, record: &StoredJob, effects: &mut Effects) {
+    fn note_pause(&mut self, record: &GroupStatus, effects: &mut Effects) {
         // A time in the future means that the clock was set back.
         let known_at = self.pause.decided_at().filter(|at| *at <= record.now);
-        if known_at <= record.pause.decided_at() {
-            self.pause = record.pause;
-        } else if record.leader.is_some() {
+        if known_at <= Pause::of(record).decided_at() {
+            self.pause = Pause::of(record);
+        } else if record.lease.leader.is_some() {
             effects.writes.push(Write::Pause(self.pause));
             let what = if self.pause.since.is_some() { "paused" } else { "resumed" };
             effects.messages.push(format!("Redis has forgotten that the job was {what}; restoring that"));

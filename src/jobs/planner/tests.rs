@@ -8,7 +8,6 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 use self::world::{Bug, Event, File, MACHINES, World};
-use super::*;
 use crate::jobs::crontab::catalog::Catalog;
 use crate::jobs::crontab::evidence::{Evidence, FailuresElsewhere, failing_since};
 use crate::records::crontab::Listed;
@@ -73,7 +72,7 @@ fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice() -> Result<(),
 #[test]
 fn the_search_notices_planted_bugs() {
     let bugs: [Bug; 4] = [
-        |_, record| record.term = None,
+        |_, record| record.leader_since = None,
         |planner, _| planner.definition.listing.aliases.clear(),
         |planner, _| planner.definition.listing.since = None,
         |_, record| record.last_due = Some(record.now),
@@ -133,13 +132,14 @@ fn no_finished_run_is_repeated_when_redis_returns_with_an_older_record() {
     for next_leader in [0, 1] {
         let mut world = World::new("2027-01-01T00:00:00Z", Missed::Once, FILE);
         world.apply([Event::Visit(0)]);
-        let snapshot = StoredJob { leader: None, term: None, ..world.record("a").clone() };
+        let mut snapshot = world.history("a").clone();
+        (snapshot.status.lease.leader, snapshot.status.leader_since) = (None, None);
         world.apply([Event::Minutes(30), Event::Visit(0), Event::End { succeeds: true }, Event::Visit(1)]);
-        let lost: StoredJob = std::mem::replace(world.record("a"), snapshot);
+        let lost = std::mem::replace(world.history("a"), snapshot).status;
         world.apply([Event::Visit(next_leader)]);
         assert!(world.record("a").last_due >= lost.last_due);
         world.apply([Event::Minutes(60), Event::Visit(next_leader)]);
-        assert_eq!(world.record("a").last_run.expect("the schedule goes on").due, lost.next_due);
+        assert_eq!(world.record("a").last_run.as_ref().expect("the schedule goes on").due, lost.next_due);
     }
 }
 
@@ -191,7 +191,7 @@ fn a_run_is_expected_to_take_as_long_as_its_history_says_or_else_its_interval() 
         let planned = world.planner(0).term.run.planned;
         assert_eq!(world.planner(0).expected_duration(None, &[]), Duration::from_secs(60));
         world.apply([Event::Minutes(8), Event::End { succeeds }]);
-        let history = world.record("a").history.clone();
+        let history = world.history("a").runs.clone();
         let minutes =
             [planned, None].map(|run| world.planner(0).expected_duration(run, &history).as_secs() / 60);
         assert_eq!(minutes, expected);

@@ -88,7 +88,7 @@ fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool
 
     let has_just_ended = latest.ended_at.is_some_and(|end| check.age(end) < check.handover());
     let is_taken_over = running(status).is_some() || has_just_ended && !status.standbys.is_empty();
-    is_taken_over && (count == 1 || may_be_chance(count, duration(latest).unwrap_or_default()))
+    is_taken_over && (count == 1 || may_be_chance(count, latest.duration().unwrap_or_default()))
 }
 
 /// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
@@ -102,7 +102,8 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     };
     let interval = to.and_then(|to| to.duration_since(from?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-    let usual = interval.map(|interval| successes.filter_map(duration).fold(interval, Duration::max));
+    let usual =
+        interval.map(|interval| successes.filter_map(RunRecord::duration).fold(interval, Duration::max));
     (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
         let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
         let advice = match status.schedule {
@@ -229,8 +230,4 @@ fn last_success(status: &GroupStatus) -> String {
         Some(time) => format!("It last succeeded {}.", relative(time, status.now)),
         None => "It has never succeeded.".to_owned(),
     }
-}
-
-fn duration(run: &RunRecord) -> Option<Duration> {
-    run.ended_at?.duration_since(run.started_at).ok()
 }

@@ -86,8 +86,8 @@ impl ScheduledJob {
             }
 
             self.planner.shell_succeeded(run.succeeded_at());
-            let Ok(record) = self.read_record(&status) else { continue };
-            let Ok(hang) = self.decide(|planner| planner.watch(&record)) else { continue };
+            let Ok(history) = self.history_for(&status) else { continue };
+            let Ok(hang) = self.decide(|planner| planner.watch(&status, &history)) else { continue };
             if let Some(hang) = &hang {
                 notify(hang);
             }

@@ -6,14 +6,15 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
+use crate::election::Leader;
 use crate::jobs::crontab::JobMismatch;
 use crate::jobs::crontab::catalog::Catalog;
 use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
-use crate::jobs::planner::stored::Pause;
 use crate::jobs::planner::*;
-use crate::jobs::planner::{RunEnding, Timetable};
-use crate::records::RunOutcome;
+use crate::jobs::run_log::new_run;
 use crate::records::crontab::{Edition, Listed};
+use crate::records::store::RawRecord;
+use crate::records::{GroupStatus, History, RunOutcome, RunRecord};
 use crate::schedule::{Missed, Schedule};
 
 pub(super) const MACHINES: usize = 3;
@@ -44,7 +45,7 @@ pub(super) enum Event {
     Retire,
 }
 
-pub(super) type Bug = fn(&mut Planner, &mut StoredJob);
+pub(super) type Bug = fn(&mut Planner, &mut GroupStatus);
 
 /// A machine, and a name of the job.
 type Slot = (usize, &'static str);
@@ -63,7 +64,7 @@ pub(super) struct World {
     files: [File; MACHINES],
     is_alive: [bool; MACHINES],
     planners: BTreeMap<Slot, Planner>,
-    records: BTreeMap<&'static str, StoredJob>,
+    records: BTreeMap<&'static str, History>,
     running: Option<Slot>,
     is_paused: bool,
     /// When the job was in no file.
@@ -90,21 +91,7 @@ impl File {
 impl World {
     pub(super) fn new(start: &str, missed: Missed, file: File) -> Self {
         let now = humantime::parse_rfc3339(start).expect("a time");
-        let blank = StoredJob {
-            now,
-            leader: None,
-            term: None,
-            schedule: None,
-            declared: None,
-            last_due: None,
-            next_due: None,
-            announced: None,
-            pause: Pause::default(),
-            is_run_requested: false,
-            last_success: None,
-            last_run: None,
-            history: Vec::new(),
-        };
+        let blank = |name| RawRecord::default().history(name, name);
         Self {
             now,
             missed,
@@ -118,7 +105,7 @@ impl World {
             files: [file; MACHINES],
             is_alive: [true; MACHINES],
             planners: BTreeMap::new(),
-            records: ["a", "b", "c"].map(|name| (name, blank.clone())).into(),
+            records: ["a", "b", "c"].map(|name| (name, blank(name))).into(),
             running: None,
             is_paused: false,
             absences: Vec::new(),
@@ -171,11 +158,17 @@ impl World {
         self.newest.0.name.is_none() && (0..MACHINES).all(|machine| self.name_on(machine).is_none())
     }
 
-    pub(super) fn record(&mut self, name: &str) -> &mut StoredJob {
-        let record = self.records.get_mut(name).expect("a known name");
-        (record.now, record.next_due, record.last_run) =
-            (self.now, record.announced, record.history.last().copied());
-        record
+    /// The job's status at this moment.
+    pub(super) fn record(&mut self, name: &str) -> &mut GroupStatus {
+        let History { status, runs, .. } = self.records.get_mut(name).expect("a known name");
+        (status.now, status.next_due, status.last_run) =
+            (self.now, status.job.announced, runs.first().cloned());
+        status
+    }
+
+    pub(super) fn history(&mut self, name: &str) -> &mut History {
+        self.record(name);
+        self.records.get_mut(name).expect("a known name")
     }
 
     fn load(&mut self, machine: usize, load: LoadCause) {
@@ -214,7 +207,7 @@ impl World {
         let (from, until) = (self.now, self.now + time);
         self.absences.extend(self.is_absent().then_some(from..until));
         // A new job begins with its first leader.
-        if self.newest.0.name.is_some() && self.records.values().any(|it| it.last_due.is_some()) {
+        if self.newest.0.name.is_some() && self.records.values().any(|it| it.status.last_due.is_some()) {
             let times = std::iter::successors(Some(from), |time| self.schedules[0].next_after(*time));
             self.unrecorded.extend(times.skip(1).take_while(|time| *time <= until));
         }
@@ -224,7 +217,7 @@ impl World {
     fn kill(&mut self, machine: usize) {
         self.is_alive[machine] = false;
         if let Some((_, name)) = self.running.take_if(|slot| slot.0 == machine) {
-            self.record(name).history.last_mut().expect("a run").outcome = RunOutcome::Abandoned;
+            self.history(name).runs[0].outcome = RunOutcome::Abandoned;
         }
         self.release_unwanted();
     }
@@ -240,21 +233,18 @@ impl World {
 
     pub(super) fn release(&mut self, (machine, name): Slot) {
         let record = self.record(name);
-        if record.leader == Some(machine.to_string()) {
-            (record.leader, record.term) = (None, None);
+        if leads(machine, record) {
+            (record.lease.leader, record.leader_since) = (None, None);
         }
     }
 
     fn pause(&mut self, pauses: bool) {
-        for record in
-            self.records.values_mut().filter(|it| it.schedule.is_some() && it.pause.since.is_some() != pauses)
-        {
-            let (now, resumed_at) = (Some(self.now), record.pause.resumed_at);
-            record.pause = if pauses {
-                Pause { since: now, resumed_at }
-            } else {
-                Pause { since: None, resumed_at: now }
-            };
+        let records = self.records.values_mut().map(|it| &mut it.status);
+        for record in records.filter(|it| it.schedule.is_some() && it.paused_since.is_some() != pauses) {
+            record.paused_since = pauses.then_some(self.now);
+            if !pauses {
+                record.job.resumed_at = Some(self.now);
+            }
             self.is_paused = pauses;
         }
     }
@@ -262,9 +252,9 @@ impl World {
     fn retire(&mut self) {
         for (name, removed_at) in Vec::from_iter(self.catalog.removed().filter(|_| self.is_absent())) {
             let record = self.record(&name);
-            let has_open_run = record.last_run.is_some_and(|run| run.due > record.last_due);
-            if record.leader.is_none() && record.announced > Some(removed_at) && !has_open_run {
-                (record.last_due, record.announced) = (None, None);
+            let has_open_run = record.last_run.as_ref().is_some_and(|run| run.due > record.last_due);
+            if record.lease.leader.is_none() && record.job.announced > Some(removed_at) && !has_open_run {
+                (record.last_due, record.job.announced) = (None, None);
             }
         }
     }
@@ -295,22 +285,22 @@ impl World {
             planner.redefine(line);
         }
         let record = self.record(name);
-        if record.leader.is_none() {
-            (record.leader, record.term) = (Some(id.clone()), Some((record.now, name.to_owned())));
+        if record.lease.leader.is_none() {
+            record.lease.leader = Some(Leader { id: id.clone(), token: None, metadata: None });
+            record.leader_since = Some(record.now);
             planner.promoted();
         }
         let mut record = record.clone();
-        if !planner.needs_history(&record) {
-            record.history.clear();
-        }
+        let history =
+            if planner.needs_history(&record) { self.history(name).runs.clone() } else { Vec::new() };
         (self.bug)(&mut planner, &mut record);
         if self.running == Some(slot) {
-            self.is_hang_notified |= self.write(slot, planner.watch(&record)).is_some();
-        } else if record.leader.as_ref() != Some(&id) {
+            self.is_hang_notified |= self.write(slot, planner.watch(&record, &history)).is_some();
+        } else if !leads(machine, &record) {
             self.write(slot, planner.observe(&record, &id));
         } else {
             let aliases = Vec::from_iter(planner.aliases().iter().map(|name| self.record(name).clone()));
-            match self.write(slot, planner.lead(&record, &aliases)) {
+            match self.write(slot, planner.lead(&record, &history, &aliases)) {
                 NextStep::HandOver(_) => self.release(slot),
                 NextStep::Work(Work::Run(planned)) => {
                     self.start(slot, planned.expect("nobody asks for a run").due);
@@ -333,8 +323,8 @@ impl World {
         );
         assert!(!self.is_paused, "the job has lost its pause");
         self.unrecorded.retain(|time| *time != due);
-        let run = Run { due: Some(due), started_at: self.now, ended_at: None, outcome: RunOutcome::Running };
-        self.record(slot.1).history.push(run);
+        let run = RunRecord { started_at: self.now, ..new_run(&RawRecord::default(), 0, Some(due)) };
+        self.history(slot.1).runs.insert(0, run);
     }
 
     fn end(&mut self, succeeds: bool) {
@@ -343,7 +333,7 @@ impl World {
             return;
         };
         let ending = RunEnding::Exited(ExitStatus::from_raw(i32::from(!succeeds) << 8));
-        let due = self.record(slot.1).last_run.and_then(|run| run.due);
+        let due = self.record(slot.1).last_run.as_ref().and_then(|run| run.due);
         let run = planner.ended(
             ending,
             RunResult { due, outcome: ending.outcome(), detail: String::new(), output: String::new() },
@@ -354,8 +344,8 @@ impl World {
 
     fn finish(&mut self, planner: &mut Planner, run: &FinishedRun) {
         let (_, name) = self.running.take().expect("a run");
-        let record = self.record(name);
-        let entry = record.history.last_mut().expect("a run");
+        let History { status: record, runs, .. } = self.history(name);
+        let entry = &mut runs[0];
         (entry.outcome, entry.ended_at) = (run.result.outcome, Some(record.now));
         if run.result.outcome == RunOutcome::Succeeded {
             record.last_success = Some(record.now);
@@ -370,17 +360,20 @@ impl World {
             let record = self.record(name);
             match write {
                 Write::Declare => {
-                    (record.schedule, record.declared) =
+                    (record.schedule, record.job.declared) =
                         (Some("any".to_owned()), Some((String::new(), machine.to_string())));
                 }
                 Write::Progress(change) => self.change(name, &change),
-                Write::Pause(pause) => record.pause = pause,
+                Write::Pause(pause) => {
+                    (record.paused_since, record.job.resumed_at) = (pause.since, pause.resumed_at);
+                }
                 Write::Adopt(other) => {
-                    let (StoredJob { leader, term, declared, .. }, source) =
-                        (record.clone(), self.record(&other));
-                    let moved = StoredJob { leader, term, declared, ..source.clone() };
-                    (source.schedule, source.last_due, source.announced) = (None, None, None);
-                    *self.record(name) = moved;
+                    let (own, mut moved) = (record.clone(), self.history(&other).clone());
+                    (moved.status.lease, moved.status.leader_since) = (own.lease, own.leader_since);
+                    moved.status.job.declared = own.job.declared;
+                    *self.history(name) = moved;
+                    let source = self.record(&other);
+                    (source.schedule, source.last_due, source.job.announced) = (None, None, None);
                 }
                 Write::Hung | Write::Disagree { .. } => {}
             }
@@ -394,6 +387,10 @@ impl World {
         }
         let record = self.record(name);
         record.last_due = change.last_due.or(record.last_due);
-        record.announced = change.next_due.unwrap_or(record.announced);
+        record.job.announced = change.next_due.unwrap_or(record.job.announced);
     }
+}
+
+fn leads(machine: usize, record: &GroupStatus) -> bool {
+    record.lease.leader.as_ref().is_some_and(|leader| leader.id == machine.to_string())
 }
