@@ -48,18 +48,8 @@ pub fn main() -> ExitCode {
     let result = match &args.command {
         CliCommand::Demo(options) => demo::run(options),
         CliCommand::Campaign(options) => campaign::run(options),
-        CliCommand::Run(options) => {
-            let status = run::run(options);
-            flush_messages();
-            return status;
-        }
-        CliCommand::Cron(options) => match cron::run(options) {
-            Ok(status) => {
-                flush_messages();
-                return status;
-            }
-            Err(error) => Err(error),
-        },
+        CliCommand::Run(options) => return finish(Ok(run::run(options))),
+        CliCommand::Cron(options) => return finish(cron::run(options)),
         CliCommand::Job { command } => job::run(command),
         CliCommand::Keeper(options) => return keeper::run(options),
         CliCommand::Exec(options) => return launch::exec(options),
@@ -75,9 +65,13 @@ pub fn main() -> ExitCode {
         CliCommand::Completions(options) => completions::run(options),
         CliCommand::Queue { command } => queue::run(command),
     };
+    finish(result.map(|()| ExitCode::SUCCESS))
+}
+
+fn finish(result: Result<ExitCode, CliError>) -> ExitCode {
     flush_messages();
     match result {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(CliError::Usage(message)) => exit_with(&message, 2),
         Err(CliError::Runtime(message)) => exit_with(&message, 1),
         Err(CliError::Status(status)) => ExitCode::from(status),

@@ -12,118 +12,19 @@
 
 // Each page defines its links as file paths, which work in the repository. `links.md` defines the same names as module
 // paths, and takes precedence in rustdoc because it is included first.
+macro_rules! pages {
+    ($($page:ident)*) => {$(
+        #[doc = include_str!("guide/links.md")]
+        #[doc = include_str!(concat!("guide/", stringify!($page), ".md"))]
+        pub mod $page {}
+    )*};
+}
 
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/command_line.md")]
-pub mod command_line {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/crontab.md")]
-pub mod crontab {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/dashboard.md")]
-pub mod dashboard {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/design.md")]
-pub mod design {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/dispatching.md")]
-pub mod dispatching {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/election.md")]
-pub mod election {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/failover.md")]
-pub mod failover {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/fenced_writes.md")]
-pub mod fenced_writes {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/guarantees.md")]
-pub mod guarantees {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/inspecting.md")]
-pub mod inspecting {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/keys.md")]
-pub mod keys {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/lifecycle.md")]
-pub mod lifecycle {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/monitoring.md")]
-pub mod monitoring {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/options.md")]
-pub mod options {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/performance.md")]
-pub mod performance {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/periodic.md")]
-pub mod periodic {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/problems.md")]
-pub mod problems {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/rate_limits.md")]
-pub mod rate_limits {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/redis.md")]
-pub mod redis {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/shards.md")]
-pub mod shards {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/tasks.md")]
-pub mod tasks {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/testing.md")]
-pub mod testing {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/unique.md")]
-pub mod unique {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/upgrading.md")]
-pub mod upgrading {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/workers.md")]
-pub mod workers {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/workflows.md")]
-pub mod workflows {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/strict.md")]
-pub mod strict {}
-
-#[doc = include_str!("guide/links.md")]
-#[doc = include_str!("guide/glossary.md")]
-pub mod glossary {}
+pages! {
+    command_line crontab dashboard design dispatching election failover fenced_writes glossary guarantees
+    inspecting keys lifecycle monitoring options performance periodic problems rate_limits redis shards strict
+    tasks testing unique upgrading workers workflows
+}
 
 // Released paths whose pages are sections of others.
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::clock::Instant;
 use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
-use super::escape::escape_controls;
+use super::escape_controls;
 use super::panics::locked;
 
 /// A process has one logger, so it has one queue for it.

@@ -23,7 +23,7 @@ use crate::base::{Instant, escape_controls, locked, unix_us};
 use crate::election::{Error, ErrorKind};
 
 pub(crate) use json::JsonObject;
-pub(crate) use time::{TimeOfDay, UtcTime};
+pub(crate) use time::{time_of_day, utc_time};
 
 /// How the lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -85,7 +85,7 @@ pub(crate) fn io_error(action: &str, error: &io::Error) -> CliError {
 /// `RUST_LOG` is applied on top of `level`, so a value that is empty or meant for the user's command hides no warnings.
 pub(crate) fn start_log(level: &str) {
     let format = |out: &mut Formatter, record: &Record<'_>| {
-        let time = TimeOfDay(unix_us(SystemTime::now()));
+        let time = time_of_day(unix_us(SystemTime::now()));
         let level = if record.level() == Level::Warn { "warning" } else { record.level().as_str() };
         writeln!(
             out,

@@ -17,12 +17,12 @@ mod standby;
 mod state;
 #[cfg(test)]
 mod tests;
-mod timetable;
 mod writes;
 
 pub(crate) use self::ending::RunEnding;
 pub(crate) use self::leading::{HandOver, NextStep, Work};
 pub(crate) use self::running::Start;
-pub(crate) use self::state::{Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult};
-pub(crate) use self::timetable::Timetable;
+pub(crate) use self::state::{
+    Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult, Timetable,
+};
 pub(crate) use self::writes::{Change, Write};

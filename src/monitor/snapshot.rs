@@ -94,11 +94,11 @@ impl GroupSnapshot {
     }
 
     /// The group of the crontab that has this job.
-    pub(super) fn crontab_name(&self) -> Option<&str> {
+    pub(crate) fn crontab_name(&self) -> Option<&str> {
         Some(self.name().rsplit_once('/').filter(|_| self.status.lease.key.contains(":shard:"))?.0)
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.status.name.as_ref().unwrap_or(&self.status.lease.key)
     }
 }

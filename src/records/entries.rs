@@ -1,7 +1,7 @@
 //! The entries of a record.
 
 use std::fmt;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::value::{Encode, Parse, words};
 use crate::election::{Reason, UNUSED};
@@ -97,11 +97,6 @@ pub enum RunOutcome {
 impl RunRecord {
     pub(crate) fn has_failed(&self) -> bool {
         matches!(self.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
-    }
-
-    #[cfg(feature = "runner")]
-    pub(crate) fn duration(&self) -> Option<Duration> {
-        self.ended_at?.duration_since(self.started_at).ok()
     }
 
     /// The detail of a success that was recorded before its background processes had ended.

@@ -1,4 +1,6 @@
-//! A run's detail and output, as the diagnosis and the command line quote them.
+//! What the planner, the diagnosis and the command line read from a run's entry.
+
+use std::time::Duration;
 
 use super::entries::RunRecord;
 
@@ -18,6 +20,10 @@ impl RunRecord {
     pub(crate) fn plain_output(&self) -> String {
         let mut parts = self.output.split('\x1b');
         parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
+    }
+
+    pub(crate) fn duration(&self) -> Option<Duration> {
+        self.ended_at?.duration_since(self.started_at).ok()
     }
 }
 

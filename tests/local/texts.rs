@@ -83,12 +83,12 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
 #[test]
 fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
     let (modules, readme) = (read(&in_repository("src/guide.rs")), read(&in_repository("README.md")));
+    let (_, pages) = modules.split_once("pages! {").expect("the list of pages");
+    let (pages, _) = pages.split_once('}').expect("its end");
     for page in guide_pages() {
         let file = page.file_name().expect("a file").display();
-        assert!(
-            modules.contains(&format!("include_str!(\"guide/{file}\")")),
-            "{file} is not in src/guide.rs"
-        );
+        let name = page.file_stem().expect("a file");
+        assert!(pages.split_whitespace().any(|listed| name == listed), "{file} is not in src/guide.rs");
         assert!(links(&readme).contains(&&*format!("src/guide/{file}")), "the README has no link to {file}");
     }
 }

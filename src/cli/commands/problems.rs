@@ -82,13 +82,9 @@ pub(crate) fn implied_by_crontab<'a>(
         group.shards.as_ref().is_some_and(|found| found.members.is_empty())
             && problems.iter().any(|it| it.kind == ProblemKind::UnheldShards && it.group == group.status.name)
     }));
-    let statuses = snapshot.groups.iter().map(|group| &group.status);
-    // A job's lease key contains its crontab's.
-    let jobs = statuses.filter(|job| {
-        deserted
-            .iter()
-            .any(|it| job.lease.key != it.status.lease.key && job.lease.key.contains(&it.status.lease.key))
-    });
+    let jobs =
+        snapshot.groups.iter().filter(|job| deserted.iter().any(|it| job.crontab_name() == Some(it.name())));
+    let jobs = jobs.map(|job| &job.status);
     let outcomes =
         BTreeMap::from_iter(jobs.map(|job| (&job.name, job.last_run.as_ref().map(|run| run.outcome))));
     move |problem| {

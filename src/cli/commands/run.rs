@@ -1,16 +1,17 @@
 //! `taskrunner run`: a command that runs on the leader only.
 //!
-//! Each of the [modes] is a loop on the main thread that waits for a term and calls the [executor](crate::cli::process::executor).
+//! Each mode ([once], [restart] or [scheduled]) is a loop on the main thread that waits for a term and calls the [executor](crate::cli::process::executor).
 //! [`taskrunner cron`](crate::cli::cron) does the same for many jobs at once.
 
 mod candidate;
-mod modes;
+mod once;
+mod restart;
+mod scheduled;
 
 use std::process::ExitCode;
 
 use self::candidate::Candidate;
-use self::modes::once::{self, Period};
-use self::modes::{restart, scheduled};
+use self::once::Period;
 use crate::cli::args::RunOptions;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::time::SystemTime;
 
 use super::json::JsonObject;
-use super::time::UtcTime;
+use super::time::utc_time;
 use crate::base::text::span;
 use crate::base::{escape_controls, unix_us};
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
@@ -82,7 +82,7 @@ pub(crate) fn outcome(run: &RunRecord) -> String {
 
 /// RFC 3339, in whole seconds. Templates pass references, hence `Borrow`.
 pub(crate) fn timestamp(time: impl Borrow<SystemTime>) -> String {
-    format!("{:.19}Z", UtcTime(unix_us(*time.borrow())).to_string())
+    format!("{:.19}Z", utc_time(unix_us(*time.borrow())))
 }
 
 /// A due time stays the next one until its run has finished.

@@ -7,7 +7,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1, SI
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::base::unix_us;
-use crate::cli::output::{CliError, TimeOfDay, exit_with, flush_messages};
+use crate::cli::output::{CliError, exit_with, flush_messages, time_of_day};
 use crate::election::{Error, PastRun};
 use crate::jobs::planner::RunEnding;
 
@@ -56,7 +56,7 @@ impl EarlyExit {
         match self {
             Self::Signal(signal) => exit_by(signal),
             Self::Skipped(past) => {
-                let requested = TimeOfDay(unix_us(past.requested_at));
+                let requested = time_of_day(unix_us(past.requested_at));
                 exit_with(&format!("skipped: {} has done the run of {requested}", past.name()), 0)
             }
             Self::Scheduled(leader) => {

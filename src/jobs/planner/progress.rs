@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::timetable::Timetable;
+use super::state::Timetable;
 use crate::base::text::counted;
 use crate::records::{GroupStatus, RunOutcome};
 use crate::schedule::{Missed, Schedule};

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::ending::RunEnding;
 use super::progress::DueProgress;
 use super::writes::{Change, Pause, Write, is_blank};
-use super::{RunEnding, Timetable};
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::evidence::{Evidence, OUTAGES_APART};
 use crate::records::{GroupStatus, RunOutcome};
+use crate::schedule::{Missed, Schedule};
 
 /// How often a job looks for an operator's requests.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +26,17 @@ pub(crate) struct Definition {
     pub(crate) listing: Listing,
     /// A stopping machine gets no reload, so its definition may be out of date.
     pub(crate) is_stopping: bool,
+}
+
+/// When a job runs, and what happens if it cannot.
+#[derive(Clone)]
+pub(crate) struct Timetable {
+    pub(crate) schedule: Schedule,
+    pub(crate) missed: Missed,
+    /// A missed run that would be later than this is skipped.
+    pub(crate) max_late: Option<Duration>,
+    pub(crate) retries: u32,
+    pub(crate) retry_delay: Duration,
 }
 
 /// How a run or a due time has ended.

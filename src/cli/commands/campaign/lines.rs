@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use crate::base::{escape_controls, unix_us};
-use crate::cli::output::{Format, JsonObject, TimeOfDay};
+use crate::cli::output::{Format, JsonObject, time_of_day};
 use crate::election::{ErrorKind, Event, Reason};
 
 /// A line of `campaign`. All times are Unix microseconds.
@@ -140,10 +140,10 @@ impl CampaignLine {
             LineContent::Sample { token: None, .. } => ("sample", "does not lead".to_owned()),
             LineContent::Gap { leader, prev_us } => {
                 let then = if *leader { "led" } else { "did not lead" };
-                ("gap", format!("no reading since {}, when it {then}", TimeOfDay(*prev_us)))
+                ("gap", format!("no reading since {}, when it {then}", time_of_day(*prev_us)))
             }
         };
-        let line = format!("{} {name:<9} {details}", TimeOfDay(self.at_us));
+        let line = format!("{} {name:<9} {details}", time_of_day(self.at_us));
         escape_controls(line.trim_end())
     }
 }

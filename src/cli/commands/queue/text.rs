@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::base::{escape_controls, unix_us};
 use crate::cli::args::queue::ListOptions;
-use crate::cli::output::{Format, UtcTime};
+use crate::cli::output::{Format, utc_time};
 
 /// Stands in for the name of a task whose message is invalid.
 pub(super) const UNREADABLE: &str = "(unreadable)";
@@ -47,7 +47,7 @@ pub(super) fn short(age: Duration) -> String {
 /// When a task is due. A task without a time is never due.
 pub(super) fn time_text(time: Option<SystemTime>, has_task: bool) -> String {
     match time {
-        Some(time) => UtcTime(unix_us(time)).to_string(),
+        Some(time) => utc_time(unix_us(time)),
         None if has_task => "never".to_owned(),
         None => "none".to_owned(),
     }

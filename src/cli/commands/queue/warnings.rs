@@ -27,18 +27,15 @@ pub(super) fn review(command: &QueueCommand) {
 fn review_selection(which: &DeadLetterOptions) {
     review_names("--task", &which.task);
     review_names("--task-id", &which.task_ids);
-    match (which.newer_than, which.older_than) {
-        (Some(Duration::ZERO), _) => {
-            log::warn!(target: log_targets::QUEUE_WARNINGS, "--newer-than is zero, so no dead letter matches")
-        }
-        (_, Some(Duration::ZERO)) => {
-            log::warn!(target: log_targets::QUEUE_WARNINGS, "--older-than is zero, so dead letters of any age match")
-        }
+    let warning = match (which.newer_than, which.older_than) {
+        (Some(Duration::ZERO), _) => "--newer-than is zero, so no dead letter matches",
+        (_, Some(Duration::ZERO)) => "--older-than is zero, so dead letters of any age match",
         (Some(newer), Some(older)) if newer <= older => {
-            log::warn!(target: log_targets::QUEUE_WARNINGS, "--newer-than is not longer than --older-than, so no dead letter matches");
+            "--newer-than is not longer than --older-than, so no dead letter matches"
         }
-        _ => {}
-    }
+        _ => return,
+    };
+    log::warn!(target: log_targets::QUEUE_WARNINGS, "{warning}");
 }
 
 fn review_names<'a>(option: &str, names: impl IntoIterator<Item = &'a String>) {
