@@ -5,6 +5,7 @@
 //! | `planner` | decides the runs of `taskrunner cron` and `run --cron`, which `cli/cron` carries out |
 //! | `crontab` | what the machines of a crontab share: its catalog of jobs, and whose file is the newest |
 //! | `run_log` | records runs and due times |
+//! | `undone` | when a job's work counts as not being done |
 //! | `control` | an operator's requests, such as a pause |
 //! | `once_per`, `every` | jobs in a program |
 //!
@@ -19,6 +20,8 @@ mod once_per;
 #[cfg(feature = "cli")]
 pub(crate) mod planner;
 pub(crate) mod run_log;
+#[cfg(feature = "runner")]
+pub(crate) mod undone;
 
 pub use control::{JobControl, control_job};
 pub use once_per::{PastRun, PeriodicRun, once_per};

@@ -27,5 +27,6 @@ pub(crate) use {
     groups::GroupKeyList,
     monitoring::{failed_shards, forget_records, has_shards, machine_seen, read_roster, recent_history},
     roster::Roster,
+    run_text::are_agents,
     streak::FailedTerms,
 };

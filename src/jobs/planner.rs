@@ -25,4 +25,4 @@ pub(crate) use self::running::Start;
 pub(crate) use self::state::{
     Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult, Timetable,
 };
-pub(crate) use self::writes::{Change, Write};
+pub(crate) use self::writes::Write;

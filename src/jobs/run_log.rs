@@ -350,7 +350,7 @@ impl fmt::Debug for RunLog {
 }
 
 /// Records that the latest term starts a run now. A repeat replaces the last run.
-pub(super) fn begin_run(
+pub(crate) fn begin_run(
     record: &RawRecord,
     due: Option<SystemTime>,
     is_repeat: bool,

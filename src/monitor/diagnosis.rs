@@ -9,6 +9,7 @@ mod crontabs;
 mod elections;
 mod jobs;
 mod server;
+mod services;
 mod shards;
 mod streaks;
 #[cfg(test)]
@@ -34,6 +35,13 @@ impl Snapshot {
 
     /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
     ///
+    /// # Scheduled jobs
+    ///
+    /// A scheduled job is critical once its oldest due time since its last success is as old as a hung run may be, and a
+    /// later one has passed. No retry, repeat, skip or new leader restarts that clock; a pause or a new schedule does.
+    /// After a single skipped due time, the run of the next one gets its chance, and so does a first attempt to catch up.
+    /// The problem has the kind of its cause, or else is `overdue`.
+    ///
     /// # Work that keeps failing
     ///
     /// All work is judged by its *streak*: its failures since it last recovered, as the table below defines that. A
@@ -47,7 +55,7 @@ impl Snapshot {
     ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
     ///
     /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
-    /// and fewer than ten failures, or while a command without a schedule runs again after one failure, or after two of
+    /// and fewer than ten failures, if an operator has started and aborted the run, or while a command without a schedule runs again after one failure, or after two of
     /// which the second took five minutes.
     ///
     /// | Work | A failure is | Its streak ends with |

@@ -182,11 +182,7 @@ impl GroupSnapshot {
 
     /// Reads the history if it can explain why nobody leads, or how the last runs went.
     fn add_history(&mut self, store: &RedisStore, name: &str) -> Result<(), election::Error> {
-        let needs_runs = self
-            .status
-            .last_run
-            .as_ref()
-            .is_some_and(|run| run.outcome != RunOutcome::Succeeded || self.status.is_in_background(run));
+        let needs_runs = self.needs_runs();
         if self.status.exists && (self.status.lease.leader.is_none() || needs_runs) {
             let history = records::recent_history(store, name, &self.status, needs_runs)?;
             (self.status, self.runs) = (history.status, history.runs);

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::election::{self, Finding, ShardsInspection};
 use crate::jobs::crontab::CrontabRecord;
-use crate::records::{FailedTerms, GroupStatus, Roster, RunRecord, TermRecord};
+use crate::records::{FailedTerms, GroupStatus, Roster, RunOutcome, RunRecord, TermRecord};
 use crate::runner::{Error, QueueSnapshot};
 
 /// The state of a server and its groups, from a [`Monitor`](crate::runner::Monitor::snapshot) or an
@@ -47,9 +47,9 @@ pub struct GroupSnapshot {
     pub(super) error: Option<String>,
     /// Whether the time ran out before more than its status was read.
     pub(crate) is_skipped: bool,
-    /// Read only if nobody leads or the last run has not succeeded.
+    /// Read only if nobody leads, or with the runs.
     pub(super) last_term: Option<TermRecord>,
-    /// The newest first. Read only if the last run has not succeeded, or goes on in the background.
+    /// The newest first. Read only if [needed](Self::needs_runs).
     pub(super) runs: Vec<RunRecord>,
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
     pub(super) unheld_since: Option<SystemTime>,
@@ -79,6 +79,17 @@ impl GroupSnapshot {
             machine_seen: None,
             is_skipped: false,
         }
+    }
+
+    /// Whether the diagnosis needs earlier runs. It does unless the history ends in a plain success.
+    pub(super) fn needs_runs(&self) -> bool {
+        let status = &self.status;
+        let Some(run) = &status.last_run else { return status.job.entries > 0 };
+        let may_be_daemon = status.schedule.is_none() && run.detail.contains(RunRecord::LEFTOVERS);
+        run.outcome != RunOutcome::Succeeded
+            || run.number < status.job.entries
+            || status.is_in_background(run)
+            || may_be_daemon
     }
 
     /// What its users call one of its shards.

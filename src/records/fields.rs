@@ -56,10 +56,14 @@ fields! { of_group:
     ANNOUNCED: SystemTime = "announced",
     /// Empty once the job has moved to another name.
     SCHEDULE: String = "schedule",
+    /// When a leader last declared another schedule than the one before.
+    RESCHEDULED: SystemTime = "rescheduled",
     COMMAND: String = "command",
     /// Empty for the job of `Builder::every`.
     DECLARED_BY: String = "declared_by",
     HUNG: RunStart = "hung",
+    /// When a leader last ran `--notify` because the work was not being done.
+    NOTIFIED: SystemTime = "notified",
 
     // Anybody may write these.
     PAUSED: SystemTime = "paused",

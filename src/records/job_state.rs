@@ -23,6 +23,10 @@ pub struct JobState {
     /// Whether its leader has found that the last run hangs.
     pub(crate) is_hung: bool,
     pub is_abort_requested: bool,
+    pub(crate) rescheduled_at: Option<SystemTime>,
+    pub(crate) notified_at: Option<SystemTime>,
+    /// The number of the latest entry of its history, which may be a skip.
+    pub(crate) entries: u64,
 }
 
 impl JobState {
@@ -48,6 +52,9 @@ impl RawRecord {
             is_run_requested: self.has(fields::RUN_REQUEST, last_start),
             is_hung: self.has(fields::HUNG, last_start),
             is_abort_requested: self.has(fields::ABORT, last_start),
+            rescheduled_at: self.get(fields::RESCHEDULED).filter(|at| *at <= self.now()),
+            notified_at: self.get(fields::NOTIFIED).filter(|at| *at <= self.now()),
+            entries: self.get(fields::RUNS).unwrap_or(0),
         }
     }
 

@@ -2,11 +2,29 @@
 
 use std::time::Duration;
 
-use super::entries::RunRecord;
+use super::entries::{RunOutcome, RunRecord};
+
+/// Tools start these by themselves, and leave them idle for the next call.
+const AGENTS: [&str; 7] =
+    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
 
 impl RunRecord {
-    /// Follows the exit status in the detail. Under `cron` without `--linger`, a colon and the names of the processes follow.
+    /// Follows the exit status in the detail. A colon and the names of the processes follow under `cron` without
+    /// `--linger`, and otherwise only if they are all agents.
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
+    /// The detail of a run that an operator has stopped.
+    pub(crate) const ABORTED: &str = "an operator aborted it";
+    /// Ends the detail of due times that were skipped because the job was not in its crontab.
+    pub(crate) const REMOVED: &str = "the job was removed from the crontab";
+
+    pub(crate) fn is_skipped_for_removal(&self) -> bool {
+        self.outcome == RunOutcome::Skipped && self.detail.ends_with(Self::REMOVED)
+    }
+
+    /// One entry stands for all the due times that are skipped together, and its detail begins with their number.
+    pub(crate) fn skips_several_due_times(&self) -> bool {
+        self.outcome == RunOutcome::Skipped && self.detail.contains(" due times;")
+    }
 
     /// The detail and the last line of the output, as in `exit status 3: disk full`.
     pub(crate) fn detail_with_last_line(&self) -> String {
@@ -25,6 +43,15 @@ impl RunRecord {
     pub(crate) fn duration(&self) -> Option<Duration> {
         self.ended_at?.duration_since(self.started_at).ok()
     }
+}
+
+/// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
+pub(crate) fn are_agents(names: &str) -> bool {
+    let is_agent = |process: &str| {
+        let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
+        name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
+    };
+    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
 }
 
 /// Skips the sequence at the start of a text that follows an ESC, as ECMA-48 defines it.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{report, report_repeated};
 use crate::election::{Error, GroupStatus, Leadership, RunLog, RunOutcome, RunRecord};
-use crate::jobs::planner::{Change, Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
+use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
 use crate::jobs::run_log::JobChange;
 
 /// The pause after each of the first failed Redis calls in a row.
@@ -153,7 +153,10 @@ impl ScheduledJob {
                 self.log.change(self.token, &JobChange { definition, ..JobChange::default() })
             }
             Write::Hung => self.log.change(self.token, &JobChange { is_hung: true, ..JobChange::default() }),
-            Write::Progress(change) => self.log.change(self.token, &job_change(change)),
+            Write::Progress(change) => self.log.change(self.token, &change.for_run_log()),
+            Write::Notified => {
+                self.log.change(self.token, &JobChange { is_notified: true, ..JobChange::default() })
+            }
         }
     }
 
@@ -199,12 +202,6 @@ impl ScheduledJob {
         let kind = format!("{what}: {:?}", error.kind());
         report_repeated(&kind, &format!("{}{what}: {error}", self.prefix));
     }
-}
-
-/// The planner's change as a write to the run log.
-fn job_change(change: &Change) -> JobChange<'_> {
-    let skipped = change.skipped.as_ref().map(|(first, detail)| (*first, detail.as_str()));
-    JobChange { skipped, last_due: change.last_due, next_due: change.next_due, ..JobChange::default() }
 }
 
 /// The pause after this many failed Redis calls in a row. A long outage is polled as often as a healthy server.

@@ -17,6 +17,7 @@ use crate::cli::output::{CliError, io_error, report, report_repeated};
 use crate::election::{Error, RunLog, RunOutcome, RunRecord};
 use crate::jobs::planner::{RunEnding, RunResult};
 use crate::jobs::run_log::{EndedRun, JobChange};
+use crate::records::are_agents;
 
 pub(crate) struct Executor<'a> {
     pub(crate) signals: &'a Signals,
@@ -81,7 +82,17 @@ impl<'a> Executor<'a> {
         self.signals.check()?;
         let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
 
-        let (ending, result) = self.execute(term, None, never())?;
+        let executed = self.execute(term, None, never());
+        if let (Err(CliError::Runtime(why)), Ok(record)) = (&executed, &record) {
+            let result = RunResult {
+                due: None,
+                outcome: RunOutcome::Failed,
+                detail: why.clone(),
+                output: String::new(),
+            };
+            self.try_record_end(term, record, &result);
+        }
+        let (ending, result) = executed?;
         on_end(ending);
 
         if let Ok(record) = record {
@@ -118,8 +129,10 @@ impl<'a> Executor<'a> {
     /// Describes a run for the history, and reports any output that was lost.
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
-        // Only a crontab job without `--linger` names its leftover processes in the history.
-        if matches!(run.ending, RunEnding::Lingered(_)) && self.invocation.background.is_some() {
+        // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse agents.
+        let needs_names =
+            self.invocation.background.is_some() || run.leftovers.as_deref().is_some_and(are_agents);
+        if matches!(run.ending, RunEnding::Lingered(_)) && needs_names {
             // The keeper may have been killed before it could name the leftover processes.
             detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
         }

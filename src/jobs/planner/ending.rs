@@ -65,7 +65,7 @@ impl fmt::Display for RunEnding {
             }
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),
-            Self::Aborted => f.write_str("an operator aborted it"),
+            Self::Aborted => f.write_str(RunRecord::ABORTED),
             Self::NeedsTerminal => f.write_str("it tried to use the terminal, but must run without prompts"),
             Self::Demoted(reason) => write!(f, "the instance no longer leads ({reason})"),
             Self::KeeperKilled => f.write_str("its keeper process was killed"),

@@ -4,11 +4,12 @@ use std::mem;
 use std::time::{Duration, SystemTime};
 
 use super::progress::{DueProgress, DueStep, SkipReason, TICK};
-use super::running::MAX_ABANDONED;
+use super::running::{MAX_ABANDONED, run_name};
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use super::writes::{Change, Pause, Write, is_blank};
 use crate::base::between;
 use crate::base::text::rfc3339;
+use crate::jobs::undone::UndoneWork;
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 pub(crate) enum NextStep {
@@ -23,7 +24,7 @@ pub(crate) enum NextStep {
 pub(crate) enum Work {
     /// Without a due time, it is the run that an operator has asked for.
     Run(Option<DueRun>),
-    /// Run `--notify` for due times that were skipped.
+    /// Run `--notify` for due times that were skipped, or for one that keeps the later ones waiting.
     Notify(RunResult),
 }
 
@@ -168,6 +169,11 @@ impl Planner {
             effects.writes.push(Write::Progress(Change { next_due: Some(next_due), ..Change::default() }));
         }
 
+        let notify_at = notification_time(record, history, due);
+        if notify_at.is_some_and(|at| at <= record.now) {
+            return notify_of_undone_work(record, due, effects);
+        }
+
         if mem::take(&mut self.term.has_failed) {
             let next_run_in = match retry_at {
                 Some(_) => time_until(retry_at, record.now),
@@ -177,7 +183,8 @@ impl Planner {
             return NextStep::HandOver(HandOver { next_run_in, is_retry: failed_at.is_some() });
         }
         if retry_at.is_some() {
-            return NextStep::Sleep(time_until(retry_at, record.now) + TICK);
+            let pause = time_until(retry_at, record.now).min(time_until(notify_at, record.now));
+            return NextStep::Sleep(pause + TICK);
         }
 
         let earlier_runs = history.iter().filter(|run| run.due == Some(due));
@@ -249,6 +256,31 @@ impl Planner {
         }
         NextStep::Sleep(next_run_in.saturating_add(TICK))
     }
+}
+
+/// When to notify that a due time which has been tried is holding up the job. `None` if that was said since its last success.
+fn notification_time(record: &GroupStatus, history: &[RunRecord], due: SystemTime) -> Option<SystemTime> {
+    // A single interruption is repeated first, like a run that was missed.
+    let attempts = Vec::from_iter(history.iter().filter(|run| run.due == Some(due)));
+    let was_tried = attempts.len() > 1 || attempts.iter().any(|run| run.has_failed());
+    if !was_tried || record.job.notified_at > UndoneWork::clock_start(record) {
+        return None;
+    }
+    UndoneWork::of(record, history).map(|undone| undone.problem_at)
+}
+
+fn notify_of_undone_work(record: &GroupStatus, due: SystemTime, effects: &mut Effects) -> NextStep {
+    let (attempt, output) = record.last_run.as_ref().map_or_else(Default::default, |run| {
+        let ending = if run.detail.is_empty() { run.outcome.as_str() } else { &run.detail };
+        (format!("; its last attempt: {ending}"), run.output.clone())
+    });
+    let detail = format!(
+        "{} has still not succeeded, and the job is behind its schedule{attempt}",
+        run_name(Some(due))
+    );
+    effects.writes.push(Write::Notified);
+    effects.messages.push(detail.clone());
+    NextStep::Work(Work::Notify(RunResult { due: Some(due), outcome: RunOutcome::Failed, detail, output }))
 }
 
 /// When the current term began, and the lease key to break a tie.

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::state::Timetable;
 use crate::base::text::counted;
-use crate::records::{GroupStatus, RunOutcome};
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 use crate::schedule::{Missed, Schedule};
 
 /// The resolution of due times.
@@ -58,7 +58,7 @@ impl SkipReason {
             Self::Missed => "no machine was free to run the job, or its last run was still going",
             Self::TooLate => "the run would have been too late",
             Self::Paused => "the job was paused",
-            Self::Removed => "the job was removed from the crontab",
+            Self::Removed => RunRecord::REMOVED,
             Self::Covered => "a later run has made up for it",
         };
         format!("{count}; {why}")

@@ -9,18 +9,13 @@ use super::progress::SkipReason;
 use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
 use super::writes::{Change, Write};
 use crate::base::text::rfc3339;
+use crate::jobs::undone::{HUNG_AT_LEAST, hang_limit};
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// A due time fails once this many of its runs have lost their machine, since the job may be what takes it down.
 pub(super) const MAX_ABANDONED: usize = 5;
 /// A keeper that is killed in this many runs in a row is the command's doing, as with `kill -9 0`.
 const MAX_KILLED_KEEPERS: u32 = 3;
-/// A run hangs once it has taken this many times as long as the longest success in the history.
-const HUNG_FACTOR: u32 = 3;
-/// No shorter run counts as hung.
-const HUNG_AT_LEAST: Duration = Duration::from_secs(10 * 60);
-/// The limit if the history has no success.
-const HUNG_WITHOUT_SUCCESS: Duration = Duration::from_secs(60 * 60);
 /// The shortest time between two messages about a hung run.
 const REMINDER_PAUSE: Duration = Duration::from_secs(60);
 
@@ -291,13 +286,6 @@ impl Planner {
     }
 }
 
-/// How long a run may take before it counts as hung.
-fn hang_limit(history: &[RunRecord]) -> Duration {
-    let successes = history.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-    let longest = successes.filter_map(RunRecord::duration).max();
-    longest.map_or(HUNG_WITHOUT_SUCCESS, |longest| longest * HUNG_FACTOR)
-}
-
-fn run_name(due: Option<SystemTime>) -> String {
+pub(super) fn run_name(due: Option<SystemTime>) -> String {
     due.map_or_else(|| "the requested run".to_owned(), |due| format!("the run due at {}", rfc3339(due)))
 }

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use crate::jobs::run_log::JobChange;
 use crate::records::GroupStatus;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,6 +20,8 @@ pub(crate) enum Write {
     Pause(Pause),
     /// Mark the run in progress as hung.
     Hung,
+    /// Note that `--notify` hears of the undone work now.
+    Notified,
     Disagree {
         since: SystemTime,
         now: SystemTime,
@@ -33,6 +36,13 @@ pub(crate) struct Change {
     pub(crate) skipped: Option<(SystemTime, String)>,
     pub(crate) last_due: Option<SystemTime>,
     pub(crate) next_due: Option<Option<SystemTime>>,
+}
+
+impl Change {
+    pub(crate) fn for_run_log(&self) -> JobChange<'_> {
+        let skipped = self.skipped.as_ref().map(|(first, detail)| (*first, detail.as_str()));
+        JobChange { skipped, last_due: self.last_due, next_due: self.next_due, ..JobChange::default() }
+    }
 }
 
 impl Pause {

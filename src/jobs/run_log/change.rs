@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use super::{EndedRun, RunLog, new_run, next_due_updates};
 use crate::election::{Error, Operation};
 use crate::records::fields::*;
+use crate::records::store::RawRecord;
 use crate::records::value::Update;
 use crate::records::{RunOutcome, RunRecord};
 
@@ -22,6 +23,38 @@ pub(crate) struct JobChange<'a> {
     pub(crate) last_success: Option<Option<SystemTime>>,
     /// Marks the run in progress.
     pub(crate) is_hung: bool,
+    /// Notes that `--notify` has heard of the undone work. It hears of a hung run too.
+    pub(crate) is_notified: bool,
+}
+
+impl JobChange<'_> {
+    pub(crate) fn write(&self, group: &str, record: &RawRecord, updates: &mut Vec<Update>) {
+        let mut runs = record.get(RUNS).unwrap_or(0);
+        if let Some((schedule, command)) = self.definition {
+            if record.schedule().is_some_and(|earlier| earlier != schedule) {
+                updates.push(RESCHEDULED.set(record.now()));
+            }
+            updates.extend([SCHEDULE.set(schedule.to_owned()), COMMAND.set(command.to_owned())]);
+            // Acquiring a shard records no name.
+            updates.extend([DECLARED_BY.set(record.get(HOLDER)), NAME.set(group.to_owned())]);
+        }
+        if let Some(ended) = self.ended {
+            ended.write(record, updates);
+            runs = runs.max(ended.run.number);
+        }
+        if let Some((due, why)) = self.skipped.filter(|_| !record.has(LAST_DUE, self.last_due)) {
+            let new = new_run(record, runs + 1, Some(due));
+            let (ended_at, detail) = (Some(new.started_at), why.to_owned());
+            let skipped = RunRecord { ended_at, outcome: RunOutcome::Skipped, detail, ..new };
+            // It does not replace the last run, whose failure it would hide.
+            updates.extend([RUNS.set(skipped.number), run(skipped.number).set(skipped)]);
+        }
+        updates.extend(self.last_success.map(|at| LAST_SUCCESS.set(at)));
+        updates.extend(self.is_hung.then(|| HUNG.set(record.last_start())));
+        updates.extend((self.is_hung || self.is_notified).then(|| NOTIFIED.set(record.now())));
+        updates.extend(self.last_due.map(|due| LAST_DUE.set(due)));
+        updates.extend(self.next_due.into_iter().flat_map(next_due_updates));
+    }
 }
 
 impl RunLog {
@@ -51,27 +84,7 @@ impl RunLog {
     /// It is safe to repeat.
     pub(crate) fn change(&self, token: u64, change: &JobChange<'_>) -> Result<(), Error> {
         self.update(token, |record, updates| {
-            let mut runs = record.get(RUNS).unwrap_or(0);
-            if let Some((schedule, command)) = change.definition {
-                updates.extend([SCHEDULE.set(schedule.to_owned()), COMMAND.set(command.to_owned())]);
-                // Acquiring a shard records no name.
-                updates.extend([DECLARED_BY.set(record.get(HOLDER)), NAME.set(self.group.name().to_owned())]);
-            }
-            if let Some(ended) = change.ended {
-                ended.write(record, updates);
-                runs = runs.max(ended.run.number);
-            }
-            if let Some((due, why)) = change.skipped.filter(|_| !record.has(LAST_DUE, change.last_due)) {
-                let new = new_run(record, runs + 1, Some(due));
-                let (ended_at, detail) = (Some(new.started_at), why.to_owned());
-                let skipped = RunRecord { ended_at, outcome: RunOutcome::Skipped, detail, ..new };
-                // It does not replace the last run, whose failure it would hide.
-                updates.extend([RUNS.set(skipped.number), run(skipped.number).set(skipped)]);
-            }
-            updates.extend(change.last_success.map(|at| LAST_SUCCESS.set(at)));
-            updates.extend(change.is_hung.then(|| HUNG.set(record.last_start())));
-            updates.extend(change.last_due.map(|due| LAST_DUE.set(due)));
-            updates.extend(change.next_due.into_iter().flat_map(next_due_updates));
+            change.write(self.group.name(), record, updates);
             Ok(())
         })
     }

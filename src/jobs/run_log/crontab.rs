@@ -61,11 +61,12 @@ impl RunLog {
                     LAST_RUN.name,
                     LAST_OUTPUT.name,
                     LAST_SUCCESS.name,
+                    NOTIFIED.name,
                     PERIODIC_RUN.name,
                     PERIODIC_RUN_BY.name,
                     PERIODIC_RUN_SEEN.name,
                 ])
-                .chain([SCHEDULE.name, PAUSED.name, RESUMED.name])
+                .chain([SCHEDULE.name, RESCHEDULED.name, PAUSED.name, RESUMED.name])
                 .chain(progress());
             for name in moved {
                 updates.push((name.to_string(), source.fields.get(&*name).cloned().unwrap_or_default()));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::jobs;
 use super::streaks::failing_terms;
+use super::{jobs, services};
 use crate::base::text::relative;
 use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -28,17 +28,18 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let has_machine = group.machine_seen.is_some_and(|at| check.age(at) < check.handover());
     let vacancy = leaderless(group).filter(|_| failing.is_none() && !has_machine);
     let unattended = jobs::overdue(group).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
-    [
-        jobs::failed(group, check).or(failing).or_else(|| unstable(group, check)),
+    let causes = [
+        jobs::failed(group, check)
+            .or(failing)
+            .or_else(|| unstable(group, check))
+            .or_else(|| services::restarting(group, check)),
         unattended,
         jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),
         jobs::disagreement(group),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    ];
+    jobs::with_outcome(group, causes.into_iter().flatten().collect())
 }
 
 fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {

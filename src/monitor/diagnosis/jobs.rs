@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use super::streaks::{failed_runs, may_be_chance};
-use crate::base::text::relative;
+use crate::base::text::{relative, span};
 use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
+use crate::jobs::undone::UndoneWork;
 use crate::monitor::snapshot::GroupSnapshot;
+use crate::records::are_agents;
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};
 use crate::runner::model::{Streak, commonest_error};
@@ -17,9 +19,45 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 const SHORT_RUN: Duration = Duration::from_secs(60);
 /// A deploy rarely interrupts one run this often.
 const MANY_INTERRUPTIONS: usize = 5;
-/// Tools start these by themselves, and leave them idle for the next call.
-const AGENTS: [&str; 7] =
-    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
+
+/// Makes sure that a scheduled job whose work is not being done is critical. The known causes only say why.
+pub(super) fn with_outcome(group: &GroupSnapshot, mut causes: Vec<Problem>) -> Vec<Problem> {
+    let now = group.status.now;
+    let undone = UndoneWork::of(&group.status, &group.runs).filter(|undone| undone.problem_at <= now);
+    let Some(UndoneWork { since, .. }) = undone else { return causes };
+    if causes.iter().any(|cause| cause.severity == Severity::Critical) {
+        return causes;
+    }
+
+    let outcome = format!("No run has succeeded since it was due {}.", relative(since, now));
+    match causes.iter_mut().find(|cause| matches!(cause.kind, ProblemKind::JobFailed | ProblemKind::LongRun))
+    {
+        Some(cause) => {
+            (cause.severity, cause.since) = (Severity::Critical, Some(since));
+            cause.cause += &format!(" {outcome}");
+        }
+        None => causes.push(unexplained(group, &outcome).since(since)),
+    }
+    causes
+}
+
+/// Without a known cause, it says what was seen last.
+fn unexplained(group: &GroupSnapshot, outcome: &str) -> Problem {
+    let problem =
+        Problem::critical(ProblemKind::Overdue, format!("Job {} is not getting done", group.name()));
+    let problem = match group.runs.iter().find(|run| run.outcome != RunOutcome::Running) {
+        Some(run) if run.outcome != RunOutcome::Succeeded => {
+            problem.cause(format!("{outcome} Its history ends with: {}.", run.outcome)).error(&run.detail)
+        }
+        _ if group.status.lease.leader.is_none() => problem.cause(format!("{outcome} It has no leader.")),
+        _ => problem.cause(outcome),
+    };
+    problem
+        .advice(
+            "Find out why its runs do not start or finish. The next success clears this. See its last runs:",
+        )
+        .command(GroupAction::ShowHistory.command(group.name()))
+}
 
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -53,18 +91,29 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     if is_handled(status, &failed, check) {
         problem.severity = Severity::Warning;
     }
+    if first.outcome == RunOutcome::Abandoned && first.due.is_none() {
+        // A service worked until its machine died, and Redis does not record when that was.
+        problem.since = runs.iter().rfind(|run| run.number > first.number).map(|next| next.started_at);
+    }
+    let retry_at =
+        status.next_due.filter(|at| *at > status.now && last.has_failed() && last.due > status.last_due);
+    let retry_at = retry_at.filter(|_| !status.job.is_embedded());
     problem.cause += match last.outcome {
         RunOutcome::Running => " It is running again.",
         RunOutcome::Abandoned => " That instance crashed or lost Redis, and nobody is running the job now.",
         _ if status.last_success.is_none() => " It has never succeeded.",
         _ => "",
     };
+    if let Some(at) = retry_at {
+        problem.cause += &format!(" It is retried in {}.", span(status.now, at));
+    }
     let remedy = match run.output.is_empty() {
         _ if status.job.is_embedded() => "Fix the cause",
         true => "Read its output on that machine, and fix the cause",
         false => "Read its output, and fix the cause",
     };
-    let advice = format!("{remedy}. The next success clears this. See its last runs:");
+    let sooner = if retry_at.is_some() { "; taskrunner job run then retries it at once" } else { "" };
+    let advice = format!("{remedy}{sooner}. The next success clears this. See its last runs:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
@@ -76,14 +125,18 @@ fn repeated_interruptions<'a>(runs: &[&'a RunRecord]) -> Vec<&'a RunRecord> {
     if interrupted.len() < MANY_INTERRUPTIONS { Vec::new() } else { interrupted }
 }
 
-/// Whether a takeover or a retry is dealing with these failed runs, of which the newest comes first.
+/// Whether a takeover or a retry is dealing with these failed runs, or an operator has started and aborted them. The newest
+/// comes first.
 fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool {
     let [latest, ..] = failed else { return true };
     let count = failed.len() as u64;
     if status.schedule.is_some() || latest.due.is_some() {
         // The last attempt completes its due time.
-        let has_retry = |run: &&RunRecord| run.ended_at.is_some() && run.due > status.last_due;
-        return status.schedule.is_some() && count < MANY_FAILURES && failed.iter().all(has_retry);
+        let has_retry = |run: &RunRecord| run.ended_at.is_some() && run.due > status.last_due;
+        let is_withdrawn = |run: &RunRecord| run.due.is_none() && run.detail.starts_with(RunRecord::ABORTED);
+        return status.schedule.is_some()
+            && count < MANY_FAILURES
+            && failed.iter().all(|run| has_retry(run) || is_withdrawn(run));
     }
 
     let has_just_ended = latest.ended_at.is_some_and(|end| check.age(end) < check.handover());
@@ -150,15 +203,6 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
             .cause(cause)
             .advice(advice),
     )
-}
-
-/// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
-fn are_agents(names: &str) -> bool {
-    let is_agent = |process: &str| {
-        let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
-        name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
-    };
-    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
 }
 
 pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {

@@ -3,6 +3,7 @@
 //! The problems of a crontab's files and of the server are tested on real ones, in `tests/server`.
 
 mod groups;
+mod lives;
 mod queues;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -10,6 +10,7 @@ mod outputs;
 mod paste;
 mod queues;
 mod restarts;
+mod services;
 mod size;
 
 use std::convert::Infallible;

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
-use super::{RETRY_PAUSE, ScheduledJob, job_change};
+use super::{RETRY_PAUSE, ScheduledJob};
 use crate::base::Instant;
 use crate::base::text::rfc3339;
 use crate::cli::output::{CliError, io_error};
@@ -249,5 +249,5 @@ fn result_change<'a>(active: &ActiveRun<'a>, finished: &'a FinishedRun) -> JobCh
     };
 
     let ended = EndedRun { at: ended_at, ..ended_run(active.record, &finished.result) };
-    JobChange { ended: Some(ended), last_success, ..job_change(&finished.change) }
+    JobChange { ended: Some(ended), last_success, ..finished.change.for_run_log() }
 }

@@ -32,6 +32,8 @@ pub(super) struct Observed {
     pub(super) leftovers: Option<String>,
     /// The result of the command before a crontab line's final `&`, if that has failed by itself.
     detached_failure: Option<ExitStatus>,
+    /// Why the system did not start the command.
+    refusal: Option<String>,
     pub(super) is_demoted: bool,
     /// Whether SIGTERM has let the run finish, and no later signal or limit has taken that back.
     pub(super) is_finishing: bool,
@@ -66,6 +68,7 @@ impl Observed {
             Message::Refused(reason) => {
                 let prefix = invocation.message_prefix();
                 report_repeated(&reason, &format!("{prefix}cannot run the command: {reason}"));
+                self.refusal = Some(reason);
             }
             Message::Report(report) => self.report = Some(report),
         }
@@ -113,7 +116,10 @@ impl Observed {
             Some(Report::TooLate) => {
                 Ok(CommandExit { status: ExitStatus::from_raw(SIGTERM), cause: Some(Cause::Deadline) })
             }
-            Some(Report::Failed) => Err(io::Error::other("the system did not start it")),
+            Some(Report::Failed) => {
+                let reason = self.refusal.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+                Err(io::Error::other(format!("the system did not start it{reason}")))
+            }
             None => Ok(CommandExit { status: ExitStatus::from_raw(SIGKILL), cause: None }),
         }
     }

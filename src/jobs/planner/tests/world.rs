@@ -10,6 +10,7 @@ use crate::election::Leader;
 use crate::jobs::crontab::JobMismatch;
 use crate::jobs::crontab::catalog::Catalog;
 use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
+use crate::jobs::planner::writes::Change;
 use crate::jobs::planner::*;
 use crate::jobs::run_log::new_run;
 use crate::records::crontab::{Edition, Listed};
@@ -375,6 +376,7 @@ impl World {
                     let source = self.record(&other);
                     (source.schedule, source.last_due, source.job.announced) = (None, None, None);
                 }
+                Write::Notified => record.job.notified_at = Some(record.now),
                 Write::Hung | Write::Disagree { .. } => {}
             }
         }

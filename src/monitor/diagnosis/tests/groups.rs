@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
 use crate::election::RunOutcome::{self, Failed, Running, Succeeded};
-use crate::election::{GroupKind, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby};
+use crate::election::{
+    GroupKind, Reason, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
+};
+use crate::jobs::planner::RunEnding;
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::{FailedTerms, Roster};
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
@@ -45,6 +48,10 @@ fn scheduled(starts: &[(RunOutcome, u64)]) -> GroupSnapshot {
     group.status.last_due = Some(ago(due + 3600));
     group.status.next_due = Some(ago(0));
     group
+}
+
+fn standby() -> Standby {
+    Standby { id: "web-2/id".to_owned(), metadata: None, priority: 0, has_failed: false, last_seen: ago(1) }
 }
 
 /// Terms that have failed at once, from ten minutes ago until this many seconds ago.
@@ -100,14 +107,7 @@ fn a_service_that_runs_again_is_critical_only_if_it_keeps_crashing() {
 fn a_service_that_has_just_crashed_is_critical_unless_a_standby_is_waiting() {
     let mut crashed = command(&[(Failed, 2400)]);
     assert_eq!(verdicts(crashed.clone()), FAILED);
-    let standby = Standby {
-        id: "web-2/id".to_owned(),
-        metadata: None,
-        priority: 0,
-        has_failed: false,
-        last_seen: ago(1),
-    };
-    crashed.status.standbys.push(standby);
+    crashed.status.standbys.push(standby());
     assert_eq!(verdicts(crashed.clone()), HANDLED);
     crashed.status.now += Duration::from_secs(10);
     assert_eq!(verdicts(crashed), FAILED, "the standby has not taken over");
@@ -123,9 +123,119 @@ fn a_scheduled_run_is_critical_once_no_retry_is_left_or_very_many_have_failed() 
 }
 
 #[test]
+fn a_pending_retry_is_critical_once_it_has_cost_a_due_time_and_ten_minutes() {
+    let after = |seconds, schedule: &str| {
+        let mut job = scheduled(&[(Failed, seconds)]);
+        job.status.schedule = Some(schedule.to_owned());
+        job.status.next_due = Some(ago(0) + Duration::from_secs(3000));
+        verdicts(job)
+    };
+    assert_eq!(after(600, "every 5m"), FAILED);
+    assert_eq!(after(599, "every 5m"), HANDLED);
+    assert_eq!(after(600, "every 1d"), HANDLED);
+}
+
+#[test]
+fn a_job_that_is_resumed_without_a_machine_is_critical_once_it_has_missed_a_due_time() {
+    let resumed = |seconds| {
+        let mut job = scheduled(&[(Succeeded, 90_000)]);
+        (job.status.lease.leader, job.status.next_due) = (None, None);
+        (job.status.job.announced, job.status.job.resumed_at) = (Some(ago(86_400)), Some(ago(seconds)));
+        job.status.last_run.as_mut().expect("it has run").ended_at = Some(ago(89_999));
+        job.runs.clear();
+        verdicts(job)
+    };
+    assert_eq!(resumed(3700), ["critical overdue: history"]);
+    assert_eq!(resumed(60), NOTHING);
+}
+
+#[test]
+fn only_a_first_attempt_that_catches_up_and_a_new_schedule_get_time_of_their_own() {
+    let behind = |starts: &[(RunOutcome, u64)]| {
+        let mut job = scheduled(starts);
+        job.runs.iter_mut().chain(&mut job.status.last_run).for_each(|run| run.due = Some(ago(9000)));
+        job.status.last_due = Some(ago(12_600));
+        job
+    };
+    assert_eq!(verdicts(behind(&[(Running, 60)])), NOTHING);
+    let mut repeated = behind(&[(RunOutcome::Interrupted, 120), (Running, 60)]);
+    assert_eq!(verdicts(repeated.clone()), ["critical overdue: history"]);
+
+    let mut first_period = repeated.clone();
+    first_period.status.job.declared = Some(Default::default());
+    assert_eq!(verdicts(first_period), NOTHING, "every() has only just started");
+    repeated.status.job.rescheduled_at = Some(ago(60));
+    assert_eq!(verdicts(repeated), NOTHING);
+}
+
+#[test]
+fn a_full_history_does_not_restart_the_clock() {
+    let mut job = scheduled(&[(RunOutcome::Interrupted, 300); 50]);
+    job.status.schedule = Some("every 1m".to_owned());
+    job.status.last_success = Some(ago(400));
+    assert_eq!(verdicts(job.clone()), NOTHING);
+    job.status.last_success = Some(ago(700));
+    assert_eq!(verdicts(job), ["critical overdue: history"]);
+}
+
+#[test]
+fn skipped_due_times_are_critical_from_the_second_unless_the_job_was_removed() {
+    let after = |detail: &str| {
+        let mut job = scheduled(&[(Succeeded, 10_000), (RunOutcome::Skipped, 9990)]);
+        (job.runs[0].due, job.runs[0].detail) = (Some(ago(6400)), detail.to_owned());
+        (job.status.last_run, job.status.last_success) = (Some(job.runs[1].clone()), job.runs[1].ended_at);
+        (job.status.last_due, job.status.next_due) = (Some(ago(60)), Some(ago(0) + Duration::from_secs(800)));
+        verdicts(job)
+    };
+    assert_eq!(after("2 due times; no machine was free"), ["critical overdue: history"]);
+    assert_eq!(after("1 due time; no machine was free"), NOTHING);
+    assert_eq!(after(&format!("2 due times; {}", RunRecord::REMOVED)), NOTHING);
+}
+
+#[test]
+fn a_service_whose_runs_keep_ending_early_is_a_warning_unless_a_deploy_or_an_operator_ends_them() {
+    let interrupted = |count: u64, running_for: u64| {
+        let earlier = (1..=count).rev().map(|at| (RunOutcome::Interrupted, running_for + 10 * at));
+        command(&Vec::from_iter(earlier.chain([(Running, running_for)])))
+    };
+    assert_eq!(verdicts(interrupted(5, 59)), ["warning failing: history"]);
+    assert_eq!(verdicts(interrupted(4, 59)), NOTHING);
+    assert_eq!(verdicts(interrupted(5, 60)), NOTHING, "this run has lasted");
+
+    let mut resigned = interrupted(5, 1);
+    resigned.runs[3].detail = RunEnding::Demoted(Reason::Resigned).to_string();
+    assert_eq!(verdicts(resigned), NOTHING);
+
+    let mut deploy = interrupted(8, 1);
+    deploy.runs.iter_mut().for_each(|run| run.instance = format!("web-{}/id", run.number));
+    deploy.status.standbys = vec![standby(); 6];
+    assert_eq!(verdicts(deploy), NOTHING);
+}
+
+#[test]
+fn the_problem_of_a_service_does_not_count_the_time_in_which_it_worked() {
+    let since = |group| {
+        let snapshot = Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
+        snapshot.problems()[0].since
+    };
+    let mut died = command(&[(RunOutcome::Abandoned, 36_000)]);
+    died.status.last_run.as_mut().expect("it has run").ended_at = None;
+    assert_eq!(since(died), None);
+    assert_eq!(since(command(&[(Failed, 36_000)])), Some(ago(0)));
+}
+
+#[test]
 fn a_long_run_is_never_aborted_by_the_printed_command() {
-    assert_eq!(verdicts(scheduled(&[(Running, 7000)])), NOTHING);
-    let mut job = scheduled(&[(Running, 7300)]);
+    let after_a_success_of_an_hour = |running_for: u64| {
+        let mut job = scheduled(&[(Succeeded, running_for + 3600), (Running, running_for)]);
+        job.runs[0].due = Some(ago(running_for));
+        job.status.last_run = job.runs.first().cloned();
+        (job.status.last_due, job.status.last_success) = (job.runs[1].due, job.runs[1].ended_at);
+        job
+    };
+    assert_eq!(verdicts(after_a_success_of_an_hour(7000)), NOTHING);
+    assert_eq!(verdicts(after_a_success_of_an_hour(10_800)), ["critical long_run: history"]);
+    let mut job = after_a_success_of_an_hour(7300);
     assert_eq!(verdicts(job.clone()), ["warning long_run: history"]);
     job.status.job.is_hung = true;
     assert_eq!(verdicts(job), ["critical long_run: history"]);

@@ -39,6 +39,63 @@ fn the_output_of_a_failed_run_reaches_the_notification_as_data() {
 }
 
 #[test]
+fn a_retry_that_keeps_later_due_times_waiting_is_critical_and_notified_once() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "retries=1 retry-delay=1h", "test -e fixed");
+        let due = job.miss(2)[0];
+        let mut first = job.start("first", &NOTIFY);
+        assert_notified(&job, "failed", "has still not succeeded", due);
+        let problems = job.fleet.exits(&["problems", "--critical"], 3);
+        assert_has(
+            &problems,
+            &["It is retried in", "No run has succeeded since it was due", "taskrunner job run"],
+        );
+
+        first.signal(Signal::TERM);
+        first.wait();
+        let _second = job.start("second", &NOTIFY);
+        job.fleet.wait_for_leader(job.group, "second");
+        job.fleet.write("fixed", "");
+        job.control("run");
+        job.wait_until_idle();
+        job.fleet.exits(&["problems", "--critical"], 0);
+        assert_notified(&job, "failed", "exit status 1", due);
+    });
+}
+
+#[test]
+fn a_late_run_that_was_interrupted_once_is_repeated_without_a_notification() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "echo started >> out; test -e fixed || sleep 600");
+        job.miss(2);
+        let mut first = job.start("first", &["--finish", "0"]);
+        job.fleet.wait_for_lines("out", 1);
+        job.fleet.exits(&["problems", "--critical"], 0);
+        first.signal(Signal::TERM);
+        first.wait();
+
+        job.fleet.write("fixed", "");
+        let _second = job.start("second", &NOTIFY);
+        job.wait_until_idle();
+        assert_eq!(job.fleet.read("notified"), "");
+    });
+}
+
+#[test]
+fn a_run_that_an_operator_has_started_and_aborted_is_only_a_warning() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "echo started >> out; sleep 600");
+        let _machine = job.lead(&[]);
+        job.control("run");
+        job.fleet.wait_for_lines("out", 1);
+        job.control("abort");
+        job.wait_for_runs(&[Failed]);
+        assert_has(&job.fleet.exits(&["problems"], 3), &["warning: Job", "an operator aborted it"]);
+        job.fleet.exits(&["problems", "--critical"], 0);
+    });
+}
+
+#[test]
 fn a_timeout_is_notified() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "timeout=200ms", "sleep 60");
