@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `planner` | decides the runs of `taskrunner cron` and `run --cron`, which `cli/cron` carries out |
 //! | `crontab` | what the machines of a crontab share: its catalog of jobs, and whose file is the newest |
-//! | `run_log` | records runs and due times |
+//! | `run_log` | records runs and due times; `run_log/change.rs` does so for the planner |
 //! | `undone` | when a job's work counts as not being done |
 //! | `control` | an operator's requests, such as a pause |
 //! | `once_per`, `every` | jobs in a program |
 //!
-//! This folder writes what `records` reads, and `monitor/diagnosis` judges. It may use an election and a schedule, and
+//! It reaches Redis through `records`, and `monitor/diagnosis` judges what it has written there. It may use an election and a schedule, and
 //! nothing of `runner`. It starts no process.
 
 mod control;

@@ -1,5 +1,6 @@
 //! What all commands share: printing a line, logging, and how a command ends.
 
+pub(super) mod crontab;
 pub(super) mod group_status;
 mod json;
 pub(super) mod log_targets;

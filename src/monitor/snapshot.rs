@@ -92,9 +92,13 @@ impl GroupSnapshot {
             || may_be_daemon
     }
 
+    pub(crate) fn is_crontab(&self) -> bool {
+        self.crontab.is_some()
+    }
+
     /// What its users call one of its shards.
     pub(super) fn shard_noun(&self) -> &'static str {
-        if self.crontab.is_some() { "job" } else { "shard" }
+        if self.is_crontab() { "job" } else { "shard" }
     }
 
     /// Whether its last leader has left so recently that the next one may be about to start.

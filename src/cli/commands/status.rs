@@ -5,22 +5,29 @@ use std::time::SystemTime;
 use crate::base::text::span;
 use crate::base::{escape_controls, millis};
 use crate::cli::args::StatusOptions;
+use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{
-    NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
+    NO_SUCH_GROUP, outcome, standby_count, status_json, table, timestamp, until_due,
 };
 use crate::cli::output::{CliError, Format, print_all, report};
 use crate::election::{
-    GroupKind, GroupStatus, RunOutcome, Standby, group_status, inspect_shards, instance_name,
+    GroupKind, GroupStatus, RedisStore, RunOutcome, Standby, group_status, inspect_shards, instance_name,
 };
+use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let status = group_status(&options.target.store()?, group)?;
+    let store = options.target.store()?;
+    let status = group_status(&store, group)?;
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
+        // A check is a probe, which must not read every job.
+        Format::Text if status.kind == Some(GroupKind::Shards) && !options.check => {
+            crontab_text(store, &status).unwrap_or_else(|| text(group, &status))
+        }
         Format::Text => text(group, &status),
     };
     print_all(&lines)?;
@@ -114,6 +121,39 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     } else if !status.exists {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
+    aligned(fields)
+}
+
+/// A crontab's jobs, and then its machines. `None` for another sharded group, or if they cannot be read.
+fn crontab_text(store: RedisStore, status: &GroupStatus) -> Option<Vec<String>> {
+    let monitor = Monitor::new(store);
+    let read = monitor.snapshot_of(status.label()).and_then(|it| CrontabView::read(monitor.store(), &it));
+    let crontab = read.inspect_err(|error| report(&error.to_string())).ok()??;
+
+    let jobs = crontab.jobs.iter().map(|job| {
+        let state =
+            job.problem.as_ref().map_or("ok".to_owned(), |it| format!("{}: {}", it.severity, it.kind));
+        [
+            job.name.clone(),
+            state,
+            job.schedule().to_owned(),
+            job.last_result(),
+            job.next_run(),
+            job.machine().to_owned(),
+        ]
+    });
+    let machines = crontab.machines.iter().map(|machine| {
+        [instance_name(&machine.id).to_owned(), machine_state(machine).to_owned(), machine.held.to_string()]
+    });
+    let parts = [
+        aligned(vec![("group", status.label().to_owned()), ("key", status.lease.key.clone())]),
+        table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs),
+        table(["MACHINE", "STATE", "JOBS"], machines),
+    ];
+    Some(parts.join(&String::new()))
+}
+
+fn aligned(fields: Vec<(&str, String)>) -> Vec<String> {
     fields.into_iter().map(|(name, value)| escape_controls(&format!("{name:<9}  {value}"))).collect()
 }
 

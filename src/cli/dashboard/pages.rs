@@ -1,5 +1,6 @@
 //! The pages. Each reads what it shows, changes nothing, and has its template beside it.
 
+mod crontab;
 pub(crate) mod dead;
 pub(crate) mod dialogs;
 pub(crate) mod election;

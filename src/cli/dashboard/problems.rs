@@ -44,9 +44,10 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
         {
             problem.cause.truncate(key);
         }
+        let (tone, label) = badge(&problem);
         ProblemRow {
-            tone: if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning },
-            label: text::capitalized(problem.kind.as_str().replace('_', " ")),
+            tone,
+            label,
             when: problem.since.map(|since| format!("for {}", text::span(since, now))),
             link: link(&problem),
             problem,
@@ -55,7 +56,23 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
     snapshot.problems().into_iter().map(row).collect()
 }
 
+pub(crate) fn badge(problem: &Problem) -> (Tone, String) {
+    let tone = if problem.severity == Severity::Critical { Tone::Critical } else { Tone::Warning };
+    (tone, text::capitalized(problem.kind.as_str().replace('_', " ")))
+}
+
 impl ProblemRow {
+    /// Whether it is about the machines of this crontab, or about one of its jobs.
+    pub(crate) fn is_about_crontab(&self, name: &str, snapshot: &Snapshot) -> bool {
+        let Some(group) = self.problem.group.as_deref().filter(|group| group.starts_with(name)) else {
+            return false;
+        };
+        if group == name {
+            return self.is_about_shards() || self.problem.kind == ProblemKind::Disagreement;
+        }
+        snapshot.groups.iter().any(|job| job.name() == group && job.crontab_name() == Some(name))
+    }
+
     /// An election and a sharded group can have the same name.
     pub(crate) fn is_about_shards(&self) -> bool {
         is_about_shards(&self.problem)
@@ -90,6 +107,12 @@ fn link(problem: &Problem) -> Option<Link> {
         (ProblemKind::Unhandled, _) => queue.tasks("unhandled"),
         _ => queue,
     })
+}
+
+impl Tone {
+    pub(crate) fn is_problem(self) -> bool {
+        self <= Self::Warning
+    }
 }
 
 impl fmt::Display for Tone {

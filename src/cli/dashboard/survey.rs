@@ -7,7 +7,7 @@ use super::problems::{ProblemRow, Tone};
 use super::text;
 use crate::cli::output::group_status::{standby_count, until_due};
 use crate::election::{GroupKind, GroupStatus};
-use crate::runner::{GroupSnapshot, Stats};
+use crate::runner::{GroupSnapshot, Snapshot, Stats};
 
 type Badge = (Tone, String);
 
@@ -23,9 +23,10 @@ pub(crate) struct QueueRow {
 pub(crate) struct GroupRow {
     pub(crate) link: Link,
     pub(crate) badge: Badge,
+    pub(crate) kind: &'static str,
     /// The leader, or how the shards are held.
     pub(crate) holder: Option<String>,
-    /// The number of standbys, unless the group is sharded or unreadable.
+    /// The number of standbys, unless the group is sharded, a job of a crontab, or unreadable.
     pub(crate) standbys: Option<String>,
     pub(crate) next_due: Option<String>,
     pub(crate) status: GroupStatus,
@@ -54,10 +55,14 @@ pub(crate) fn queue_rows(group: &GroupSnapshot, problems: &[ProblemRow]) -> Vec<
     rows.collect()
 }
 
-pub(crate) fn group_row(group: &GroupSnapshot, problems: &[ProblemRow]) -> GroupRow {
+pub(crate) fn group_row(group: &GroupSnapshot, snapshot: &Snapshot, problems: &[ProblemRow]) -> GroupRow {
     let (status, leader) = (&group.status, group.status.lease.leader.as_ref());
     let is_sharded = status.kind == Some(GroupKind::Shards);
-    let own = of_group(status, problems).find(|row| row.problem.queue.is_none());
+    let own = if group.is_crontab() {
+        problems.iter().find(|row| row.is_about_crontab(group.name(), snapshot))
+    } else {
+        of_group(status, problems).find(|row| row.problem.queue.is_none())
+    };
     let (tone, label) = match (own, of_group(status, problems).next()) {
         (Some(row), _) => (row.tone, &*row.label),
         (None, Some(row)) => (row.tone, "See queues"),
@@ -67,14 +72,17 @@ pub(crate) fn group_row(group: &GroupSnapshot, problems: &[ProblemRow]) -> Group
     };
     let shards = group.shards.as_ref().map(|found| {
         let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
-        format!("{} on {}", text::counted(held, "shard"), text::counted(found.members.len(), "instance"))
+        let (part, member) = if group.is_crontab() { ("job", "machine") } else { ("shard", "instance") };
+        format!("{} on {}", text::counted(held, part), text::counted(found.members.len(), member))
     });
     GroupRow {
         link: Link::new(if is_sharded { "shards" } else { "election" })
             .with_some("group", status.name.as_ref()),
         badge: (tone, label.to_owned()),
+        kind: if group.is_crontab() { "crontab" } else { status.kind.map_or("", GroupKind::as_str) },
         holder: shards.or_else(|| Some(text::instance_name(&leader?.id).to_owned())),
-        standbys: (!is_sharded && status.error.is_none()).then(|| standby_count(status)),
+        standbys: (!is_sharded && group.crontab_name().is_none() && status.error.is_none())
+            .then(|| standby_count(status)),
         next_due: status.next_due.map(|due| until_due(due, status)),
         status: status.clone(),
     }

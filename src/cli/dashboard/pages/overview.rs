@@ -33,7 +33,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         frame,
         now: crate::cli::commands::problems::now(&snapshot),
         queues: snapshot.groups.iter().flat_map(|group| queue_rows(group, &problems)).collect(),
-        groups: snapshot.groups.iter().map(|group| group_row(group, &problems)).collect(),
+        groups: snapshot.groups.iter().map(|group| group_row(group, &snapshot, &problems)).collect(),
         unchecked: crate::cli::commands::problems::why_unchecked(&snapshot),
         problems: problems.into_iter().filter(|row| !is_implied(&row.problem)).collect(),
     };

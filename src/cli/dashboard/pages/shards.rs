@@ -1,4 +1,4 @@
-//! A sharded group: its shards by instance.
+//! A sharded group: its shards by instance. A crontab has the same route, and its own page.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text;
+use crate::cli::output::crontab::CrontabView;
 
 #[derive(Template)]
 #[template(path = "shards.html", config = "src/cli/dashboard/askama.toml")]
@@ -29,6 +30,10 @@ struct HolderRow<'a> {
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let name = frame.here.require("group")?;
     let snapshot = source.monitor.snapshot_of(name)?;
+    if let Some(crontab) = CrontabView::read(source.store(), &snapshot)? {
+        return super::crontab::show(source, frame, &snapshot, &crontab);
+    }
+
     let found = snapshot.groups.iter().find_map(|group| group.shards.as_ref()).ok_or_else(|| {
         PageError::missing("No instances", format!("Nobody is working on the shards of group “{name}”."))
     })?;

@@ -7,7 +7,7 @@ use taskrunner::election::RunOutcome::{Failed, Running};
 
 use super::*;
 use crate::commands::cron::{JobFixture, Mode, in_both_modes};
-use crate::support::Server;
+use crate::support::{Server, wait_until};
 
 #[test]
 fn a_job_can_be_paused_run_aborted_and_resumed() {
@@ -32,6 +32,35 @@ fn a_job_can_be_paused_run_aborted_and_resumed() {
         press("resume-job");
         assert!(job.status().paused_since.is_none());
     });
+}
+
+#[test]
+fn a_crontab_has_the_state_of_its_worst_job_and_lists_its_jobs_and_machines() {
+    let job = JobFixture::new(Mode::Cron, "", "exit 2");
+    let healthy = "# taskrunner: name=report\n0 3 29 2 * true\n";
+    job.fleet.write("crontab", &(job.fleet.read("crontab") + healthy));
+    let (_machine, dashboard) = (job.lead(&[]), Dashboard::start(&job.fleet.server.url(), None, &[]));
+    job.fleet.wait_for_leader("shop/report", "first");
+    // The cells of the row that begins with this name.
+    let row_has = |path: &str, name: &str, words: &[&str]| {
+        wait_until(|| {
+            let page = dashboard.get(path).text;
+            let row = page.split("<tr>").find(|row| row.contains(&format!("<b>{name}</b>")));
+            row.is_some_and(|row| words.iter().all(|word| row.contains(word)))
+        });
+    };
+    row_has("/", "shop", &[">OK<", "crontab", "2 jobs on 1 machine"]);
+
+    job.control("run");
+    row_has("/", "shop", &[">Job failed<", ">critical<"]);
+    row_has("/shards?group=shop", "backup", &[">Job failed<", ">critical<", "every ", "failed ", "first"]);
+    row_has("/shards?group=shop", "report", &[">OK<", "0 3 29 2 *", "none", "in ", "first"]);
+    row_has("/shards?group=shop", "first", &[">Active<", ">2<"]);
+
+    let text = job.fleet.exits(&["status", "--group", "shop"], 0);
+    let line = |start: &str| text.lines().find(|line| line.starts_with(start)).expect(&text);
+    assert!(line("backup").contains("critical: job_failed") && line("report").contains(" ok "), "{text}");
+    assert!(line("first").ends_with("active  2") && !text.contains("nobody"), "{text}");
 }
 
 #[test]

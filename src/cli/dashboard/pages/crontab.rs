@@ -1,0 +1,45 @@
+//! A crontab: its jobs, and then its machines.
+
+use askama::Template;
+
+use super::{Frame, PageResult, render};
+use crate::cli::dashboard::link::Link;
+use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
+use crate::cli::dashboard::source::Source;
+use crate::cli::dashboard::text;
+use crate::cli::output::crontab::{CrontabView, JobView, machine_state};
+use crate::election::ShardMember;
+use crate::runner::Snapshot;
+
+#[derive(Template)]
+#[template(path = "crontab.html", config = "src/cli/dashboard/askama.toml")]
+struct CrontabPage<'a> {
+    frame: &'a Frame,
+    name: &'a str,
+    problems: Vec<ProblemRow>,
+    crontab: &'a CrontabView,
+}
+
+pub(super) fn show(source: &Source, frame: &Frame, snapshot: &Snapshot, crontab: &CrontabView) -> PageResult {
+    let name = frame.here.require("group")?;
+    let is_implied = crate::cli::commands::problems::implied_by_crontab(snapshot, &snapshot.problems());
+    let mut problems = problems::rows(source, snapshot);
+    problems.retain(|row| row.is_about_crontab(name, snapshot) && !is_implied(&row.problem));
+    Ok(render("200 OK", &CrontabPage { frame, name, problems, crontab }))
+}
+
+fn job_link(job: &JobView) -> Link {
+    Link::new("election").with_some("group", job.status.name.as_ref())
+}
+
+fn job_badge(job: &JobView) -> (Tone, String) {
+    job.problem.as_ref().map_or((Tone::Good, "OK".to_owned()), problems::badge)
+}
+
+fn machine_tone(machine: &ShardMember) -> Tone {
+    match (machine.is_failing, machine.is_candidate) {
+        (true, _) => Tone::Warning,
+        (false, true) => Tone::Good,
+        (false, false) => Tone::Neutral,
+    }
+}

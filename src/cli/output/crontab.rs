@@ -1,0 +1,88 @@
+//! A crontab's jobs and machines, as `status` and the dashboard show them.
+
+use std::collections::BTreeMap;
+
+use super::group_status::until_due;
+use crate::base::text::relative;
+use crate::election::{Error, GroupStatus, RedisStore, ShardMember, group_status, instance_name};
+use crate::runner::{GroupSnapshot, Problem, Snapshot};
+
+pub(crate) struct CrontabView {
+    /// Sorted by name.
+    pub(crate) jobs: Vec<JobView>,
+    pub(crate) machines: Vec<ShardMember>,
+}
+
+pub(crate) struct JobView {
+    /// Without the crontab's.
+    pub(crate) name: String,
+    pub(crate) status: GroupStatus,
+    /// The most urgent one.
+    pub(crate) problem: Option<Problem>,
+}
+
+impl CrontabView {
+    /// `None` unless the snapshot is that of a crontab. Reads the jobs that it lacks, which nobody holds just now.
+    pub(crate) fn read(store: &RedisStore, snapshot: &Snapshot) -> Result<Option<Self>, Error> {
+        let crontab = snapshot.groups.iter().find(|group| group.is_crontab());
+        let Some((name, Some(found))) = crontab.map(|group| (group.name(), &group.shards)) else {
+            return Ok(None);
+        };
+
+        let known = snapshot.groups.iter().filter(|group| group.crontab_name() == Some(name));
+        let mut statuses =
+            BTreeMap::from_iter(known.map(|job| (job_name(job).to_owned(), job.status.clone())));
+        for shard in &found.shards {
+            if !statuses.contains_key(&shard.name) {
+                statuses.insert(shard.name.clone(), group_status(store, &format!("{name}/{}", shard.name))?);
+            }
+        }
+
+        let problems = snapshot.problems();
+        let jobs = statuses.into_iter().map(|(name, status)| {
+            let problem = problems.iter().find(|problem| problem.group == status.name).cloned();
+            JobView { name, status, problem }
+        });
+        Ok(Some(Self { jobs: jobs.collect(), machines: found.members.clone() }))
+    }
+}
+
+impl JobView {
+    /// Empty until its first leader has recorded it.
+    pub(crate) fn schedule(&self) -> &str {
+        self.status.schedule.as_deref().unwrap_or_default()
+    }
+
+    /// How the last run has ended, and when.
+    pub(crate) fn last_result(&self) -> String {
+        let Some(run) = &self.status.last_run else { return "none".to_owned() };
+        match run.ended_at {
+            Some(end) => format!("{} {}", run.outcome, relative(end, self.status.now)),
+            None => format!("{}, started {}", run.outcome, relative(run.started_at, self.status.now)),
+        }
+    }
+
+    pub(crate) fn next_run(&self) -> String {
+        match self.status.next_due {
+            Some(due) => until_due(due, &self.status),
+            None if self.status.paused_since.is_some() => "paused".to_owned(),
+            None => "none".to_owned(),
+        }
+    }
+
+    pub(crate) fn machine(&self) -> &str {
+        self.status.lease.leader.as_ref().map_or("none", |leader| instance_name(&leader.id))
+    }
+}
+
+pub(crate) fn machine_state(machine: &ShardMember) -> &'static str {
+    match (machine.is_failing, machine.is_candidate) {
+        (true, _) => "failing",
+        (false, true) => "active",
+        (false, false) => "stopping",
+    }
+}
+
+fn job_name(job: &GroupSnapshot) -> &str {
+    job.name().rsplit('/').next().unwrap_or_default()
+}
