@@ -13,6 +13,7 @@ use crate::cli::output::{CliError, Format, print_all, report};
 use crate::election::{
     GroupKind, GroupStatus, RedisStore, RunOutcome, Standby, group_status, inspect_shards, instance_name,
 };
+use crate::jobs::crontab::read_crontab;
 use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
@@ -25,10 +26,8 @@ pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
         // A check is a probe, which must not read every job.
-        Format::Text if status.kind == Some(GroupKind::Shards) && !options.check => {
-            crontab_text(store, &status).unwrap_or_else(|| text(group, &status))
-        }
-        Format::Text => text(group, &status),
+        Format::Text if options.check => text(group, &status, None),
+        Format::Text => text(group, &status, crontab_of(store, &status).as_ref()),
     };
     print_all(&lines)?;
     if options.check && !passes_check(options, &status)? {
@@ -71,12 +70,13 @@ fn passes_check(options: &StatusOptions, status: &GroupStatus) -> Result<bool, C
     Ok(is_working && found >= required && disagreement.is_none())
 }
 
-fn text(group: &str, status: &GroupStatus) -> Vec<String> {
+fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec<String> {
     let GroupStatus { lease, now, .. } = status;
     let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
     let remaining_ms = lease.remaining.map(millis);
     let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
     match &lease.leader {
+        None if crontab.is_some() => fields.push(("holder", "one for each job; see below".to_owned())),
         None => {
             fields.push(("holder", "nobody".to_owned()));
             fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
@@ -121,21 +121,27 @@ fn text(group: &str, status: &GroupStatus) -> Vec<String> {
     } else if !status.exists {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
-    aligned(fields)
+    let mut lines = aligned(fields);
+    lines.extend(crontab.into_iter().flat_map(crontab_tables));
+    lines
 }
 
-/// A crontab's jobs, and then its machines. `None` for another sharded group, or if they cannot be read.
-fn crontab_text(store: RedisStore, status: &GroupStatus) -> Option<Vec<String>> {
+/// `None` for any other group, or if the jobs cannot be read.
+fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
+    if status.kind != Some(GroupKind::Shards) || read_crontab(&store, &status.lease.key).is_none() {
+        return None;
+    }
     let monitor = Monitor::new(store);
     let read = monitor.snapshot_of(status.label()).and_then(|it| CrontabView::read(monitor.store(), &it));
-    let crontab = read.inspect_err(|error| report(&error.to_string())).ok()??;
+    read.inspect_err(|error| report(&error.to_string())).ok()?
+}
 
+/// The jobs, and then the machines, each after an empty line.
+fn crontab_tables(crontab: &CrontabView) -> Vec<String> {
     let jobs = crontab.jobs.iter().map(|job| {
-        let state =
-            job.problem.as_ref().map_or("ok".to_owned(), |it| format!("{}: {}", it.severity, it.kind));
         [
             job.name.clone(),
-            state,
+            job.state(),
             job.schedule().to_owned(),
             job.last_result(),
             job.next_run(),
@@ -145,12 +151,11 @@ fn crontab_text(store: RedisStore, status: &GroupStatus) -> Option<Vec<String>> 
     let machines = crontab.machines.iter().map(|machine| {
         [instance_name(&machine.id).to_owned(), machine_state(machine).to_owned(), machine.held.to_string()]
     });
-    let parts = [
-        aligned(vec![("group", status.label().to_owned()), ("key", status.lease.key.clone())]),
-        table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs),
-        table(["MACHINE", "STATE", "JOBS"], machines),
-    ];
-    Some(parts.join(&String::new()))
+    let mut lines = vec![String::new()];
+    lines.extend(table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs));
+    lines.push(String::new());
+    lines.extend(table(["MACHINE", "STATE", "JOBS"], machines));
+    lines
 }
 
 fn aligned(fields: Vec<(&str, String)>) -> Vec<String> {
