@@ -111,7 +111,7 @@ fn link(problem: &Problem) -> Option<Link> {
 
 impl Tone {
     pub(crate) fn is_problem(self) -> bool {
-        self <= Self::Warning
+        matches!(self, Self::Critical | Self::Warning)
     }
 }
 

@@ -48,6 +48,19 @@ impl CrontabView {
 }
 
 impl JobView {
+    /// One word. A job that nobody holds is never "ok", since it may not have been diagnosed.
+    pub(crate) fn state(&self) -> String {
+        match &self.problem {
+            Some(problem) => problem.severity.to_string(),
+            None if self.is_held() => "ok".to_owned(),
+            None => "unheld".to_owned(),
+        }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.status.lease.leader.is_some()
+    }
+
     /// Empty until its first leader has recorded it.
     pub(crate) fn schedule(&self) -> &str {
         self.status.schedule.as_deref().unwrap_or_default()
@@ -85,4 +98,20 @@ pub(crate) fn machine_state(machine: &ShardMember) -> &'static str {
 
 fn job_name(job: &GroupSnapshot) -> &str {
     job.name().rsplit('/').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::store::RawRecord;
+
+    #[test]
+    fn a_job_without_a_problem_is_ok_only_while_a_machine_holds_it() {
+        let state = |holder: Option<&str>| {
+            let record = RawRecord { holder: holder.map(str::to_owned), ..RawRecord::default() };
+            let status = record.history("lease", "shop/backup").status;
+            JobView { name: "backup".to_owned(), status, problem: None }.state()
+        };
+        assert_eq!([state(Some("web-1/1")), state(None)], ["ok", "unheld"]);
+    }
 }

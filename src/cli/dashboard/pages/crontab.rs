@@ -33,7 +33,11 @@ fn job_link(job: &JobView) -> Link {
 }
 
 fn job_badge(job: &JobView) -> (Tone, String) {
-    job.problem.as_ref().map_or((Tone::Good, "OK".to_owned()), problems::badge)
+    match &job.problem {
+        Some(problem) => problems::badge(problem),
+        None if job.is_held() => (Tone::Good, "OK".to_owned()),
+        None => (Tone::Neutral, "Unheld".to_owned()),
+    }
 }
 
 fn machine_tone(machine: &ShardMember) -> Tone {
