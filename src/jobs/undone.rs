@@ -37,31 +37,26 @@ impl UndoneWork {
         }
 
         let history = if history.is_empty() { status.last_run.as_slice() } else { history };
+        let tried = runs_since_success(history);
         let clock_start = Self::clock_start(status);
-        let since_success = history.iter().take_while(|run| run.outcome != RunOutcome::Succeeded);
-        let tried = Vec::from_iter(since_success.take_while(|run| !run.is_skipped_for_removal()));
-        let (open, closed): (Vec<&RunRecord>, _) = tried.iter().partition(|run| run.due > status.last_due);
 
-        // The due time that the leader runs, retries or waits for. It may have passed during the last success, or a pause.
-        // A run of `every` is due when its period began, which can be long before the program did.
-        let due_of = |run: &&RunRecord| if status.job.is_embedded() { Some(run.started_at) } else { run.due };
-        let open = open.iter().filter_map(due_of).min().or(status.next_due).or(status.job.announced);
-        let open = open.map(|due| clock_start.map_or(due, |start| due.max(start)));
-        let lost = Vec::from_iter(closed.into_iter().filter(|run| run.due > clock_start));
+        // A due time is open while the leader runs, retries or waits for it, and lost once the schedule has passed it.
+        let open = open_due(status, &tried);
+        let is_lost = |run: &&RunRecord| run.due <= status.last_due && run.due > clock_start;
+        let lost = Vec::from_iter(tried.iter().copied().filter(is_lost));
         let lost_dues = BTreeSet::from_iter(lost.iter().filter_map(|run| run.due));
-        // The history may no longer have the first of them.
-        let forgotten =
-            clock_start.filter(|_| tried.len() >= KEPT as usize).and_then(|start| due_after(status, start));
-        let since = [forgotten, lost_dues.first().copied(), open]
-            .into_iter()
-            .flatten()
-            .min()
-            .filter(|due| *due <= status.now)?;
+
+        // A full history may no longer have the first lost one.
+        let is_history_full = tried.len() >= KEPT as usize;
+        let forgotten = clock_start.filter(|_| is_history_full).and_then(|start| due_after(status, start));
+        let oldest = [forgotten, lost_dues.first().copied(), open].into_iter().flatten().min();
+        let since = oldest.filter(|due| *due <= status.now)?;
 
         // After one lost due time, the run of the next one gets its chance.
         let has_lost_several = lost_dues.len() > 1 || lost.iter().any(|run| run.skips_several_due_times());
         let later_due = if has_lost_several { since } else { due_after(status, open?)? };
-        // So does a first attempt that catches up after an outage, since nobody could do more.
+
+        // A first attempt that catches up after an outage gets its full time, since nobody could do more.
         let counts_from = match tried[..] {
             [only] if only.outcome == RunOutcome::Running => since.max(only.started_at),
             _ => since,
@@ -73,6 +68,23 @@ impl UndoneWork {
     pub(crate) fn clock_start(status: &GroupStatus) -> Option<SystemTime> {
         status.last_success.max(status.job.resumed_at).max(status.job.rescheduled_at)
     }
+}
+
+/// Newest first. A job that was removed from its crontab and added again starts afresh.
+fn runs_since_success(history: &[RunRecord]) -> Vec<&RunRecord> {
+    let is_later = |run: &&RunRecord| run.outcome != RunOutcome::Succeeded && !run.is_skipped_for_removal();
+    history.iter().take_while(is_later).collect()
+}
+
+/// The due time that the leader runs, retries or waits for.
+fn open_due(status: &GroupStatus, tried: &[&RunRecord]) -> Option<SystemTime> {
+    // A run of `every` is due when its period began, which can be long before the program did.
+    let due_of = |run: &&RunRecord| if status.job.is_embedded() { Some(run.started_at) } else { run.due };
+    let attempted = tried.iter().filter(|run| run.due > status.last_due).filter_map(due_of).min();
+    let due = attempted.or(status.next_due).or(status.job.announced)?;
+
+    // If it passed during the last success or a pause, it counts from the end of that.
+    Some(UndoneWork::clock_start(status).map_or(due, |start| due.max(start)))
 }
 
 /// A record keeps its schedule when the command goes on without one. A requested run has no due time either, but its

@@ -384,9 +384,13 @@ fn the_code_that_decides_has_no_io_clock_or_thread() {
     let names = ["Instant", "RunLog", "elapsed"];
     let modules = Modules::of_library();
     assert_eq!(modules.uses("schedule", |_| true, &paths, &names), [""; 0]);
-    for (area, pure) in
-        [("runner", "model"), ("runner", "diagnosis"), ("jobs", "planner"), ("monitor", "diagnosis")]
-    {
+    for (area, pure) in [
+        ("runner", "model"),
+        ("runner", "diagnosis"),
+        ("jobs", "planner"),
+        ("jobs", "undone"),
+        ("monitor", "diagnosis"),
+    ] {
         assert_eq!(modules.uses(area, |part| part == pure, &paths, &names), [""; 0]);
     }
 }
