@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use self::job::{Bug, Fate, SimulatedJob};
+use self::job::{Behavior, Bug, SimulatedJob};
 use crate::base::between;
 use crate::jobs::planner::Timetable;
 use crate::records::RunOutcome;
@@ -24,15 +24,16 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Why a job stops succeeding.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    EveryRun(Fate),
-    /// Each run has another fate, but none succeeds.
+    EveryRun(Behavior),
+    /// The runs differ, but none succeeds.
     AnyRun,
     NoMachine,
     /// The machines are away at each due time, which is then skipped.
     AwayWhenDue,
 }
 
-const BAD_FATES: [Fate; 5] = [Fate::Fails, Fate::TimesOut, Fate::Hangs, Fate::IsInterrupted, Fate::Crashes];
+const BAD_BEHAVIORS: [Behavior; 5] =
+    [Behavior::Fails, Behavior::TimesOut, Behavior::Hangs, Behavior::IsInterrupted, Behavior::Crashes];
 
 /// A job, and the random source of what happens to it.
 struct Life {
@@ -60,24 +61,24 @@ impl Life {
         Self { job: SimulatedJob::new(timetable, bug), interval, usual, tick, random }
     }
 
-    /// Lets the job work, with what operators and deploys do to a healthy one. No mishap follows another before a success.
+    /// Lets the job work, with what operators and deploys do to a healthy one. No setback follows another before a success.
     fn work(&mut self, ticks: u32) -> Result<(), String> {
         let retries_at_once = self.job.timetable.retries > 0 && self.job.timetable.retry_delay.is_zero();
-        let mut mishaps = vec![Fate::IsInterrupted, Fate::Crashes];
-        mishaps.extend(retries_at_once.then_some(Fate::Fails));
+        let mut setbacks = vec![Behavior::IsInterrupted, Behavior::Crashes];
+        setbacks.extend(retries_at_once.then_some(Behavior::Fails));
 
         for _ in 0..ticks {
             match self.random.random_range(0..40) {
-                // A pause would leave a mishap unrepaired.
+                // A pause would leave a setback unrepaired.
                 0 if self.job.has_just_succeeded() => self.job.pause(),
                 1..5 => self.job.resume(),
                 5..8 if self.job.is_idle() => self.job.restart_machine(),
                 8 if self.job.is_idle() && self.job.has_just_succeeded() => self.job.run_by_hand_and_abort(),
                 _ => {}
             }
-            let has_mishap = self.job.has_just_succeeded() && self.random.random_ratio(1, 4);
-            let fate = if has_mishap { pick(&mut self.random, &mishaps) } else { Fate::Succeeds };
-            self.job.advance(self.tick, [fate, Fate::Succeeds, Fate::Succeeds], self.usual);
+            let has_setback = self.job.has_just_succeeded() && self.random.random_ratio(1, 4);
+            let behavior = if has_setback { pick(&mut self.random, &setbacks) } else { Behavior::Succeeds };
+            self.job.advance(self.tick, [behavior, Behavior::Succeeds, Behavior::Succeeds], self.usual);
 
             if let Some(problem) = self.job.critical_problem() {
                 return Err(format!("a healthy job is critical: {problem:?}"));
@@ -90,19 +91,19 @@ impl Life {
         Ok(())
     }
 
-    /// Lets the job suffer from a fault until long after its bound.
-    fn suffer(&mut self, fault: Fault) -> Result<(), String> {
+    /// Keeps a fault going until long after its bound.
+    fn fail_with(&mut self, fault: Fault) -> Result<(), String> {
         let is_attended = !matches!(fault, Fault::NoMachine | Fault::AwayWhenDue);
         let mut late_ticks = 0;
         while late_ticks < 30 || is_attended && self.job.notifications.is_empty() {
-            let fate = match fault {
-                Fault::EveryRun(fate) => fate,
-                _ => pick(&mut self.random, &BAD_FATES),
+            let behavior = match fault {
+                Fault::EveryRun(behavior) => behavior,
+                _ => pick(&mut self.random, &BAD_BEHAVIORS),
             };
             let is_almost_due = between(self.job.now, self.job.due_after(self.job.now)) <= self.tick;
             let is_away = fault == Fault::NoMachine || fault == Fault::AwayWhenDue && is_almost_due;
             self.job.set_away(is_away);
-            self.job.advance(self.tick, [fate; 3], self.usual);
+            self.job.advance(self.tick, [behavior; 3], self.usual);
 
             let undone_for = between(self.job.due_after(self.job.done_at), self.job.now);
             // A run that begins just before the bound may hang, and is notified only as that.
@@ -138,7 +139,7 @@ impl Life {
         self.job.ask_for_run();
         let stopped_at = self.job.done_at;
         for _ in 0..200 {
-            self.job.advance(self.tick, [Fate::Succeeds; 3], self.usual);
+            self.job.advance(self.tick, [Behavior::Succeeds; 3], self.usual);
             if self.job.done_at > stopped_at {
                 return self
                     .job
@@ -160,9 +161,9 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
     life.work(healthy_ticks)?;
 
     let faults =
-        [&BAD_FATES.map(Fault::EveryRun)[..], &[Fault::AnyRun, Fault::NoMachine, Fault::AwayWhenDue]];
+        [&BAD_BEHAVIORS.map(Fault::EveryRun)[..], &[Fault::AnyRun, Fault::NoMachine, Fault::AwayWhenDue]];
     let fault = pick(&mut life.random, &faults.concat());
-    life.suffer(fault)?;
+    life.fail_with(fault)?;
     life.recover()
 }
 
@@ -177,6 +178,27 @@ fn stopped_work_is_critical_until_it_succeeds_and_healthy_work_never_is() -> Res
     let config = crate::cases::cases(2);
     let first = if let RngSeed::Fixed(seed) = config.rng_seed { seed } else { rand::random::<u32>().into() };
     search(first..first + u64::from(config.cases), |_| {})
+}
+
+#[test]
+fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_not() {
+    let timetable = Timetable {
+        schedule: Schedule::every(MINUTE),
+        missed: Missed::Once,
+        max_late: None,
+        retries: 2,
+        retry_delay: 100 * HOUR,
+    };
+    let mut job = SimulatedJob::new(timetable, |_| {});
+    for _ in 0..15 {
+        job.advance(MINUTE, [Behavior::Fails; 3], Duration::ZERO);
+    }
+    job.restart_machine();
+    assert!(job.critical_problem().is_some());
+
+    job.timetable.schedule = Schedule::every(2 * MINUTE);
+    job.restart_machine();
+    assert_eq!(job.critical_problem().map(|problem| problem.kind), None);
 }
 
 #[test]

@@ -23,9 +23,9 @@ const GROUP: &str = "backup";
 /// Tampers with what the diagnosis sees.
 pub(super) type Bug = fn(&mut GroupSnapshot);
 
-/// How a run ends.
+/// What a run does.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Fate {
+pub(super) enum Behavior {
     Succeeds,
     Fails,
     TimesOut,
@@ -47,13 +47,13 @@ pub(super) struct SimulatedJob {
     record: RawRecord,
     /// `None` while the machine is away.
     planner: Option<Planner>,
-    running: Option<Running>,
+    running: Option<RunInProgress>,
     bug: Bug,
 }
 
-struct Running {
+struct RunInProgress {
     run: RunRecord,
-    fate: Fate,
+    behavior: Behavior,
     ends_at: SystemTime,
 }
 
@@ -89,17 +89,17 @@ impl SimulatedJob {
         let runs = self.read().runs;
         let last = runs.iter().find(|run| !matches!(run.outcome, RunOutcome::Skipped | RunOutcome::Running));
         last.is_some_and(|run| run.outcome == RunOutcome::Succeeded)
-            && self.running.as_ref().is_none_or(|running| running.fate == Fate::Succeeds)
+            && self.running.as_ref().is_none_or(|running| running.behavior == Behavior::Succeeds)
     }
 
-    /// Lets time pass. Runs that start then have these fates in turn, and take `length` unless they hang.
-    pub(super) fn advance(&mut self, time: Duration, fates: [Fate; 3], length: Duration) {
+    /// Lets time pass. Runs that start then behave as listed, in turn, and take `length` unless they hang.
+    pub(super) fn advance(&mut self, time: Duration, behaviors: [Behavior; 3], length: Duration) {
         self.now += time;
         self.record.time = Some(unix_us(self.now));
-        for fate in fates {
+        for behavior in behaviors {
             self.end_run_if_due();
             let Some(work) = self.plan() else { break };
-            self.start(work, fate, length);
+            self.start(work, behavior, length);
         }
     }
 
@@ -154,7 +154,7 @@ impl SimulatedJob {
     }
 
     pub(super) fn run_by_hand_and_abort(&mut self) {
-        self.start(Work::Run(None), Fate::Hangs, Duration::ZERO);
+        self.start(Work::Run(None), Behavior::Hangs, Duration::ZERO);
         self.end_run(RunEnding::Aborted);
     }
 
@@ -185,14 +185,16 @@ impl SimulatedJob {
         }
     }
 
-    fn start(&mut self, work: Work, fate: Fate, length: Duration) {
+    fn start(&mut self, work: Work, behavior: Behavior, length: Duration) {
         let Work::Run(planned) = work else { return };
         let mut updates = Vec::new();
         let run = begin_run(&self.record, planned.map(|run| run.due), false, &mut updates);
         self.store(updates);
 
         match self.planner().started(planned, run.started_at) {
-            Start::RunCommand => self.running = Some(Running { run, fate, ends_at: self.now + length }),
+            Start::RunCommand => {
+                self.running = Some(RunInProgress { run, behavior, ends_at: self.now + length })
+            }
             Start::OnlyRecord(finished) => self.record_result(&run, &finished),
         }
     }
@@ -200,24 +202,24 @@ impl SimulatedJob {
     fn end_run_if_due(&mut self) {
         let Some(running) = self.running.as_ref().filter(|it| it.ends_at <= self.now) else { return };
         let exited = |code: i32| RunEnding::Exited(ExitStatus::from_raw(code << 8));
-        match running.fate {
-            Fate::Succeeds => {
+        match running.behavior {
+            Behavior::Succeeds => {
                 self.end_run(exited(0));
                 (self.done_at, self.has_succeeded) = (self.now, true);
             }
-            Fate::Fails => self.end_run(exited(1)),
-            Fate::TimesOut => self.end_run(RunEnding::TimedOut(Duration::from_secs(1))),
-            Fate::Hangs => {}
-            Fate::IsInterrupted => {
+            Behavior::Fails => self.end_run(exited(1)),
+            Behavior::TimesOut => self.end_run(RunEnding::TimedOut(Duration::from_secs(1))),
+            Behavior::Hangs => {}
+            Behavior::IsInterrupted => {
                 self.end_run(RunEnding::Stopped(ExitStatus::default()));
                 self.restart_machine();
             }
-            Fate::Crashes => self.restart_machine(),
+            Behavior::Crashes => self.restart_machine(),
         }
     }
 
     fn end_run(&mut self, ending: RunEnding) {
-        let Running { run, .. } = self.running.take().expect("a run is in progress");
+        let RunInProgress { run, .. } = self.running.take().expect("a run is in progress");
         let result = RunResult {
             due: run.due,
             outcome: ending.outcome(),
