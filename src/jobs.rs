@@ -9,8 +9,8 @@
 //! | `control` | an operator's requests, such as a pause |
 //! | `once_per`, `every` | jobs in a program |
 //!
-//! It reaches Redis through `records`, and `monitor/diagnosis` judges what it has written there. It may use an election and a schedule, and
-//! nothing of `runner`. It starts no process.
+//! It reaches Redis through `records`, and `monitor/diagnosis` judges what it has written there. It may use an
+//! election and a schedule, and nothing of `runner`. It starts no process.
 
 mod control;
 #[cfg(feature = "runner")]

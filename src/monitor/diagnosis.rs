@@ -55,8 +55,8 @@ impl Snapshot {
     ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
     ///
     /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
-    /// and fewer than ten failures, if an operator has started and aborted the run, or while a command without a schedule runs again after one failure, or after two of
-    /// which the second took five minutes.
+    /// and fewer than ten failures, if an operator has started and aborted the run, or while a command without a
+    /// schedule runs again after one failure, or after two of which the second took five minutes.
     ///
     /// | Work | A failure is | Its streak ends with |
     /// |---|---|---|
