@@ -15,6 +15,7 @@ const RUNS: usize = 50;
 const ROUND_TRIP: Duration = Duration::from_millis(5);
 /// Prometheus's default timeout.
 const SCRAPE_MS: Goal = Goal::AtMost(10_000.0);
+const MEMORY_MB: Goal = Goal::AtMost(80.0);
 
 pub(crate) fn measure() {
     let finished = if report::is_quick() { 1000 } else { 10_000 };
@@ -39,7 +40,7 @@ pub(crate) fn measure() {
     assert_eq!((paused.len(), others), (LIVE, Vec::new()), "the diagnosis is wrong");
     println!(
         "\nAll {LIVE} live groups were diagnosed, at a peak of {} MB.",
-        number(dashboard.peak_memory_mb())
+        MEMORY_MB.cell(dashboard.peak_memory_mb())
     );
     runners.into_iter().for_each(|runner| runner.stop(STAGE_LIMIT).expect("it stops"));
 }

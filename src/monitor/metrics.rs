@@ -26,8 +26,12 @@ impl Monitor {
         let mut problems = snapshot.problems();
         let mut take =
             |name: Option<&str>| Vec::from_iter(problems.extract_if(.., |it| it.group.as_deref() == name));
-        let (mut pages, mut previous) = (vec![render("", ProblemScrape(take(None)))], String::new());
-        for group in snapshot.groups {
+        let server_page = render("", ProblemScrape(take(None)));
+
+        // Each group's pages are joined before the next are written, since most of their text is headers that repeat.
+        let mut previous = String::new();
+        let group_pages = snapshot.groups.into_iter().flat_map(|group| {
+            let mut pages = Vec::new();
             let (name, status) = (group.name().to_owned(), &group.status);
             let failed_queue =
                 || group.queues.values().find_map(|queue| Some(queue.as_ref().err()?.to_string()));
@@ -47,8 +51,9 @@ impl Monitor {
             let is_up = error.is_none() && !group.is_skipped;
             pages.push(render(&name, GroupScrape { group, is_up }));
             previous = name;
-        }
-        Ok(join_metrics(pages))
+            pages
+        });
+        Ok(join_metrics([server_page].into_iter().chain(group_pages)))
     }
 }
 

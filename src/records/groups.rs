@@ -13,6 +13,9 @@ use crate::election::store::{IntoLeaseStore, LeaseStore};
 use crate::election::{Error, Group};
 use crate::redis::{CallError, ErrorCode};
 
+/// How many records are in memory at once. A record takes several times as much as the status that is made from it.
+const GROUPS_AT_ONCE: usize = 500;
+
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
 /// most five requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
 /// former name.
@@ -88,26 +91,12 @@ impl GroupKeyList {
 
     /// Reads the groups that still exist, including those whose keys are unreadable.
     pub(crate) fn read(&self, store: &impl LeaseStore) -> Result<Vec<GroupStatus>, Error> {
-        let (mut session, has_shards) = (lend_records(store)?, &self.0.leases);
-        let leases: Vec<_> = has_shards.keys().cloned().collect();
-        let mut groups = Vec::from_iter(self.0.missed.iter().map(|(slots, error)| unreadable(slots, error)));
-        for (lease, record) in leases.iter().zip(session.read(&leases, &fields::of_status(), false)) {
-            let record = record.and_then(|mut record| {
-                if has_shards[lease]
-                    && let Some(name) = session.sharded_name(lease)?
-                {
-                    // An election of the same name is a separate group.
-                    groups.push(record.status(lease, None));
-                    record = RawRecord { time: record.time, ..RawRecord::default() };
-                    record.mark_sharded(name);
-                }
-                Ok(record)
-            });
-            match record {
-                Ok(record) => groups.push(record.status(lease, None)),
-                Err(error) if is_about_key(&error) => groups.push(unreadable(lease, &error)),
-                Err(error) => return Err(Error::listing(error)),
-            }
+        let mut session = lend_records(store)?;
+        let leases: Vec<_> = self.0.leases.keys().cloned().collect();
+        let mut groups = Vec::with_capacity(leases.len());
+        groups.extend(self.0.missed.iter().map(|(slots, error)| unreadable(slots, error)));
+        for part in leases.chunks(GROUPS_AT_ONCE) {
+            self.read_part(&mut *session, part, &mut groups)?;
         }
         for (lease, shards) in
             self.0.shards.iter().filter(|(lease, all)| all.contains(&Group::crontab_of(lease)))
@@ -137,8 +126,37 @@ impl GroupKeyList {
             }
         }
         groups.retain(|group| group.exists);
-        groups.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
+        // Unlike `sort_by`, this needs no second list of statuses.
+        groups.sort_by_cached_key(|group| (group.name.is_none(), group.name.clone()));
         Ok(groups)
+    }
+
+    fn read_part(
+        &self,
+        session: &mut dyn RecordSession,
+        leases: &[String],
+        groups: &mut Vec<GroupStatus>,
+    ) -> Result<(), Error> {
+        let has_shards = &self.0.leases;
+        for (lease, record) in leases.iter().zip(session.read(leases, &fields::of_status(), false)) {
+            let record = record.and_then(|mut record| {
+                if has_shards[lease]
+                    && let Some(name) = session.sharded_name(lease)?
+                {
+                    // An election of the same name is a separate group.
+                    groups.push(record.status(lease, None));
+                    record = RawRecord { time: record.time, ..RawRecord::default() };
+                    record.mark_sharded(name);
+                }
+                Ok(record)
+            });
+            match record {
+                Ok(record) => groups.push(record.status(lease, None)),
+                Err(error) if is_about_key(&error) => groups.push(unreadable(lease, &error)),
+                Err(error) => return Err(Error::listing(error)),
+            }
+        }
+        Ok(())
     }
 }
 

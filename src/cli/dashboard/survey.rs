@@ -20,7 +20,7 @@ pub(crate) struct QueueRow {
     pub(crate) longest_wait: Option<Duration>,
 }
 
-pub(crate) struct GroupRow {
+pub(crate) struct GroupRow<'a> {
     pub(crate) link: Link,
     pub(crate) badge: Badge,
     pub(crate) kind: &'static str,
@@ -29,7 +29,7 @@ pub(crate) struct GroupRow {
     /// The number of standbys, unless the group is sharded, a job of a crontab, or unreadable.
     pub(crate) standbys: Option<String>,
     pub(crate) next_due: Option<String>,
-    pub(crate) status: GroupStatus,
+    pub(crate) status: &'a GroupStatus,
 }
 
 /// The queues that could be read. The most urgent problem comes first in `problems`.
@@ -55,7 +55,11 @@ pub(crate) fn queue_rows(group: &GroupSnapshot, problems: &[ProblemRow]) -> Vec<
     rows.collect()
 }
 
-pub(crate) fn group_row(group: &GroupSnapshot, snapshot: &Snapshot, problems: &[ProblemRow]) -> GroupRow {
+pub(crate) fn group_row<'a>(
+    group: &'a GroupSnapshot,
+    snapshot: &Snapshot,
+    problems: &[ProblemRow],
+) -> GroupRow<'a> {
     let (status, leader) = (&group.status, group.status.lease.leader.as_ref());
     let is_sharded = status.kind == Some(GroupKind::Shards);
     let own = if group.is_crontab() {
@@ -84,7 +88,7 @@ pub(crate) fn group_row(group: &GroupSnapshot, snapshot: &Snapshot, problems: &[
         standbys: (!is_sharded && group.crontab_name().is_none() && status.error.is_none())
             .then(|| standby_count(status)),
         next_due: status.next_due.map(|due| until_due(due, status)),
-        status: status.clone(),
+        status,
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::thread;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::message::Response;
 use crate::base::caught;
@@ -14,8 +14,15 @@ const BACKLOG: usize = 32;
 
 pub(super) type Work = Box<dyn FnOnce() -> Response + Send>;
 
+/// The work, where its response goes, and a socket that is closed when it has ended.
+type Assignment = (Work, Sender<Response>, UnixStream);
+
 /// The threads end once this is dropped. Nothing joins them, so a long request cannot delay the program's exit.
-pub(super) struct Workers(Sender<(Work, Sender<Response>, UnixStream)>);
+pub(super) struct Workers {
+    /// One for each thread, which takes work only while that is idle.
+    threads: Vec<Sender<Assignment>>,
+    backlog: Sender<Assignment>,
+}
 
 /// A response in the making. Dropping it cancels work that has not started.
 pub(super) struct PendingResponse {
@@ -26,20 +33,15 @@ pub(super) struct PendingResponse {
 
 impl Workers {
     pub(super) fn start(count: usize) -> io::Result<Self> {
-        let (sender, backlog) = bounded::<(Work, Sender<Response>, UnixStream)>(BACKLOG);
+        let (backlog, waiting) = bounded(BACKLOG);
+        let mut threads = Vec::new();
         for _ in 0..count {
-            let backlog = backlog.clone();
-            thread::Builder::new().name("tr-http-worker".to_owned()).spawn(move || {
-                for (work, sender, mut done) in backlog {
-                    let is_cancelled = matches!(done.read(&mut [0]), Ok(0));
-                    if !is_cancelled && let Ok(response) = caught(work) {
-                        // The client may have timed out.
-                        sender.send(response).ok();
-                    }
-                }
-            })?;
+            let (thread, own) = bounded(0);
+            let waiting = waiting.clone();
+            thread::Builder::new().name("tr-http-worker".to_owned()).spawn(move || serve(&own, &waiting))?;
+            threads.push(thread);
         }
-        Ok(Self(sender))
+        Ok(Self { threads, backlog })
     }
 
     /// Returns `None` if the backlog is full.
@@ -47,7 +49,28 @@ impl Workers {
         let (done, worker_end) = UnixStream::pair()?;
         worker_end.set_nonblocking(true)?;
         let (sender, response) = bounded(1);
-        Ok(self.0.try_send((work, sender, worker_end)).ok().map(|()| PendingResponse { done, response }))
+
+        // The first idle thread gets it. The allocator keeps memory for each thread, so taking turns would multiply that.
+        let mut assignment = (work, sender, worker_end);
+        for taker in self.threads.iter().chain([&self.backlog]) {
+            match taker.try_send(assignment) {
+                Ok(()) => return Ok(Some(PendingResponse { done, response })),
+                Err(refused) => assignment = refused.into_inner(),
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn serve(own: &Receiver<Assignment>, backlog: &Receiver<Assignment>) {
+    while let Ok((work, sender, mut done)) =
+        select! { recv(own) -> next => next, recv(backlog) -> next => next }
+    {
+        let is_cancelled = matches!(done.read(&mut [0]), Ok(0));
+        if !is_cancelled && let Ok(response) = caught(work) {
+            // The client may have timed out.
+            sender.send(response).ok();
+        }
     }
 }
 

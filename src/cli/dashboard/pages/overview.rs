@@ -20,7 +20,7 @@ struct OverviewPage<'a> {
     now: SystemTime,
     problems: Vec<ProblemRow>,
     queues: Vec<QueueRow>,
-    groups: Vec<GroupRow>,
+    groups: Vec<GroupRow<'a>>,
     /// Why the server's settings could not be checked.
     unchecked: Option<String>,
 }

@@ -61,7 +61,10 @@ fn a_crontab_has_the_state_of_its_worst_job_and_lists_its_jobs_and_machines() {
     let line = |start: &str| text.lines().find(|line| line.starts_with(start)).expect(&text);
     assert!(line("backup").contains(" critical ") && line("report").contains(" ok "), "{text}");
     assert!(line("first").ends_with("active  2") && !line("holder").contains("nobody"), "{text}");
-    assert!(line("key").contains("taskrunner:leader:") && line("note").contains("`taskrunner shards`"), "{text}");
+    assert!(
+        line("key").contains("taskrunner:leader:") && line("note").contains("`taskrunner shards`"),
+        "{text}"
+    );
 }
 
 #[test]
