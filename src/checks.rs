@@ -18,8 +18,8 @@ const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `quorum` or `memory`.
-    /// Later versions may have others.
+    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `min_replicas`, `quorum` or
+    /// `memory`. Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
@@ -129,8 +129,8 @@ impl RedisStore {
     }
 
     /// The part of [`check`](Self::check) that is about the server's settings: eviction, persistence and replicas. It
-    /// also reports a server that is nearly out of `memory`, or whose `writes` to disk fail. It writes nothing, and
-    /// blocks for at most 2 s.
+    /// also reports a server that is nearly out of `memory`, whose `writes` to disk fail, or that lacks its `min_replicas`. It
+    /// changes nothing, and blocks for at most 2 s.
     ///
     /// # Errors
     ///
@@ -276,6 +276,15 @@ fn write_problems(info: &str) -> Vec<Finding> {
             let text = format!("Redis could not write its {file}, and may refuse writes until it can");
             problems.push(Finding::problem("writes", text, "check the server's disk and log"));
         }
+    }
+    if field(info, "lacks_good_replicas").is_some() {
+        let text =
+            "Redis refuses writes, because it has fewer good replicas than min-replicas-to-write asks for";
+        problems.push(Finding::problem(
+            "min_replicas",
+            text,
+            "restore the missing replicas, or lower that setting",
+        ));
     }
     problems
 }

@@ -42,6 +42,13 @@ impl Snapshot {
     /// After a single skipped due time, the run of the next one gets its chance, and so does a first attempt to catch up.
     /// The problem has the kind of its cause, or else is `overdue`.
     ///
+    /// # Task names
+    ///
+    /// A task name is a problem once a task of it has waited for a minute†, and none has run meanwhile. Delays, backoffs and one
+    /// period of a rate limit do not count as waiting, and instances get 10 s more to report a run. No new offer, younger task
+    /// or other name restarts that clock, but a run that was postponed, cancelled or interrupted can hold it for ten minutes.
+    /// The problem has the kind of its cause, or else is a `blocked` or a `backlog` warning.
+    ///
     /// # Work that keeps failing
     ///
     /// All work is judged by its *streak*: its failures since it last recovered, as the table below defines that. A
@@ -79,17 +86,20 @@ impl Snapshot {
     /// `queue purge` asks first. `forget` appears only in the advice, since a group that has crashed looks like one that is gone.
     ///
     /// A requeue covers one task name, back through its streak and then to an hour without a dead letter with the latest one's
-    /// error. The letters are only listed if that hour is more than about a day ago, or if another group shares the stream.
+    /// error. The letters are only listed if that hour is more than about a day ago, if another group shares the
+    /// stream, or if the latest is the final task of a batch in which members did not succeed.
     ///
     /// # Sampling
     ///
     /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
-    /// 200 longest runs of each instance and queue, and a queue's next four retries, about 200 schedules and 1,500
-    /// records. Stored results can crowd a batch out of those records, and 1,000 superseded dead letters hide earlier ones.
+    /// 200 longest runs of each instance and queue, about 200 schedules, and 1,500 records, out of which stored results can
+    /// crowd a batch. It looks for the oldest task of each name among a queue's next 10,000 retries, the first 100 tasks of a
+    /// limit, and 100 names without a handler. It reports ten names among the last hour's newest 1,000 and oldest 100 dead letters.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(server::problem));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
+        let refusal = self.server.iter().flatten().find(|finding| server::refuses_writes(finding));
         problems.extend(self.skipped_groups());
         for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
@@ -103,7 +113,10 @@ impl Snapshot {
                 (None, Some(found)) => shards::problems(group, found, &self.groups, check),
                 (None, None) => elections::problems(group, check),
             };
-            let own = own.into_iter().map(|problem| self.suggest_forgetting(group, problem));
+            let own = own.into_iter().map(|problem| match refusal {
+                Some(refusal) => server::explain_silence(refusal, group, problem),
+                None => self.suggest_forgetting(group, problem),
+            });
             problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
 
             // A deploy that stops all instances first leaves tasks behind that may have waited for long.
@@ -112,8 +125,11 @@ impl Snapshot {
                 group.is_between_leaders(check.handover()) && group.status.unstable_terms.is_none();
             for (queue, read) in &group.queues {
                 let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
-                problems
-                    .extend(found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers)));
+                let found = found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers));
+                problems.extend(found.map(|problem| match refusal {
+                    Some(refusal) => server::explain_silence(refusal, group, problem),
+                    None => problem,
+                }));
             }
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

@@ -68,6 +68,22 @@ fn a_strict_group_without_its_replicas_is_critical() {
 }
 
 #[test]
+fn too_few_replicas_to_write_are_the_cause_of_a_missing_leader() {
+    let shop = Shop::new();
+    let ttl = Duration::from_secs(1);
+    let elector =
+        Elector::builder(shop.server.url(), "billing").ttl(ttl).wait(ttl).start().expect("it starts");
+    elector.wait_for_leadership(CAP).expect("it leads");
+    shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+
+    assert_eq!(shop.reports("server", &["min-replicas-to-write"])["severity"], "critical");
+    let problem = shop.reports("no_leader", &["min-replicas-to-write", "may be alive"]).to_string();
+    assert!(!problem.contains("crashed") && !problem.contains("forget"), "{problem}");
+    shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    shop.has_no_problem();
+}
+
+#[test]
 fn strict_shards_without_their_replicas_are_critical() {
     let shop = Shop::new();
     let _shards = Shards::builder(shop.server.url(), "billing", ["a"])
