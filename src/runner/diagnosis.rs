@@ -11,6 +11,7 @@ mod overdue;
 mod problem;
 mod queue;
 mod runs;
+mod waits;
 
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ pub(crate) fn of_queue(
         problems.extend(overdue::problems(queue));
         problems.extend(runs::problems(queue));
         problems.extend(failures::problems(queue));
+        problems.extend(waits::problems(queue, &problems));
     }
     let place = |problem| Problem { group: Some(group.to_owned()), queue: Some(name.to_owned()), ..problem };
     problems.into_iter().map(place).collect()

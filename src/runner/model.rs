@@ -53,7 +53,7 @@ pub(crate) use history::{DEFAULT_HUNG_AFTER, LongRun, RunReport};
 pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
-    FailureKind, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
+    FailureKind, LONGEST_OFFER_PAUSE, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
     belongs_to_other_group,
 };
 pub(crate) use message::{
@@ -64,7 +64,7 @@ pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, StoredSchedule};
 pub(crate) use snapshot::{
     CRASHES, Holder, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, NewDeadLetters, Outage, QueueDetails,
-    QueueSnapshots, WaitingSet, note_if_idle,
+    QueueSnapshots, REPORT_DELAY, Wait, WaitReason, WaitingSet, note_if_idle,
 };
 pub(crate) use stats::predicted_wait;
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};

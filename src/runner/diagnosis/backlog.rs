@@ -103,7 +103,7 @@ fn held_back(queue: &QueueView<'_>, problem: Problem, limit: &LimitInfo, state: 
     let task = &limit.task;
     let problem = problem.cause(format!("{state}. Task {} is limited to {limit}.", task_name(Some(task))));
     let is_serial = limit.period.is_none() && limit.count == 1;
-    let has_failed = queue.details.failing.iter().any(|failing| failing.task.as_ref() == Some(task));
+    let has_failed = queue.details.retry_of(task).is_some();
     if is_serial && has_failed {
         problem
             .advice("Its failed tasks keep their turns. Fix the cause, and then retry them:")

@@ -1,4 +1,4 @@
-//! Tasks that fail, expire, have failed for good, or cannot be run.
+//! Tasks that fail, expire, or have failed for good.
 
 use std::time::Duration;
 
@@ -7,10 +7,8 @@ use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use crate::base::text::{counted, duration, number};
-use crate::runner::model::{
-    NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks, dispatched_at,
-};
-use crate::runner::text::{BEFORE_KEY, UNREADABLE_PAYLOAD, cause, task_name};
+use crate::runner::model::{NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks};
+use crate::runner::text::{BEFORE_KEY, cause, task_name};
 
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
@@ -22,22 +20,21 @@ pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     let failing =
         streaks.map(|(name, it)| failing_task(queue, name, it).or_else(|| failing_key(queue, name, it)));
     let expiring = queue.details.history.iter().flat_map(|it| &it.tasks).map(|it| expiring(queue, it));
-    let others = [crashing(queue), dead_letters(queue), unhandled(queue), unreadable(queue)];
-    failing.chain(expiring).chain(others).flatten()
+    failing.chain(expiring).chain([crashing(queue)]).flatten().chain(dead_letters(queue))
 }
 
 fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
-    let retry = queue.details.failing.iter().find(|it| it.task.as_deref() == Some(name));
-    let dead = queue.details.dead_letters.as_ref().filter(|dead| dead.latest.task.as_deref() == Some(name));
+    let retry = queue.details.retry_of(name);
+    let dead = queue.details.dead_letters.iter().find(|dead| dead.latest.task.as_deref() == Some(name));
     let is_pending = retry.is_some() || dead.is_some();
     let streak = streaks.runs.as_ref().filter(|it| queue.check().keeps_failing(it, is_pending))?;
     let share = if streak.last_success > Some(streak.since) { "most runs" } else { "every run" };
     let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
     let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
     // Older releases do not count their errors.
-    let example = retry.map(|task| &task.error).or(dead.map(|dead| &dead.latest.error));
-    let example = example.and_then(Option::as_deref).filter(|_| streak.error.is_empty());
-    let problem = problem.error(example.map_or(&*streak.error, cause));
+    let example = retry.map(|wait| &*wait.error).or_else(|| dead?.latest.error.as_deref());
+    let example = example.filter(|_| streak.error.is_empty());
+    let problem = problem.about(name).error(example.map_or(&*streak.error, cause));
     Some(match (retry, dead) {
         (Some(_), _) => problem
             .advice("Fix the cause, and then retry the tasks without waiting for their backoff:")
@@ -140,52 +137,34 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
         .advice(advice)
 }
 
-/// Such a task waits an hour for an instance that can read it, and uses no attempt.
-fn unreadable(queue: &QueueView<'_>) -> Option<Problem> {
-    // A task with a keyed limit fails before it starts.
-    let for_key = format!("could not start: {UNREADABLE_PAYLOAD}");
-    let is_unreadable = |task: &&TaskInfo| {
-        task.error
-            .as_ref()
-            .is_some_and(|error| error.starts_with(UNREADABLE_PAYLOAD) || error.contains(&for_key))
-    };
-    let task =
-        queue.details.failing.iter().filter(is_unreadable).min_by_key(|task| dispatched_at(&task.id))?;
-    // The task of a busy coalescing key is always new.
-    let mut hours = queue.details.history.iter().flat_map(|history| &history.tasks);
-    let busy = hours.find(|hour| task.task.as_ref() == Some(&hour.task) && hour.replaced >= MANY_FAILURES);
-    let since = busy.map_or(dispatched_at(&task.id), |hour| hour.last_success.min(dispatched_at(&task.id)));
-    if since.is_some() {
-        queue.too_late(since)?;
-    }
-    let problem =
-        Problem::warning(ProblemKind::Unhandled, format!("{} has unreadable payloads", queue.subject))
-            .since(since)
-            .task(&task.id)
-            .cause(format!(
-                "The payload of task {} does not fit the handler of {}.",
-                task.id,
-                task_name(task.task.as_deref())
-            ))
-            .error(task.error.as_deref()?)
-            .advice("Deploy a handler that can read it, or fix its producer and end it with queue cancel. See its payload:");
-    Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
-}
-
-fn dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
-    let dead = queue.details.dead_letters.as_ref()?;
-    let total = tasks(queue.stats.dead_letters);
-    let name = task_name(dead.latest.task.as_deref());
-    let problem =
-        Problem::warning(ProblemKind::DeadLetters, format!("{} has new dead letters", queue.subject))
+/// One for each task name.
+fn dead_letters(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
+    let all = &queue.details.dead_letters;
+    all.iter().enumerate().map(move |(position, dead)| {
+        let name = task_name(dead.latest.task.as_deref());
+        let of_name = if all.len() > 1 { format!(" of {name}") } else { String::new() };
+        let summary = format!("{} has new dead letters{of_name}", queue.subject);
+        let total = tasks(queue.stats.dead_letters);
+        let which = if position == 0 { "The latest is" } else { "Among them is" };
+        let problem = Problem::warning(ProblemKind::DeadLetters, summary)
             .since(dead.since)
-            .cause(format!("{total} failed for good. The latest is {name}."))
+            .cause(format!("{total} failed for good. {which} {name}."))
             .error(cause(dead.latest.error.as_deref().unwrap_or_default()));
-    Some(with_requeue(queue, dead, problem))
+        with_requeue(queue, dead, problem)
+    })
 }
 
 /// Says how to run the dead letters of one outage again, and no others.
 fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) -> Problem {
+    if let Some(batch) = dead.batch.as_ref().filter(|batch| batch.dead + batch.cancelled > 0) {
+        let advice = format!(
+            "It is the final task of batch {}, and a requeue would tell it again that {} did not succeed. If that is the \
+             cause, requeue the members, dispatch it in a new batch, and delete this letter. Otherwise requeue it. See them:",
+            batch.id,
+            counted(number(batch.dead + batch.cancelled), "member")
+        );
+        return problem.advice(advice).command(queue.command(QueueAction::ListDeadLetters));
+    }
     let (Some(task), Some(outage)) = (&dead.latest.task, dead.outage) else {
         return problem
             .advice("Fix the cause, and then choose which to run again with queue dead requeue. See them:")
@@ -199,15 +178,4 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
     problem
         .advice(format!("Fix the cause, and then requeue the dead letters of {name} from the last {period}:"))
         .command(queue.command(QueueAction::Requeue { task, newer_than }))
-}
-
-/// During a deploy, tasks may wait a moment for the first new instance.
-fn unhandled(queue: &QueueView<'_>) -> Option<Problem> {
-    let task = queue.details.unhandled.as_ref()?;
-    let summary = format!("{} has {} without a handler", queue.subject, tasks(queue.stats.unhandled));
-    let problem = Problem::warning(ProblemKind::Unhandled, summary)
-        .since(queue.too_late(task.since)?)
-        .cause(format!("No instance can run tasks such as {}.", task_name(task.task.as_deref())))
-        .advice("Deploy an instance that registers them, or delete them:");
-    Some(problem.command(queue.command(QueueAction::PurgeUnhandled)))
 }

@@ -76,6 +76,7 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
             "Deploy a worker that has this task. If their order and rate no longer matter, run {admit}."
         );
         Problem::critical(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
+            .about(&limit.task)
             .since(limit.declared_at)
             .cause(format!("No worker can see the held-back tasks of {}.", task_name(Some(&limit.task))))
             .advice(choice + " See them:")

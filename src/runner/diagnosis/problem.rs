@@ -35,6 +35,8 @@ pub struct Problem {
     pub advice: String,
     /// The command line that the advice refers to, quoted for bash and without the Redis URL.
     pub command: Option<String>,
+    /// The task name whose wait it explains.
+    pub(crate) task_name: Option<String>,
 }
 
 /// How urgent a [`Problem`] is. More urgent is greater.
@@ -182,6 +184,7 @@ impl Problem {
             error: None,
             advice: String::new(),
             command: None,
+            task_name: None,
         }
     }
 
@@ -199,6 +202,10 @@ impl Problem {
 
     pub(crate) fn task(self, id: &str) -> Self {
         Self { task_id: Some(id.to_owned()), ..self }
+    }
+
+    pub(crate) fn about(self, task_name: &str) -> Self {
+        Self { task_name: Some(task_name.to_owned()), ..self }
     }
 
     pub(crate) fn cause(self, cause: impl Into<String>) -> Self {

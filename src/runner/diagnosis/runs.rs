@@ -155,6 +155,7 @@ fn blocked_line(queue: &QueueView<'_>, line: &Line, cause: &str) -> Problem {
     let limit = &line.limit;
     let summary = format!("{} is blocked by a limit of {}", queue.subject, task_name(Some(&limit.task)));
     Problem::warning(ProblemKind::Blocked, summary)
+        .about(&limit.task)
         .since(line.since)
         .cause(format!("{cause} The limit is {limit}, and holds back {}.", tasks(limit.limited)))
 }

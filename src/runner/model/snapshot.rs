@@ -10,12 +10,16 @@ use super::limit::LimitInfo;
 use super::listing::DeadLetter;
 use super::schedule::ScheduleInfo;
 use super::stats::Stats;
-use super::streak::TaskStreaks;
+use super::streak::{Streak, TaskStreaks};
+use super::time::dispatched_at;
 use super::workflow::BatchInfo;
 use crate::runner::error::Error;
+use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
 
 /// For how long a dead letter counts as new.
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
+/// Instances report their runs every few seconds, so the history can be this far behind.
+pub(crate) const REPORT_DELAY: Duration = Duration::from_secs(10);
 /// How many crashes make a task a suspect. One or two can have any cause.
 pub(crate) const CRASHES: u64 = 3;
 /// How many suspects a problem names.
@@ -54,6 +58,8 @@ pub(crate) struct QueueDetails {
     pub(crate) history: Option<QueueHistory>,
     /// By the name of their task.
     pub(crate) streaks: BTreeMap<String, TaskStreaks>,
+    /// By the name of their task, when the runs last ended. It can be up to ten minutes too late.
+    pub(crate) last_runs: BTreeMap<String, SystemTime>,
     /// The oldest first.
     pub(crate) runs: Vec<LongRun>,
     pub(crate) lines: Vec<Line>,
@@ -62,25 +68,50 @@ pub(crate) struct QueueDetails {
     pub(crate) batches: Vec<IdleBatch>,
     /// Whether no queue of the group has a task that has yet to end. Known only if there are `batches`.
     pub(crate) is_group_idle: bool,
-    /// Some of the failing tasks: the next ones, and those of one more task that has a streak.
-    pub(crate) failing: Vec<TaskInfo>,
+    /// The oldest task that was found for each name and reason.
+    pub(crate) waits: Vec<Wait>,
     /// The pending tasks that have outlived several instances, with their deliveries, the most first.
     pub(crate) suspects: Vec<(TaskInfo, u64)>,
     /// The position of the one that the crashes single out.
     pub(crate) culprit: Option<usize>,
-    pub(crate) dead_letters: Option<NewDeadLetters>,
-    /// Its `since` includes the wait of the tasks that it has replaced.
-    pub(crate) unhandled: Option<TaskInfo>,
+    /// One for each task name, the latest first.
+    pub(crate) dead_letters: Vec<NewDeadLetters>,
 }
 
-/// The dead letters of the last hour.
+/// A task that an instance has fetched, and that waits again.
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    /// Empty if its message cannot be read.
+    pub(crate) task: String,
+    pub(crate) id: String,
+    /// When it was dispatched, if that is known. A new offer does not change it.
+    pub(crate) since: Option<SystemTime>,
+    pub(crate) reason: WaitReason,
+    /// Empty if none is stored.
+    pub(crate) error: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitReason {
+    /// It has run, and has failed or postponed itself.
+    Backoff,
+    NoHandler,
+    UnreadablePayload,
+    /// Another error kept it from starting.
+    CouldNotStart,
+    HandedBack,
+}
+
+/// The dead letters of one task name from the last hour.
 #[derive(Clone, Debug)]
 pub(crate) struct NewDeadLetters {
     /// The latest that no newer payload has superseded.
     pub(crate) latest: DeadLetter,
+    /// The batch whose final task that one is.
+    pub(crate) batch: Option<BatchInfo>,
     /// When the first was given up.
     pub(crate) since: Option<SystemTime>,
-    /// Of the latest one's task. `None` if a name and an age cannot select just its letters.
+    /// `None` if a name and an age cannot select just these letters.
     pub(crate) outage: Option<Outage>,
 }
 
@@ -109,6 +140,10 @@ pub(crate) struct Line {
     pub(crate) admitted: usize,
     /// Those among them that are known to take long.
     pub(crate) holders: Vec<Holder>,
+    /// The end of a debounce or a postponement.
+    pub(crate) held_until: Option<SystemTime>,
+    /// The id of the oldest task near its front whose payload an instance could not read.
+    pub(crate) unreadable: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -123,6 +158,53 @@ pub(crate) struct Holder {
 pub(crate) struct IdleBatch {
     pub(crate) info: BatchInfo,
     pub(crate) changed_at: SystemTime,
+}
+
+impl QueueDetails {
+    /// Keeps it, unless an older task of its name waits for the same reason.
+    pub(crate) fn add_wait(&mut self, wait: Wait) {
+        let rank = |wait: &Wait| (wait.since.is_none(), wait.since);
+        match self.waits.iter_mut().find(|known| known.task == wait.task && known.reason == wait.reason) {
+            Some(known) if rank(&wait) < rank(known) => *known = wait,
+            Some(_) => {}
+            None => self.waits.push(wait),
+        }
+    }
+
+    /// A task of this name that waits for a retry.
+    pub(crate) fn retry_of(&self, task: &str) -> Option<&Wait> {
+        self.waits.iter().find(|wait| wait.task == task && wait.reason == WaitReason::Backoff)
+    }
+
+    /// The task names whose last run has failed, and not as the only one.
+    pub(crate) fn failing_names(&self) -> impl Iterator<Item = &str> {
+        let is_failing = |runs: &Streak| runs.failed > 1 && runs.last_success <= Some(runs.last_failure);
+        self.streaks
+            .iter()
+            .filter(move |(_, it)| it.runs.as_ref().is_some_and(is_failing))
+            .map(|(name, _)| &**name)
+    }
+}
+
+impl WaitReason {
+    /// Why a task with this error could not start.
+    pub(crate) fn of_refusal(error: &str) -> Self {
+        // The check of a keyed limit reads the payload, too.
+        let cause = error.split_once(COULD_NOT_START).map_or(error, |(_, cause)| cause);
+        if error.starts_with(UNREADABLE_PAYLOAD) || cause.starts_with(UNREADABLE_PAYLOAD) {
+            Self::UnreadablePayload
+        } else {
+            Self::CouldNotStart
+        }
+    }
+}
+
+impl Line {
+    pub(crate) fn unreadable_wait(&self) -> Option<Wait> {
+        let id = self.unreadable.clone()?;
+        let (task, since) = (self.limit.task.clone(), dispatched_at(&id));
+        Some(Wait { task, id, since, reason: WaitReason::UnreadablePayload, error: String::new() })
+    }
 }
 
 impl QueueSnapshot {

@@ -14,7 +14,7 @@ pub(super) mod summary;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use redis::Value;
 
@@ -28,7 +28,7 @@ use super::keys::unique_lock;
 use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
 use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
-use crate::base::{from_unix_ms, millis};
+use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{DeadLetter, DeadLetterFilter, Entry, Requeued};
@@ -61,22 +61,6 @@ impl QueueStore {
         Ok(found)
     }
 
-    /// When the first of the selected tasks was given up.
-    fn first_death(
-        &self,
-        connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-    ) -> Result<Option<SystemTime>, Error> {
-        let mut parts = DeadLetterParts::begin(connection, &self.keys, filter, false)?;
-        parts.next_size = 1;
-        while let Some(entries) = parts.next(connection)? {
-            if let Some(first) = entries.first() {
-                return Ok(died_at(first).and_then(from_unix_ms));
-            }
-        }
-        Ok(None)
-    }
-
     /// Counts dead letters by their tasks. Those whose message cannot be read are under the empty name.
     pub(crate) fn count_dead_letters(
         &self,
@@ -107,7 +91,8 @@ impl QueueStore {
         while let Some(mut entries) = parts.next(connection)? {
             let selected = entries.len();
             if filter.skips_superseded() {
-                entries = self.without_superseded(connection, entries)?;
+                let skipped = self.superseded_among(connection, &entries)?;
+                entries.retain(|entry| !skipped.iter().any(|id| **id == *entry.id));
             }
             superseded += (selected - entries.len()) as u64;
             for entry in &entries {
@@ -236,6 +221,7 @@ struct DeadLetterParts<'a> {
     up_to: Option<(u64, u64)>,
     /// How many entries the next part has at most.
     next_size: usize,
+    skips_payloads: bool,
 }
 
 impl<'a> DeadLetterParts<'a> {
@@ -270,7 +256,12 @@ impl<'a> DeadLetterParts<'a> {
         if newest_first {
             ranges.iter_mut().for_each(|(first, last)| std::mem::swap(first, last));
         }
-        Ok(Self { keys, filter, command, ranges, died, up_to, next_size: MAX_ENTRIES })
+        Ok(Self { keys, filter, command, ranges, died, up_to, next_size: MAX_ENTRIES, skips_payloads: false })
+    }
+
+    /// Leaves out large payloads, so that a part has more letters.
+    fn without_payloads(self) -> Self {
+        Self { skips_payloads: true, ..self }
     }
 
     /// The next part, which can be empty. `None` at the end.
@@ -278,7 +269,7 @@ impl<'a> DeadLetterParts<'a> {
         let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
         let (keys, size) = (self.keys, std::mem::replace(&mut self.next_size, MAX_ENTRIES));
         let LetterBatch { letters: entries, has_more, .. } =
-            read_letters(connection, keys, [self.command, from, to], size, false)?;
+            read_letters(connection, keys, [self.command, from, to], size, self.skips_payloads)?;
         match entries.last() {
             Some(last) if has_more && *last.id != **to => *from = format!("({}", last.id),
             _ => _ = self.ranges.pop_front(),

@@ -5,6 +5,7 @@ mod forget;
 pub(super) mod group;
 pub(super) mod index;
 pub(super) mod list;
+mod oldest;
 mod orphans;
 mod purge;
 pub(super) mod queue;

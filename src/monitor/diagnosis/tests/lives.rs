@@ -1,221 +1,43 @@
-//! Generated lives of a scheduled job, through the real planner, record and diagnosis, in virtual time.
+//! Generated lives of each kind of work, in virtual time.
 //!
-//! The judge knows only when the job was due and when it succeeded. Work that has stopped must be reported within its bound and
-//! stay reported, and a healthy life is never critical.
+//! Their judges know only what was done, and when. Work that has stopped must be reported within its bound and stay reported,
+//! and a healthy life is never critical.
 
 mod job;
+mod scheduled;
+mod services;
+mod task_names;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use proptest::test_runner::RngSeed;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 
-use self::job::{Behavior, Bug, SimulatedJob};
-use crate::base::between;
-use crate::jobs::planner::Timetable;
-use crate::records::RunOutcome;
-use crate::schedule::{Missed, Schedule};
+use crate::monitor::{GroupSnapshot, Snapshot};
+use crate::runner::Problem;
+use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
+const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// Why a job stops succeeding.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
-    EveryRun(Behavior),
-    /// The runs differ, but none succeeds.
-    AnyRun,
-    NoMachine,
-    /// The machines are away at each due time, which is then skipped.
-    AwayWhenDue,
-}
-
-const BAD_BEHAVIORS: [Behavior; 5] =
-    [Behavior::Fails, Behavior::TimesOut, Behavior::Hangs, Behavior::IsInterrupted, Behavior::Crashes];
-
-/// A job, and the random source of what happens to it.
-struct Life {
-    job: SimulatedJob,
-    interval: Duration,
-    /// How long a successful run takes.
-    usual: Duration,
-    tick: Duration,
-    random: StdRng,
-}
-
-impl Life {
-    fn new(seed: u64, bug: Bug) -> Self {
-        let mut random = StdRng::seed_from_u64(seed);
-        let interval = pick(&mut random, &[MINUTE, 5 * MINUTE, HOUR, 24 * HOUR]);
-        let tick = interval / 6;
-        let usual = pick(&mut random, &[Duration::ZERO, interval / 2, 2 * interval]).min(30 * MINUTE);
-        let timetable = Timetable {
-            schedule: Schedule::every(interval),
-            missed: pick(&mut random, &[Missed::Once, Missed::Skip, Missed::All]),
-            max_late: pick(&mut random, &[None, Some(tick)]),
-            retries: pick(&mut random, &[0, 2, 20]),
-            retry_delay: pick(&mut random, &[Duration::ZERO, HOUR, 100 * HOUR]),
-        };
-        Self { job: SimulatedJob::new(timetable, bug), interval, usual, tick, random }
-    }
-
-    /// Lets the job work, with what operators and deploys do to a healthy one. No setback follows another before a success.
-    fn work(&mut self, ticks: u32) -> Result<(), String> {
-        let retries_at_once = self.job.timetable.retries > 0 && self.job.timetable.retry_delay.is_zero();
-        let mut setbacks = vec![Behavior::IsInterrupted, Behavior::Crashes];
-        setbacks.extend(retries_at_once.then_some(Behavior::Fails));
-
-        for _ in 0..ticks {
-            match self.random.random_range(0..40) {
-                // A pause would leave a setback unrepaired.
-                0 if self.job.has_just_succeeded() => self.job.pause(),
-                1..5 => self.job.resume(),
-                5..8 if self.job.is_idle() => self.job.restart_machine(),
-                8 if self.job.is_idle() && self.job.has_just_succeeded() => self.job.run_by_hand_and_abort(),
-                _ => {}
-            }
-            let has_setback = self.job.has_just_succeeded() && self.random.random_ratio(1, 4);
-            let behavior = if has_setback { pick(&mut self.random, &setbacks) } else { Behavior::Succeeds };
-            self.job.advance(self.tick, [behavior, Behavior::Succeeds, Behavior::Succeeds], self.usual);
-
-            if let Some(problem) = self.job.critical_problem() {
-                return Err(format!("a healthy job is critical: {problem:?}"));
-            }
-            if !self.job.notifications.is_empty() {
-                return Err(format!("a healthy job has notified: {:?}", self.job.notifications));
-            }
-        }
-        self.job.resume();
-        Ok(())
-    }
-
-    /// Keeps a fault going until long after its bound.
-    fn fail_with(&mut self, fault: Fault) -> Result<(), String> {
-        let is_attended = !matches!(fault, Fault::NoMachine | Fault::AwayWhenDue);
-        let mut late_ticks = 0;
-        while late_ticks < 30 || is_attended && self.job.notifications.is_empty() {
-            let behavior = match fault {
-                Fault::EveryRun(behavior) => behavior,
-                _ => pick(&mut self.random, &BAD_BEHAVIORS),
-            };
-            let is_almost_due = between(self.job.now, self.job.due_after(self.job.now)) <= self.tick;
-            let is_away = fault == Fault::NoMachine || fault == Fault::AwayWhenDue && is_almost_due;
-            self.job.set_away(is_away);
-            self.job.advance(self.tick, [behavior; 3], self.usual);
-
-            let undone_for = between(self.job.due_after(self.job.done_at), self.job.now);
-            // A run that begins just before the bound may hang, and is notified only as that.
-            if is_attended && undone_for > 2 * self.bound() && self.job.notifications.is_empty() {
-                return Err(format!("stopped work is not notified: {fault:?}"));
-            }
-            if undone_for >= self.bound() {
-                late_ticks += 1;
-                if self.job.critical_problem().is_none() {
-                    return Err(format!("stopped work is not reported: {fault:?}"));
-                }
-            }
-        }
-
-        let notifications = &self.job.notifications;
-        match notifications.iter().filter(|detail| detail.contains("has still not succeeded")).count() {
-            0 | 1 => Ok(()),
-            _ => Err(format!("stopped work is notified again: {notifications:?}")),
-        }
-    }
-
-    /// How long after its first undone due time the job must be critical.
-    fn bound(&self) -> Duration {
-        let hang = if self.job.has_succeeded { (3 * self.usual).max(10 * MINUTE) } else { HOUR };
-        // A run ends with a tick, so it can be recorded as that much longer.
-        (hang + 3 * self.tick).max(2 * self.interval) + self.tick
-    }
-
-    /// After a repair, the next success clears everything.
-    fn recover(&mut self) -> Result<(), String> {
-        self.job.set_away(false);
-        self.job.restart_machine();
-        self.job.ask_for_run();
-        let stopped_at = self.job.done_at;
-        for _ in 0..200 {
-            self.job.advance(self.tick, [Behavior::Succeeds; 3], self.usual);
-            if self.job.done_at > stopped_at {
-                return self
-                    .job
-                    .critical_problem()
-                    .map_or(Ok(()), |it| Err(format!("it stays critical: {it:?}")));
-            }
-        }
-        Err("the job never succeeds again".to_owned())
-    }
-}
 
 fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
     *choices.choose(random).expect("there are choices")
 }
 
-fn live(seed: u64, bug: Bug) -> Result<(), String> {
-    let mut life = Life::new(seed, bug);
-    let healthy_ticks = pick(&mut life.random, &[0, 20, 100]);
-    life.work(healthy_ticks)?;
-
-    let faults =
-        [&BAD_BEHAVIORS.map(Fault::EveryRun)[..], &[Fault::AnyRun, Fault::NoMachine, Fault::AwayWhenDue]];
-    let fault = pick(&mut life.random, &faults.concat());
-    life.fail_with(fault)?;
-    life.recover()
-}
-
-fn search(seeds: impl Iterator<Item = u64>, bug: Bug) -> Result<(), String> {
-    seeds
-        .into_iter()
-        .try_for_each(|seed| live(seed, bug).map_err(|verdict| format!("seed {seed}: {verdict}")))
-}
-
-#[test]
-fn stopped_work_is_critical_until_it_succeeds_and_healthy_work_never_is() -> Result<(), String> {
+/// The same ones in each quick run, and new ones in the long run.
+fn seeds() -> Range<u64> {
     let config = crate::cases::cases(2);
     let first = if let RngSeed::Fixed(seed) = config.rng_seed { seed } else { rand::random::<u32>().into() };
-    search(first..first + u64::from(config.cases), |_| {})
+    first..first + u64::from(config.cases)
 }
 
-#[test]
-fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_not() {
-    let timetable = Timetable {
-        schedule: Schedule::every(MINUTE),
-        missed: Missed::Once,
-        max_late: None,
-        retries: 2,
-        retry_delay: 100 * HOUR,
-    };
-    let mut job = SimulatedJob::new(timetable, |_| {});
-    for _ in 0..15 {
-        job.advance(MINUTE, [Behavior::Fails; 3], Duration::ZERO);
-    }
-    job.restart_machine();
-    assert!(job.critical_problem().is_some());
-
-    job.timetable.schedule = Schedule::every(2 * MINUTE);
-    job.restart_machine();
-    assert_eq!(job.critical_problem().map(|problem| problem.kind), None);
+fn search(mut seeds: Range<u64>, live: impl Fn(u64) -> Result<(), String>) -> Result<(), String> {
+    seeds.try_for_each(|seed| live(seed).map_err(|verdict| format!("seed {seed}: {verdict}")))
 }
 
-#[test]
-fn the_judge_notices_planted_bugs() {
-    let bugs: [(Bug, &str); 4] = [
-        // A new leader, a skip and a repeat each restart the clock.
-        (|job| job.status.job.resumed_at = job.status.leader_since, "not reported"),
-        (|job| job.runs.retain(|run| run.outcome != RunOutcome::Skipped), "not reported"),
-        (
-            |job| job.status.last_success = job.status.last_run.as_ref().map(|run| run.started_at),
-            "not reported",
-        ),
-        // A pause does not.
-        (|job| job.status.job.resumed_at = None, "healthy job is critical"),
-    ];
-    for (number, (bug, verdict)) in bugs.into_iter().enumerate() {
-        let found = search(1..1000, bug).expect_err("the bug is noticed");
-        assert!(found.contains(verdict), "bug {number}: {found}");
-    }
+fn problems_of(group: GroupSnapshot) -> Vec<Problem> {
+    Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER }.problems()
 }

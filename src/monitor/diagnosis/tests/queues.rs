@@ -11,14 +11,13 @@ use crate::records::FailedTerms;
 use crate::runner::model::{
     BatchInfo, DeadLetter, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun, NewDeadLetters, Outage,
     QueueDetails, QueueHistory, QueueSnapshot, RunReport, Stats, Streak, TaskHistory, TaskInfo, TaskState,
-    TaskStreaks,
+    TaskStreaks, Wait, WaitReason,
 };
-use crate::runner::text::UNREADABLE_PAYLOAD;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// An empty queue with one worker.
-fn idle() -> QueueSnapshot {
+pub(super) fn idle() -> QueueSnapshot {
     #[allow(deprecated)]
     let stats = Stats {
         queue: "queue".to_owned(),
@@ -56,7 +55,7 @@ fn idle() -> QueueSnapshot {
     QueueSnapshot { stats, longest_limited_wait: None, details, error: None }
 }
 
-fn shop(queue: QueueSnapshot) -> GroupSnapshot {
+pub(super) fn shop(queue: QueueSnapshot) -> GroupSnapshot {
     GroupSnapshot { queues: [("queue".to_owned(), Ok(queue))].into(), ..group(GroupKind::Queue) }
 }
 
@@ -91,6 +90,12 @@ fn task(state: TaskState, seconds: u64) -> TaskInfo {
         crashes: 0,
         crashed_on: Vec::new(),
     }
+}
+
+/// The same, after an instance has fetched it.
+fn wait(reason: WaitReason, seconds: u64) -> Wait {
+    let TaskInfo { id, since, .. } = task(TaskState::Failing, seconds);
+    Wait { task: "export".to_owned(), id, since, reason, error: String::new() }
 }
 
 /// A run of this many seconds, under the default `hung_after`. Its task's longest success took `usual` seconds.
@@ -140,7 +145,14 @@ fn add_line(queue: &mut QueueSnapshot, backoff: Option<Duration>) {
     let holder = Holder { id: "1-0".to_owned(), backoff: backoff.map(|time| ago(0)..ago(0) + time) };
     queue.stats.limited = 50;
     queue.stats.limits = vec![limit.clone()];
-    queue.details.lines.push(Line { limit, since: ago(3600), admitted: 1, holders: vec![holder] });
+    queue.details.lines.push(Line {
+        limit,
+        since: ago(3600),
+        admitted: 1,
+        holders: vec![holder],
+        held_until: None,
+        unreadable: None,
+    });
 }
 
 fn behind_limit(run: LongRun) -> QueueSnapshot {
@@ -252,7 +264,7 @@ fn a_queue_that_grows_behind_failed_tasks_is_retried_and_a_burst_is_no_growth() 
     let with_depths = |depths| {
         let mut queue = idle();
         add_line(&mut queue, Some(SECOND));
-        queue.details.failing.push(task(TaskState::Failing, 600));
+        queue.details.add_wait(wait(WaitReason::Backoff, 600));
         queue.details.history = Some(history(depths, Vec::new()));
         judge(queue)
     };
@@ -267,7 +279,7 @@ fn tasks_may_wait_for_a_minute() {
         queue.stats.waiting = 1;
         queue.stats.unattended = Some(Duration::from_secs(seconds));
         queue.stats.next_due = Some(ago(seconds));
-        queue.details.unhandled = Some(task(TaskState::Unhandled, seconds));
+        queue.details.add_wait(wait(WaitReason::NoHandler, seconds));
         judge(queue)
     };
     let late = [
@@ -285,8 +297,7 @@ fn what_a_slow_deploy_has_yet_to_reach_is_shown_and_left_alone() {
         let mut queue = idle();
         add_line(&mut queue, None);
         queue.stats.limits[0].declared_at = ago(seconds);
-        let error = Some(UNREADABLE_PAYLOAD.to_owned());
-        queue.details.failing.push(TaskInfo { error, ..task(TaskState::Failing, seconds) });
+        queue.details.add_wait(wait(WaitReason::UnreadablePayload, seconds));
         judge(queue)
     };
     let late = [
@@ -374,7 +385,7 @@ fn a_requeue_reaches_from_the_start_of_an_outage_to_just_after_the_letter_before
         let outage =
             outage.map(|[quiet_since, began]| Outage { began: ago(began), quiet_since: ago(quiet_since) });
         let mut queue = idle();
-        queue.details.dead_letters = Some(NewDeadLetters { latest, since: None, outage });
+        queue.details.dead_letters = vec![NewDeadLetters { latest, batch: None, since: None, outage }];
         judge(queue).concat()
     };
     let requeue = |age| format!("warning dead_letters: queue dead requeue --newer-than {age} --task mail");

@@ -17,24 +17,21 @@ const SUPERSEDED: Script = script!("dead/superseded");
 const FORGET_LETTERS: Script = script!("dead/forget_letters");
 
 impl QueueStore {
-    /// Leaves out the letters that a requeue would skip, unless the user may not read which those are.
-    pub(super) fn without_superseded(
+    /// The ids of the letters that a requeue would skip. Empty if the user may not read which those are.
+    pub(super) fn superseded_among(
         &self,
         connection: &mut BoundedConnection,
-        mut letters: Vec<Entry>,
-    ) -> Result<Vec<Entry>, Error> {
+        letters: &[Entry],
+    ) -> Result<Vec<String>, Error> {
         if letters.is_empty() {
-            return Ok(letters);
+            return Ok(Vec::new());
         }
         let key = self.keys.dead_keys();
         let ids = Vec::from_iter(letters.iter().map(|letter| &*letter.id));
-        let superseded: Vec<String> = match connection.query(&key, &SUPERSEDED.eval_with(&[&key], &ids)) {
-            Ok(superseded) => superseded,
-            Err(error) if is_denied(&error) => Vec::new(),
-            Err(error) => return Err(Error::call(format!("read {key:?}"), error)),
-        };
-        letters.retain(|letter| !superseded.iter().any(|id| **id == *letter.id));
-        Ok(letters)
+        match connection.query(&key, &SUPERSEDED.eval_with(&[&key], &ids)) {
+            Err(error) if is_denied(&error) => Ok(Vec::new()),
+            reply => reply.map_err(|error| Error::call(format!("read {key:?}"), error)),
+        }
     }
 
     pub(super) fn forget_letters(

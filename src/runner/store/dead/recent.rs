@@ -2,67 +2,90 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::letter::{cause, died_at, is_own, task_name};
 use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
 use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    DeadLetter, DeadLetterFilter, NEW_DEAD_LETTER, NewDeadLetters, Outage, TaskStreaks, error_pattern,
+    DeadLetter, DeadLetterFilter, Entry, NEW_DEAD_LETTER, NewDeadLetters, Outage, REPORT_DELAY, TaskStreaks,
+    error_pattern,
 };
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore};
 
-/// How many superseded letters the search for a new one passes.
-const MAX_SUPERSEDED: usize = 1000;
+/// How many reads the search for new letters takes from the newest back. It then reads the oldest ones, too.
+const NEWEST_READS: usize = 10;
+/// How many task names it follows. Anybody can write any name into a stream.
+const MAX_NAMES: usize = 10;
 /// How many reads the search for the start of an outage takes. Each can go back by an hour.
 const MAX_READS: u32 = 30;
-/// Instances report their failures every few seconds, so a letter can be this much older than its streak.
-const REPORT_DELAY: Duration = Duration::from_secs(10);
 
 impl QueueStore {
-    /// `None` if the last hour has no letter of this group that a requeue would run.
+    /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
     pub(in crate::runner::store) fn new_dead_letters(
         &self,
         connection: &mut BoundedConnection,
         streaks: &BTreeMap<String, TaskStreaks>,
-    ) -> Result<Option<NewDeadLetters>, Error> {
-        let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
-        let Some(latest) = self.latest_unsuperseded(connection, &own)? else { return Ok(None) };
-        let since = self.first_death(connection, &own)?.or(latest.failed_at);
-
-        let mut outage = None;
+    ) -> Result<Vec<NewDeadLetters>, Error> {
+        let mut names = self.names_of_new_letters(connection)?;
         // The command line cannot select the letters of one group.
-        if let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at)
-            && !self.is_shared(connection)?
-        {
+        if names.is_empty() || self.is_shared(connection)? {
+            return Ok(names);
+        }
+
+        for NewDeadLetters { latest, outage, .. } in &mut names {
+            let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
             let mut search = LetterSearch { connection, keys: &self.keys, task, reads_left: MAX_READS };
             let pattern = error_pattern(latest.error.as_deref().unwrap_or_default());
-            outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
+            *outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
         }
-        Ok(Some(NewDeadLetters { latest, since, outage }))
+        Ok(names)
     }
 
-    fn latest_unsuperseded(
+    fn names_of_new_letters(&self, connection: &mut BoundedConnection) -> Result<Vec<NewDeadLetters>, Error> {
+        let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
+        let mut names = Vec::new();
+        let mut newest = DeadLetterParts::begin(connection, &self.keys, &own, true)?.without_payloads();
+        for _ in 0..NEWEST_READS {
+            let Some(letters) = newest.next(connection)? else { return Ok(names) };
+            self.add_to_names(connection, &letters, &mut names)?;
+        }
+
+        let mut oldest = DeadLetterParts::begin(connection, &self.keys, &own, false)?.without_payloads();
+        let mut letters = oldest.next(connection)?.unwrap_or_default();
+        letters.reverse();
+        self.add_to_names(connection, &letters, &mut names)?;
+        Ok(names)
+    }
+
+    /// The letters are in order, the newest first. A name's first one that is not superseded stands for it.
+    fn add_to_names(
         &self,
         connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-    ) -> Result<Option<DeadLetter>, Error> {
-        let mut parts = DeadLetterParts::begin(connection, &self.keys, filter, true)?;
-        parts.next_size = 1;
-        let mut superseded = 0;
-        while superseded < MAX_SUPERSEDED
-            && let Some(letters) = parts.next(connection)?
-        {
-            superseded += letters.len();
-            if let Some(latest) = self.without_superseded(connection, letters)?.first() {
-                return Ok(Some(DeadLetter::new(latest)));
+        letters: &[Entry],
+        names: &mut Vec<NewDeadLetters>,
+    ) -> Result<(), Error> {
+        let tasks = Vec::from_iter(letters.iter().map(task_name));
+        let has_new_name = tasks.iter().any(|task| names.iter().all(|known| known.latest.task != *task));
+        let superseded = match has_new_name && names.len() < MAX_NAMES {
+            true => self.superseded_among(connection, letters)?,
+            false => Vec::new(),
+        };
+
+        for (letter, task) in letters.iter().zip(tasks) {
+            let since = died_at(letter).and_then(from_unix_ms);
+            if let Some(known) = names.iter_mut().find(|known| known.latest.task == task) {
+                known.since = known.since.min(since);
+            } else if names.len() < MAX_NAMES && !superseded.iter().any(|id| **id == *letter.id) {
+                let (latest, batch) = (DeadLetter::new(letter), letter.finished_batch());
+                names.push(NewDeadLetters { latest, batch, since, outage: None });
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Whether another group reads the stream.

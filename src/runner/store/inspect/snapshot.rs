@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use redis::cmd;
 
@@ -10,8 +10,8 @@ use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
-    TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
+    CRASHES, HistorySpan, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot,
+    Stats, TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
@@ -24,9 +24,7 @@ const PROBE: Script = script!("inspect/probe");
 const DAY: Duration = Duration::from_secs(86400);
 /// How many unfinished batches are read, those that have been idle for longest first.
 const MAX_BATCHES: usize = 5;
-/// How many tasks in a state are read for every queue that has some.
-const EXAMPLES: u32 = 4;
-/// How many are read in a search for one that is known to be there.
+/// How many tasks are read in a search for one that is known to be there.
 const SEARCHED: u32 = 200;
 /// For how many suspects the crash record is read.
 const CHECKED_SUSPECTS: usize = 50;
@@ -128,14 +126,18 @@ impl QueueStore {
         let stored = self.read_history(connection)?;
         details.history = Some(stored.over(HistorySpan::Hour));
         (details.runs, details.streaks) = (stored.long_runs(), stored.streaks());
+        details.last_runs = stored.last_runs(&details.streaks);
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
+            for wait in Vec::from_iter(details.lines.iter().filter_map(Line::unreadable_wait)) {
+                details.add_wait(wait);
+            }
         }
         self.add_progress_times(connection, &mut details.runs)
     }
 
-    /// Reads one task for each kind of failure.
+    /// Reads the tasks that stand for each kind of failure.
     fn read_examples(
         &self,
         connection: &mut BoundedConnection,
@@ -143,52 +145,50 @@ impl QueueStore {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        let list = |connection: &mut BoundedConnection, query: TaskQuery| {
-            let mut tasks =
-                self.inspect_with(connection, registry, &self.options)?.list(connection, &query)?.tasks;
-            tasks.iter_mut().for_each(|task| task.payload = None);
-            Ok::<_, Error>(tasks)
-        };
         if stats.failing > 0 {
-            let query = TaskQuery::new(TaskState::Failing).limit(EXAMPLES);
-            details.failing = list(connection, query.clone())?;
-            let streaks = details.streaks.iter().filter_map(|(name, it)| {
-                Some((
-                    it.runs.as_ref().filter(|runs| runs.last_success <= Some(runs.last_failure))?.failed,
-                    name,
-                ))
-            });
-            let unseen =
-                streaks.filter(|(_, name)| details.failing.iter().all(|it| it.task.as_ref() != Some(name)));
-            if let Some((2.., name)) = unseen.max().filter(|_| stats.failing > EXAMPLES.into()) {
-                details.failing.extend(list(connection, query.task(name))?);
-            }
+            self.add_failing(connection, details)?;
         }
-        let suspects = if stats.pending > 0 { self.pending_suspects(connection)? } else { Vec::new() };
-        if suspects.iter().any(|(_, deliveries)| *deliveries > CRASHES) {
-            let mut tasks = list(connection, TaskQuery::new(TaskState::Running).limit(SEARCHED))?;
-            tasks.extend(list(connection, TaskQuery::new(TaskState::Waiting).limit(SEARCHED))?);
-            let found = suspects
-                .iter()
-                .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
-            details.suspects = found.collect();
-            details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
-            for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
-                self.add_crashed_hosts(connection, task)?;
-            }
+        if stats.pending > 0 {
+            self.add_suspects(connection, registry, details)?;
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             details.dead_letters = self.new_dead_letters(connection, &details.streaks)?;
         }
         if stats.unhandled > 0 {
-            let tasks = list(connection, TaskQuery::new(TaskState::Unhandled).limit(EXAMPLES))?;
-            details.unhandled = tasks.into_iter().min_by_key(|task| task.since);
-            // A replacement is a new task, but the instances that have a handler declare its limit every second.
-            if let Some(TaskInfo { task: Some(name), since, .. }) = &mut details.unhandled
-                && let Some(declared) = self.coalescing_declared_at(connection, name)?
-            {
-                *since = Some(declared).min(*since);
-            }
+            self.add_unhandled(connection, details)?;
+        }
+        let handed_back = stats.pending.saturating_sub(stats.running + stats.unhandled);
+        if handed_back > 0 {
+            self.add_handed_back(connection, registry, handed_back, details)?;
+        }
+        Ok(())
+    }
+
+    fn add_suspects(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        let suspects = self.pending_suspects(connection)?;
+        if suspects.iter().all(|(_, deliveries)| *deliveries <= CRASHES) {
+            return Ok(());
+        }
+
+        let queue = self.inspect_with(connection, registry, &self.options)?;
+        let mut tasks = Vec::new();
+        for state in [TaskState::Running, TaskState::Waiting] {
+            let page = queue.list(connection, &TaskQuery::new(state).limit(SEARCHED))?;
+            tasks.extend(page.tasks.into_iter().map(|task| TaskInfo { payload: None, ..task }));
+        }
+        let found = suspects
+            .iter()
+            .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
+        details.suspects = found.collect();
+
+        details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
+        for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
+            self.add_crashed_hosts(connection, task)?;
         }
         Ok(())
     }
@@ -225,20 +225,6 @@ impl QueueStore {
             }
         }
         Ok(None)
-    }
-
-    /// When an instance last declared that this task coalesces, or else when a producer first did.
-    fn coalescing_declared_at(
-        &self,
-        connection: &mut BoundedConnection,
-        task: &str,
-    ) -> Result<Option<SystemTime>, Error> {
-        let key = self.keys.limits();
-        let stored: Option<String> = connection
-            .query(&key, cmd("HGET").arg(&key).arg(format!("{task}\t1")))
-            .map_err(|error| Error::call(format!("read {key:?}"), error))?;
-        let limit: serde_json::Value = serde_json::from_str(&stored.unwrap_or_default()).unwrap_or_default();
-        Ok(limit["declared"].as_u64().filter(|_| limit["coalescing"].is_string()).and_then(from_unix_ms))
     }
 }
 

@@ -22,7 +22,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         running: &[&str],
     ) -> Result<Vec<Line>, Error> {
-        type LineReply = (String, Value, String, usize, Vec<(String, String, Option<f64>)>);
+        type HolderReply = (String, String, Option<f64>);
+        type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64, Option<String>);
         let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
         let index = keys.retries_index();
         let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
@@ -31,13 +32,19 @@ impl QueueStore {
             .query(&index, &eval)
             .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
         let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
-        let line = |(lane, limit, first_entry, admitted, holders): LineReply| {
+        let line = |(lane, limit, first_entry, admitted, holders, held_until, unreadable): LineReply| {
             let holders = holders.into_iter().map(|(id, entry, retry)| {
                 let backoff = || Some(added_at(&entry)?..due_time(retry? / 1000.0)?);
                 Holder { backoff: backoff(), id }
             });
-            let since = added_at(&first_entry)?;
-            Some(Line { limit: parse_limit(&lane, &limit)?, since, admitted, holders: holders.collect() })
+            Some(Line {
+                limit: parse_limit(&lane, &limit)?,
+                since: added_at(&first_entry)?,
+                admitted,
+                holders: holders.collect(),
+                held_until: from_unix_ms(held_until / 1000).filter(|_| held_until > 0),
+                unreadable,
+            })
         };
         Ok(rows.into_iter().filter_map(line).collect())
     }

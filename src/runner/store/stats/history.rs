@@ -189,18 +189,36 @@ impl StoredHistory {
         self.task_names().filter_map(|task| Some((task.to_owned(), of_task(task)?))).collect()
     }
 
+    /// For each task, a time after which none of its runs has ended.
+    pub(in crate::runner::store) fn last_runs(
+        &self,
+        streaks: &BTreeMap<String, TaskStreaks>,
+    ) -> BTreeMap<String, SystemTime> {
+        let of_task = |task: &str| {
+            let last_success = self.runs_of(task, 0)?.last_success;
+            let last_failure = streaks.get(task).and_then(|it| Some(it.runs.as_ref()?.last_failure));
+            // A run that was postponed, cancelled or interrupted leaves no time but that of its step.
+            let mut steps = self.steps::<7>("task", task, 0);
+            let other =
+                steps.find(|[_, succeeded, failed, runs, ..]| *runs > succeeded.saturating_add(*failed));
+            last_success.max(last_failure).max(other.and_then(|step| self.end_of(&step)))
+        };
+        self.task_names().filter_map(|task| Some((task.to_owned(), of_task(task)?))).collect()
+    }
+
+    fn end_of(&self, [start, ..]: &[u64; 7]) -> Option<SystemTime> {
+        from_unix_seconds(start.saturating_add(STEP_SECONDS).min(self.now_ms / 1000))
+    }
+
     /// Older releases record no streaks, so the latest steps without a success stand in, each as of its end.
     fn failed_steps(&self, task: &str, last_success: Option<SystemTime>) -> Option<Streak> {
         let steps = self.steps::<7>("task", task, 0).take_while(|[_, succeeded, ..]| *succeeded == 0);
         let steps = Vec::from_iter(steps.filter(|[_, _, failed, ..]| *failed > 0));
-        let end = |[start, ..]: &[u64; 7]| {
-            from_unix_seconds(start.saturating_add(STEP_SECONDS).min(self.now_ms / 1000))
-        };
         Some(Streak {
             failed: steps.iter().map(|[_, _, failed, ..]| *failed).fold(0, u64::saturating_add),
             succeeded: 0,
-            since: end(steps.last()?)?,
-            last_failure: end(steps.first()?)?,
+            since: self.end_of(steps.last()?)?,
+            last_failure: self.end_of(steps.first()?)?,
             last_success,
             error: String::new(),
         })

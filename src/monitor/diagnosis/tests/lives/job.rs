@@ -4,18 +4,18 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::problems_of;
 use crate::base::unix_us;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{
     Decision, Definition, FinishedRun, NextStep, Planner, RunEnding, RunResult, Start, Timetable, Work, Write,
 };
 use crate::jobs::run_log::{EndedRun, JobChange, begin_run};
-use crate::monitor::{GroupSnapshot, Snapshot};
+use crate::monitor::GroupSnapshot;
 use crate::records::fields::*;
 use crate::records::store::RawRecord;
 use crate::records::value::Update;
 use crate::records::{History, RunOutcome, RunRecord};
-use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 use crate::runner::{Problem, Severity};
 
 const GROUP: &str = "backup";
@@ -110,8 +110,7 @@ impl SimulatedJob {
             group.runs = runs;
         }
         (self.bug)(&mut group);
-        let snapshot = Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
-        snapshot.problems().into_iter().find(|problem| problem.severity == Severity::Critical)
+        problems_of(group).into_iter().find(|problem| problem.severity == Severity::Critical)
     }
 
     /// A new process takes the lease. A run in progress is abandoned.

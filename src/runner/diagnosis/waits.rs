@@ -1,0 +1,147 @@
+//! Task names whose work is not being done: a task has waited, and none has run meanwhile.
+//!
+//! That outcome decides whether a name is a problem. The known causes only say why, and may report it earlier.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use super::action::QueueAction;
+use super::outcomes::MANY_FAILURES;
+use super::problem::{Problem, ProblemKind};
+use super::queue::{QueueView, tasks};
+use crate::base::text::{excerpt, relative};
+use crate::runner::model::{Line, REPORT_DELAY, Wait, WaitReason};
+use crate::runner::text::{cause, task_name};
+
+/// `known` are the queue's other problems. A name that one of them explains is not reported twice.
+pub(super) fn problems(queue: &QueueView<'_>, known: &[Problem]) -> Vec<Problem> {
+    let unreadable_waits = waits_for(queue, WaitReason::UnreadablePayload);
+    let mut problems = Vec::from_iter(unhandled(queue));
+    problems.extend(unreadable_waits.filter_map(|wait| unreadable(queue, wait)));
+    if known.iter().any(holds_up_all_tasks) || !has_history(queue) {
+        return problems;
+    }
+
+    let named = known.iter().chain(&problems).filter_map(|problem| problem.task_name.as_deref());
+    let without_handler = overdue_without_handler(queue).into_iter().map(|wait| &*wait.task);
+    let explained = BTreeSet::from_iter(named.chain(without_handler));
+
+    let in_lines = queue.details.lines.iter().map(|line| &*line.limit.task);
+    let names = BTreeSet::from_iter(queue.details.waits.iter().map(|wait| &*wait.task).chain(in_lines));
+    let unexplained =
+        Vec::from_iter(names.difference(&explained).filter_map(|name| not_running(queue, name)));
+    [problems, unexplained].concat()
+}
+
+fn holds_up_all_tasks(problem: &Problem) -> bool {
+    use ProblemKind::{Backlog, NoWorkers, Paused, Stalled, Stranded};
+    matches!(problem.kind, Paused | NoWorkers | Stalled | Backlog | Stranded) && problem.task_name.is_none()
+}
+
+/// Go and the oldest releases record no runs, and a user may lack the permission to read them.
+fn has_history(queue: &QueueView<'_>) -> bool {
+    let mut points = queue.details.history.iter().flat_map(|history| &history.points);
+    points.any(|point| point.succeeded.is_some())
+}
+
+/// The rule of outcome. Without a known cause, it says what was seen.
+fn not_running(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
+    let unstarted =
+        queue.details.waits.iter().filter(|it| it.task == name && it.reason != WaitReason::Backoff);
+    let oldest = unstarted.filter_map(|wait| Some((wait.since?, wait))).min_by_key(|(since, _)| *since);
+    let lines = queue.details.lines.iter().filter(|line| line.limit.task == name);
+    let held_back_since = lines.map(free_to_move_since).min();
+
+    let waiting_since = oldest.map(|(since, _)| since).into_iter().chain(held_back_since).min()?;
+    let since = waiting_since.max(last_run(queue, name).unwrap_or(waiting_since));
+    let allowed = queue.stuck_after.saturating_add(REPORT_DELAY).saturating_add(longest_period(queue, name));
+    if queue.age(since) < allowed {
+        return None;
+    }
+
+    let summary = format!("{} is not running {}", queue.subject, task_name(Some(name)));
+    let began = relative(waiting_since, queue.now());
+    let problem = match oldest {
+        Some((_, wait)) => Problem::warning(ProblemKind::Backlog, summary)
+            .task(&wait.id)
+            .cause(format!(
+                "Its tasks began to wait {began}. Task {} was fetched, but did not start.",
+                wait.id
+            ))
+            .error(cause(&wait.error))
+            .advice("Read the logs of the instances, and fix what keeps it from starting. See the task:")
+            .command(queue.command(QueueAction::Show { id: &wait.id })),
+        None => Problem::warning(ProblemKind::Blocked, summary)
+            .cause(format!(
+                "Its tasks began to wait {began}. A limit holds them back, although none is running."
+            ))
+            .advice("Read the logs of the instances that have this task. See what is held back:")
+            .command(queue.command(QueueAction::ListLimited { task: name })),
+    };
+    Some(problem.about(name).since(since))
+}
+
+/// A line may stand still during a debounce, a postponement or the backoff of a task that keeps its turn.
+fn free_to_move_since(line: &Line) -> SystemTime {
+    let backoffs = line.holders.iter().filter_map(|holder| Some(holder.backoff.as_ref()?.end));
+    backoffs.chain(line.held_until).fold(line.since, SystemTime::max)
+}
+
+/// Now, if one is running.
+fn last_run(queue: &QueueView<'_>, name: &str) -> Option<SystemTime> {
+    let is_running = queue.details.runs.iter().any(|run| run.report.task == name);
+    if is_running { Some(queue.now()) } else { queue.details.last_runs.get(name).copied() }
+}
+
+/// A rate limit that is moving lets a task start at least this often.
+fn longest_period(queue: &QueueView<'_>, name: &str) -> Duration {
+    let limits = queue.stats.limits.iter().filter(|limit| limit.task == name);
+    limits.filter_map(|limit| limit.period).max().unwrap_or_default()
+}
+
+/// One problem for all such names, since its command touches them all.
+fn unhandled(queue: &QueueView<'_>) -> Option<Problem> {
+    let overdue = overdue_without_handler(queue);
+    let since = overdue.first()?.since;
+    let names = Vec::from_iter(overdue.iter().map(|wait| task_name(Some(&wait.task))));
+    let summary = format!("{} has {} without a handler", queue.subject, tasks(queue.stats.unhandled));
+    let problem = Problem::warning(ProblemKind::Unhandled, summary)
+        .since(since)
+        .cause(format!("No instance can run tasks such as {}.", excerpt(&names.join(", "), 300)))
+        .advice("Deploy an instance that registers them, or delete them:");
+    Some(problem.command(queue.command(QueueAction::PurgeUnhandled)))
+}
+
+/// The oldest first. During a deploy, tasks may wait a moment for the first new instance.
+fn overdue_without_handler<'a>(queue: &QueueView<'a>) -> Vec<&'a Wait> {
+    let mut overdue = Vec::from_iter(waits_for(queue, WaitReason::NoHandler));
+    overdue.retain(|wait| queue.too_late(wait.since).is_some());
+    overdue.sort_by_key(|wait| wait.since);
+    overdue
+}
+
+/// Such a task waits an hour for an instance that can read it, and uses no attempt.
+fn unreadable(queue: &QueueView<'_>, wait: &Wait) -> Option<Problem> {
+    // The task of a busy coalescing key is always new.
+    let mut hours = queue.details.history.iter().flat_map(|history| &history.tasks);
+    let busy = hours.find(|hour| hour.task == wait.task && hour.replaced >= MANY_FAILURES);
+    let since = busy.map_or(wait.since, |hour| hour.last_success.min(wait.since));
+    if since.is_some() {
+        queue.too_late(since)?;
+    }
+
+    let name = task_name(Some(&wait.task));
+    let summary = format!("{} has unreadable payloads for {name}", queue.subject);
+    let problem = Problem::warning(ProblemKind::Unhandled, summary)
+        .about(&wait.task)
+        .since(since)
+        .task(&wait.id)
+        .cause(format!("The payload of task {} does not fit the handler of {name}.", wait.id))
+        .error(&wait.error)
+        .advice("Deploy a handler that can read it, or fix its producer and end it with queue cancel. See its payload:");
+    Some(problem.command(queue.command(QueueAction::Show { id: &wait.id })))
+}
+
+fn waits_for<'a>(queue: &QueueView<'a>, reason: WaitReason) -> impl Iterator<Item = &'a Wait> + use<'a> {
+    queue.details.waits.iter().filter(move |wait| wait.reason == reason)
+}

@@ -1,0 +1,145 @@
+//! Finding the oldest task of each name among those that have failed or could not start. Every search is bounded.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use redis::cmd;
+
+use crate::base::from_unix_ms;
+use crate::runner::error::Error;
+use crate::runner::model::{
+    LONGEST_OFFER_PAUSE, QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at, due_time,
+};
+use crate::runner::store::reply::lossy;
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Registry, Script, script};
+use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
+
+const OLDEST_FAILING: Script = script!("inspect/oldest_failing");
+
+/// How many failing tasks each step reads. Most queues need only the first.
+const FAILING_STEPS: [u32; 11] = [4, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000];
+/// For how many names without a handler the oldest task is read. Anybody can write any name into a stream.
+const MAX_UNHANDLED_NAMES: usize = 100;
+const MAX_HANDED_BACK: u64 = 200;
+
+/// What one call of the script has read.
+struct FailingStep {
+    oldest: Vec<Wait>,
+    /// The cursor of the next step, and when its first task is due. `None` at the end.
+    next: Option<(Vec<u8>, SystemTime)>,
+}
+
+impl QueueStore {
+    /// Reads all that are due within the longest pause between two offers, and goes on while a failing name is missing.
+    pub(super) fn add_failing(
+        &self,
+        connection: &mut BoundedConnection,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        let horizon = details.now.map(|now| now + LONGEST_OFFER_PAUSE + Duration::from_secs(1));
+        let mut missing = BTreeSet::from_iter(details.failing_names().map(str::to_owned));
+
+        let mut cursor = Vec::new();
+        for count in FAILING_STEPS {
+            let step = self.read_failing(connection, &cursor, count)?;
+            for wait in step.oldest {
+                missing.remove(&wait.task);
+                details.add_wait(wait);
+            }
+            match step.next {
+                Some((next, due)) if Some(due) <= horizon || !missing.is_empty() => cursor = next,
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn read_failing(
+        &self,
+        connection: &mut BoundedConnection,
+        cursor: &[u8],
+        count: u32,
+    ) -> Result<FailingStep, Error> {
+        type StepReply = (Option<Vec<u8>>, Option<f64>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
+        let key = self.keys.retries();
+        let mut eval = OLDEST_FAILING.eval(&[&key]);
+        eval.arg(cursor).arg(count).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
+        let (next_cursor, next_due_ms, rows): StepReply = connection
+            .query(&key, &eval)
+            .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
+
+        let oldest = rows.into_iter().map(|(task, id, error, has_started)| {
+            let (id, error) = (lossy(&id), lossy(&error));
+            let reason = if has_started { WaitReason::Backoff } else { WaitReason::of_refusal(&error) };
+            Wait { task: lossy(&task), since: dispatched_at(&id), id, reason, error }
+        });
+        let next_due = next_due_ms.and_then(|ms| due_time(ms / 1000.0));
+        Ok(FailingStep { oldest: oldest.collect(), next: next_cursor.zip(next_due) })
+    }
+
+    /// The tasks of each name without a handler wait with a consumer of their own.
+    pub(super) fn add_unhandled(
+        &self,
+        connection: &mut BoundedConnection,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        type Summary = (u64, Option<String>, Option<String>, Option<Vec<(Vec<u8>, u64)>>);
+        let QueueKeys { stream, group, .. } = &self.keys;
+        let failed = |error| Error::call(format!("read the pending entries of {stream:?}"), error);
+        let (.., consumers): Summary =
+            connection.query(stream, cmd("XPENDING").arg(stream).arg(group)).map_err(failed)?;
+
+        let prefix = self.keys.waiting_for("");
+        let consumers = consumers.iter().flatten().map(|(consumer, _)| consumer);
+        let named = consumers.filter_map(|it| Some((it, lossy(it.strip_prefix(prefix.as_bytes())?))));
+        for (consumer, task) in named.take(MAX_UNHANDLED_NAMES) {
+            let mut first = cmd("XPENDING");
+            first.arg(stream).arg(group).arg("-").arg("+").arg(1).arg(consumer);
+            let rows: Vec<(String, Vec<u8>, u64, u64)> = connection.query(stream, &first).map_err(failed)?;
+            let Some((id, ..)) = rows.into_iter().next() else { continue };
+
+            // A replacement is a new task, but the instances that have a handler declare its limit every second.
+            let declared = self.coalescing_declared_at(connection, &task)?;
+            let since = dispatched_at(&id).into_iter().chain(declared).min();
+            details.add_wait(Wait { task, id, since, reason: WaitReason::NoHandler, error: String::new() });
+        }
+        Ok(())
+    }
+
+    /// `count` says how many tasks were handed back. They come first among those that wait.
+    pub(super) fn add_handed_back(
+        &self,
+        connection: &mut BoundedConnection,
+        registry: &Registry,
+        count: u64,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        let query = TaskQuery::new(TaskState::Waiting).limit(count.min(MAX_HANDED_BACK) as u32);
+        let page = self.inspect_with(connection, registry, &self.options)?.list(connection, &query)?;
+        // One that has crashed its instance has been running until then.
+        for task in page.tasks.into_iter().filter(|task| task.crashes == 0) {
+            details.add_wait(Wait {
+                task: task.task.unwrap_or_default(),
+                id: task.id,
+                since: task.since,
+                reason: WaitReason::HandedBack,
+                error: String::new(),
+            });
+        }
+        Ok(())
+    }
+
+    /// When an instance last declared that this task coalesces, or else when a producer first did.
+    fn coalescing_declared_at(
+        &self,
+        connection: &mut BoundedConnection,
+        task: &str,
+    ) -> Result<Option<SystemTime>, Error> {
+        let key = self.keys.limits();
+        let stored: Option<String> = connection
+            .query(&key, cmd("HGET").arg(&key).arg(format!("{task}\t1")))
+            .map_err(|error| Error::call(format!("read {key:?}"), error))?;
+        let limit: serde_json::Value = serde_json::from_str(&stored.unwrap_or_default()).unwrap_or_default();
+        Ok(limit["declared"].as_u64().filter(|_| limit["coalescing"].is_string()).and_then(from_unix_ms))
+    }
+}

@@ -1,0 +1,154 @@
+//! Each task name whose work is not being done is reported, whatever the other names do.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use taskrunner::runner::{Context, DeadLetterFilter, Problem, ProblemKind, Retry, Task, TaskResult};
+
+use super::{HOUR, Shop, completes, succeed};
+use crate::support::CAP;
+
+impl Shop {
+    /// Adds a task that was dispatched an hour ago, and returns its id. It must come before any new one.
+    fn add_old_task(&self, number: u32, task: &str, payload: &str) -> String {
+        let id = format!("{}-{number}", (UNIX_EPOCH.elapsed().expect("a time") - HOUR).as_millis());
+        let message = format!(r#"{{"task_name":"{task}","payload":{payload}}}"#);
+        self.server.command(&["XADD", "shop:queue", &id, "payload", &message]);
+        id
+    }
+
+    /// With the default of a minute, so that only old tasks count.
+    fn diagnosis(&self) -> Vec<Problem> {
+        self.client.inspector().snapshot().expect("a snapshot").problems()
+    }
+}
+
+#[test]
+fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
+    let shop = Shop::new();
+    let old = [shop.add_old_task(1, "mail", r#""text""#), shop.add_old_task(2, "sync", r#""text""#)];
+    assert!(shop.client.dispatch_many("mail", ["text"; 300]).iter().all(Result::is_ok));
+    // A Go leader moves no retries, so each task stays where its first offer leaves it.
+    shop.let_go_lead();
+    let _runner = shop.instance().task("mail", succeed).task("sync", succeed).start().expect("it starts");
+    shop.wait_until(|stats| stats.failing == 302 && stats.length == 0);
+
+    let problems = shop.diagnosis();
+    let unhandled = problems.iter().filter(|it| it.kind == ProblemKind::Unhandled);
+    let mut named = Vec::from_iter(unhandled.filter_map(|it| it.task_id.clone()));
+    named.sort();
+    assert_eq!(named, old);
+}
+
+#[test]
+fn an_unreadable_payload_is_found_while_it_waits_for_its_rate() {
+    let shop = Shop::new();
+    let id = shop.add_old_task(1, "mail", r#""text""#);
+    let _runner =
+        shop.instance().task(Task::new("mail").rate_limit(1, HOUR), succeed).start().expect("it starts");
+    shop.wait_until(|stats| stats.limited == 1 && stats.failing == 0);
+
+    let problems = shop.diagnosis();
+    let found = Vec::from_iter(problems.iter().map(|it| (it.kind, it.task_id.as_ref())));
+    assert_eq!(found, [(ProblemKind::Unhandled, Some(&id))]);
+}
+
+#[test]
+fn young_tasks_without_a_handler_do_not_hide_an_old_one_of_another_name() {
+    let shop = Shop::new();
+    shop.add_old_task(1, "typo", "1");
+    assert!(shop.client.dispatch_many("export", 0..10).iter().all(Result::is_ok));
+    let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
+    shop.wait_until(|stats| stats.unhandled == 11);
+
+    let causes = Vec::from_iter(shop.diagnosis().into_iter().map(|it| it.cause));
+    assert_eq!(causes, ["No instance can run tasks such as typo."]);
+}
+
+#[test]
+fn a_name_that_never_starts_is_reported_without_a_rule_for_its_cause() {
+    let shop = Shop::new();
+    let id = shop.add_old_task(1, "sync", "1");
+    let sync = Task::<u32>::new("sync").concurrency_by(1, |_| -> String { panic!("no tenant") });
+    let _runner = shop
+        .instance()
+        .task(sync.backoff(|_| HOUR), succeed)
+        .task("mail", succeed)
+        .start()
+        .expect("it starts");
+    shop.client.dispatch("mail", &1).expect("an id");
+
+    let problem = shop.reports("backlog", &["is not running sync", &id, "no tenant"]);
+    shop.paste(problem["command"].as_str().expect("a command"));
+    shop.client.cancel(&id).expect("it is cancelled");
+    shop.has_no_problem();
+}
+
+#[test]
+fn an_old_task_in_its_backoff_is_no_problem() {
+    let shop = Shop::new();
+    shop.add_old_task(1, "sync", "1");
+    let postpone = |_: &Context, _: u32| Err(Retry::postpone(Duration::from_secs(50)));
+    let runner = shop.instance().task("sync", postpone).start().expect("it starts");
+    shop.wait_until(|stats| stats.failing == 1);
+    // A stop sends its last report.
+    let _next = shop.instance().task("sync", postpone).start().expect("it starts");
+    runner.stop(CAP).expect("it stops");
+    assert_eq!(shop.diagnosis(), []);
+}
+
+#[test]
+fn the_dead_letters_of_each_name_are_reported_and_requeued() {
+    let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
+    let works = Arc::clone(&is_fixed);
+    let send =
+        move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or(Retry::never("down"));
+    let runner = shop.instance().task("mail", send.clone()).task("sync", send).start().expect("it starts");
+    assert!(shop.client.dispatch_many("mail", 0..20).iter().all(Result::is_ok));
+    shop.wait_until(|stats| stats.dead_letters == 20);
+    shop.client.dispatch("sync", &1).expect("an id");
+    shop.wait_until(|stats| stats.dead_letters == 21);
+
+    let problems = shop.diagnosis();
+    let letters = problems.iter().filter(|it| it.kind == ProblemKind::DeadLetters);
+    let commands = Vec::from_iter(letters.filter_map(|it| it.command.as_deref()));
+    assert!(
+        matches!(commands[..], [sync, mail] if sync.contains("--task sync") && mail.contains("--task mail"))
+    );
+
+    is_fixed.store(true, Ordering::SeqCst);
+    for command in commands {
+        shop.paste(command);
+    }
+    completes(&runner, 21);
+}
+
+#[test]
+fn a_final_task_that_misses_members_is_not_requeued_and_the_advice_works() {
+    let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
+    let works = Arc::clone(&is_fixed);
+    let send =
+        move |_: &Context, _: u32| works.load(Ordering::SeqCst).then_some(()).ok_or(Retry::never("down"));
+    let export = |context: &Context, _: u32| -> TaskResult {
+        let batch = context.finished_batch().ok_or("not a final task")?;
+        if batch.dead == 0 { Ok(()) } else { Err(Retry::never("a mail is missing").into()) }
+    };
+    let runner = shop.instance().task("mail", send).task("export", export).start().expect("it starts");
+    let (export, mail) = (Task::<u32>::new("export"), Task::<u32>::new("mail"));
+    let mut batch = shop.client.batch(&export, &1).expect("a batch");
+    batch.add(&mail, &1).expect("a member");
+    batch.seal().expect("it is sealed");
+    shop.wait_until(|stats| stats.dead_letters == 2);
+
+    is_fixed.store(true, Ordering::SeqCst);
+    let problem = shop.reports("dead_letters", &["final task of batch", "new batch"]);
+    assert!(problem["command"].to_string().contains("dead list"), "{problem}");
+    shop.paste_everything();
+    completes(&runner, 1);
+
+    shop.client.batch(&export, &1).expect("a batch").seal().expect("it is sealed");
+    completes(&runner, 2);
+    assert_eq!(shop.client.delete_dead_letters(&DeadLetterFilter::all().task("export")).expect("a count"), 1);
+    shop.has_no_problem();
+}
