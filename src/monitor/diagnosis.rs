@@ -44,8 +44,8 @@ impl Snapshot {
     ///
     /// # Task names
     ///
-    /// A task name is a problem once a task of it has waited for a minute†, and none has run meanwhile. Delays, backoffs and one
-    /// period of a rate limit do not count as waiting, and instances get 10 s more to report a run. No new offer, younger task
+    /// A task name is a problem once a task of it has waited for a minute†, and none has run meanwhile. Delays, backoffs and two
+    /// turns of a rate limit do not count as waiting, and instances get 10 s more to report a run. No new offer, younger task
     /// or other name restarts that clock, but a run that was postponed, cancelled or interrupted can hold it for ten minutes.
     /// The problem has the kind of its cause, or else is a `blocked` or a `backlog` warning.
     ///
@@ -93,13 +93,14 @@ impl Snapshot {
     ///
     /// An instance follows 500 coalescing keys of a task every 3 s, and Redis keeps ten that fail. A check reads the
     /// 200 longest runs of each instance and queue, about 200 schedules, and 1,500 records, out of which stored results can
-    /// crowd a batch. It looks for the oldest task of each name among a queue's next 10,000 retries, the first 100 tasks of a
-    /// limit, and 100 names without a handler. It reports ten names among the last hour's newest 1,000 and oldest 100 dead letters.
+    /// crowd a batch. It looks for the oldest task of each name among a queue's next 10,000 retries or 10 MB, the first 100
+    /// tasks of a limit, and 100 names without a handler. It reports ten names among the last hour's newest 1,000 and
+    /// oldest 100 dead letters.
     #[must_use]
     pub fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::from_iter(self.server.iter().flatten().filter_map(server::problem));
         let is_full = self.server.iter().flatten().any(|finding| finding.subject == "memory");
-        let refusal = self.server.iter().flatten().find(|finding| server::refuses_writes(finding));
+        let refusal = self.server.iter().flatten().find(|finding| server::may_refuse_writes(finding));
         problems.extend(self.skipped_groups());
         for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
@@ -114,8 +115,10 @@ impl Snapshot {
                 (None, None) => elections::problems(group, check),
             };
             let own = own.into_iter().map(|problem| match refusal {
-                Some(refusal) => server::explain_silence(refusal, group, problem),
-                None => self.suggest_forgetting(group, problem),
+                Some(refusal) if server::is_silence(group, &problem) => {
+                    server::explain_silence(refusal, problem)
+                }
+                _ => self.suggest_forgetting(group, problem),
             });
             problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
 
@@ -127,8 +130,10 @@ impl Snapshot {
                 let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
                 let found = found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers));
                 problems.extend(found.map(|problem| match refusal {
-                    Some(refusal) => server::explain_silence(refusal, group, problem),
-                    None => problem,
+                    Some(refusal) if server::is_silence(group, &problem) => {
+                        server::explain_silence(refusal, problem)
+                    }
+                    _ => problem,
                 }));
             }
         }

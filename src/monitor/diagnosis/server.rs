@@ -1,7 +1,7 @@
 //! The problems of the server itself.
 
 use crate::base::text::capitalized;
-use crate::election::{Finding, RunOutcome};
+use crate::election::{Finding, Reason, RunOutcome, TermEnd};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::{Problem, ProblemKind};
 
@@ -22,14 +22,18 @@ pub(super) fn problem(finding: &Finding) -> Option<Problem> {
 }
 
 /// Whether the server may be refusing the writes by which instances show that they are alive.
-pub(super) fn refuses_writes(finding: &Finding) -> bool {
+pub(super) fn may_refuse_writes(finding: &Finding) -> bool {
     matches!(finding.subject, "memory" | "writes" | "min_replicas") && finding.advice.is_some()
 }
 
-/// Names such a server as the cause of a problem whose only evidence is the silence of a group's instances.
-pub(super) fn explain_silence(refusal: &Finding, group: &GroupSnapshot, problem: Problem) -> Problem {
+/// Whether a problem's only evidence is that the group's instances have fallen silent without a stop.
+pub(super) fn is_silence(group: &GroupSnapshot, problem: &Problem) -> bool {
     let status = &group.status;
-    let is_silence = match problem.kind {
+    let has_instances =
+        status.lease.leader.is_some() || group.shards.as_ref().is_some_and(|found| !found.members.is_empty());
+    let was_stopped = group.roster.as_ref().is_some_and(|roster| roster.is_stopped)
+        || group.last_term.as_ref().is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
+    let is_about_absence = match problem.kind {
         ProblemKind::NoLeader | ProblemKind::UnheldShards | ProblemKind::NoWorkers | ProblemKind::Overdue => {
             true
         }
@@ -38,11 +42,17 @@ pub(super) fn explain_silence(refusal: &Finding, group: &GroupSnapshot, problem:
         }
         _ => false,
     };
-    if !is_silence || status.lease.leader.is_some() {
-        return problem;
-    }
+    is_about_absence && status.exists && !has_instances && !was_stopped
+}
 
-    let cause = format!("{}. So its instances may be alive, and unable to work.", capitalized(&refusal.text));
+/// Names the server as the cause of such a silence. If it may still accept writes, the other cause stays.
+pub(super) fn explain_silence(finding: &Finding, problem: Problem) -> Problem {
+    let server =
+        format!("{}. So its instances may be alive, and unable to work.", capitalized(&finding.text));
+    if finding.subject != "min_replicas" {
+        let cause = format!("{} {server}", problem.cause);
+        return problem.cause(cause);
+    }
     let advice = "Fix the server first. Instances that are alive then go on by themselves.";
-    Problem { command: None, ..problem.cause(cause).advice(advice) }
+    Problem { command: None, ..problem.cause(server).advice(advice) }
 }

@@ -81,6 +81,10 @@ fn too_few_replicas_to_write_are_the_cause_of_a_missing_leader() {
     assert!(!problem.contains("crashed") && !problem.contains("forget"), "{problem}");
     shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
     shop.has_no_problem();
+
+    elector.stop().expect("it stops");
+    shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    shop.reports("no_leader", &["was stopped", "Start an instance"]);
 }
 
 #[test]
