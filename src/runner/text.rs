@@ -5,8 +5,8 @@ use crate::base::text::{excerpt, shell_option};
 /// How the error of a payload that does not fit its handler begins.
 pub(crate) const UNREADABLE_PAYLOAD: &str = "could not read the payload";
 
-/// What joins the name of an attempt to the error that kept it from starting.
-pub(crate) const COULD_NOT_START: &str = ") could not start: ";
+/// What follows the name of an attempt that an error kept from starting.
+pub(crate) const COULD_NOT_START: &str = "could not start: ";
 
 /// In the cause of a problem, only a coalescing key follows these words.
 pub(crate) const BEFORE_KEY: &str = " The key is ";

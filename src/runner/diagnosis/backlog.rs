@@ -6,7 +6,7 @@ use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::runs::{Pace, pace, with_advice};
 use crate::base::text::{counted, duration, number};
-use crate::runner::model::LimitInfo;
+use crate::runner::model::{LimitInfo, WaitReason};
 use crate::runner::text::task_name;
 
 /// The most fundamental reason only.
@@ -104,7 +104,14 @@ fn held_back(queue: &QueueView<'_>, problem: Problem, limit: &LimitInfo, state: 
     let problem = problem.cause(format!("{state}. Task {} is limited to {limit}.", task_name(Some(task))));
     let is_serial = limit.period.is_none() && limit.count == 1;
     let has_failed = queue.details.retry_of(task).is_some();
-    if is_serial && has_failed {
+    let is_refused = queue
+        .details
+        .waits
+        .iter()
+        .any(|it| it.task == *task && !matches!(it.reason, WaitReason::Backoff | WaitReason::HandedBack));
+    if is_refused && !has_failed {
+        problem.advice("Some of these tasks cannot start, and use up its turns. Fix that first.")
+    } else if is_serial && has_failed {
         problem
             .advice("Its failed tasks keep their turns. Fix the cause, and then retry them:")
             .command(queue.command(QueueAction::RetryAll { task }))

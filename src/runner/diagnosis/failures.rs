@@ -76,6 +76,7 @@ fn expiring(queue: &QueueView<'_>, hour: &TaskHistory) -> Option<Problem> {
     let summary =
         format!("{} is losing most tasks of {} to expiry", queue.subject, task_name(Some(&hour.task)));
     let problem = Problem::warning(ProblemKind::Expiring, summary)
+        .about(&hour.task)
         .critical_if(lasting.is_some())
         .since(streak.map(|it| it.since))
         .cause(format!(
@@ -92,6 +93,7 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
     let Some((task, deliveries)) = culprit else { return (!all.is_empty()).then(|| suspects(queue)) };
     let name = task_name(task.task.as_deref());
     let problem = Problem::critical(ProblemKind::Crashing, format!("{} has a task that never ends", queue.subject))
+        .about(task.task.as_deref().unwrap_or_default())
         .since(task.since)
         .task(&task.id)
         .cause(format!(
@@ -145,10 +147,11 @@ fn dead_letters(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
         let of_name = if all.len() > 1 { format!(" of {name}") } else { String::new() };
         let summary = format!("{} has new dead letters{of_name}", queue.subject);
         let total = tasks(queue.stats.dead_letters);
+        let in_all = if all.len() > 1 { "In all, " } else { "" };
         let which = if position == 0 { "The latest is" } else { "Among them is" };
         let problem = Problem::warning(ProblemKind::DeadLetters, summary)
             .since(dead.since)
-            .cause(format!("{total} failed for good. {which} {name}."))
+            .cause(format!("{in_all}{total} failed for good. {which} {name}."))
             .error(cause(dead.latest.error.as_deref().unwrap_or_default()));
         with_requeue(queue, dead, problem)
     })
@@ -159,7 +162,8 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
     if let Some(batch) = dead.batch.as_ref().filter(|batch| batch.dead + batch.cancelled > 0) {
         let advice = format!(
             "It is the final task of batch {}, and a requeue would tell it again that {} did not succeed. If that is the \
-             cause, requeue the members, dispatch it in a new batch, and delete this letter. Otherwise requeue it. See them:",
+             cause, see that they have succeeded since, let your program seal a new batch with this task and no members, \
+             and delete this letter. Otherwise requeue it. See the letters:",
             batch.id,
             counted(number(batch.dead + batch.cancelled), "member")
         );

@@ -3,21 +3,21 @@
 //! That outcome decides whether a name is a problem. The known causes only say why, and may report it earlier.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use crate::base::text::{excerpt, relative};
+use crate::base::text::excerpt;
 use crate::runner::model::{Line, REPORT_DELAY, Wait, WaitReason};
 use crate::runner::text::{cause, task_name};
 
 /// `known` are the queue's other problems. A name that one of them explains is not reported twice.
 pub(super) fn problems(queue: &QueueView<'_>, known: &[Problem]) -> Vec<Problem> {
-    let unreadable_waits = waits_for(queue, WaitReason::UnreadablePayload);
     let mut problems = Vec::from_iter(unhandled(queue));
-    problems.extend(unreadable_waits.filter_map(|wait| unreadable(queue, wait)));
+    let names = BTreeSet::from_iter(queue.details.waits.iter().map(|wait| &*wait.task));
+    problems.extend(names.iter().filter_map(|name| unreadable(queue, name)));
     if known.iter().any(holds_up_all_tasks) || !has_history(queue) {
         return problems;
     }
@@ -27,7 +27,7 @@ pub(super) fn problems(queue: &QueueView<'_>, known: &[Problem]) -> Vec<Problem>
     let explained = BTreeSet::from_iter(named.chain(without_handler));
 
     let in_lines = queue.details.lines.iter().map(|line| &*line.limit.task);
-    let names = BTreeSet::from_iter(queue.details.waits.iter().map(|wait| &*wait.task).chain(in_lines));
+    let names = BTreeSet::from_iter(names.into_iter().chain(in_lines));
     let unexplained =
         Vec::from_iter(names.difference(&explained).filter_map(|name| not_running(queue, name)));
     [problems, unexplained].concat()
@@ -46,39 +46,37 @@ fn has_history(queue: &QueueView<'_>) -> bool {
 
 /// The rule of outcome. Without a known cause, it says what was seen.
 fn not_running(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
+    let last_run = last_run(queue, name);
+    let allowed = queue.stuck_after.saturating_add(REPORT_DELAY);
+    let summary = format!("{} is not running {}", queue.subject, task_name(Some(name)));
+
     let unstarted =
         queue.details.waits.iter().filter(|it| it.task == name && it.reason != WaitReason::Backoff);
-    let oldest = unstarted.filter_map(|wait| Some((wait.since?, wait))).min_by_key(|(since, _)| *since);
-    let lines = queue.details.lines.iter().filter(|line| line.limit.task == name);
-    let held_back_since = lines.map(free_to_move_since).min();
-
-    let waiting_since = oldest.map(|(since, _)| since).into_iter().chain(held_back_since).min()?;
-    let since = waiting_since.max(last_run(queue, name).unwrap_or(waiting_since));
-    let allowed = queue.stuck_after.saturating_add(REPORT_DELAY).saturating_add(longest_period(queue, name));
-    if queue.age(since) < allowed {
-        return None;
+    let unstarted = unstarted.filter(|wait| wait.reason != WaitReason::WasUnreadable);
+    if let Some(wait) = unstarted.min_by_key(|wait| wait.since) {
+        let since = wait.since.max(last_run);
+        if since.is_none_or(|since| queue.age(since) >= allowed) {
+            let problem = Problem::warning(ProblemKind::Backlog, summary)
+                .about(name)
+                .since(since)
+                .task(&wait.id)
+                .cause(format!("Task {} was fetched, but did not start.", wait.id))
+                .error(cause(&wait.error))
+                .advice("Read the logs of the instances, and fix what keeps it from starting. See the task:");
+            return Some(problem.command(queue.command(QueueAction::Show { id: &wait.id })));
+        }
     }
 
-    let summary = format!("{} is not running {}", queue.subject, task_name(Some(name)));
-    let began = relative(waiting_since, queue.now());
-    let problem = match oldest {
-        Some((_, wait)) => Problem::warning(ProblemKind::Backlog, summary)
-            .task(&wait.id)
-            .cause(format!(
-                "Its tasks began to wait {began}. Task {} was fetched, but did not start.",
-                wait.id
-            ))
-            .error(cause(&wait.error))
-            .advice("Read the logs of the instances, and fix what keeps it from starting. See the task:")
-            .command(queue.command(QueueAction::Show { id: &wait.id })),
-        None => Problem::warning(ProblemKind::Blocked, summary)
-            .cause(format!(
-                "Its tasks began to wait {began}. A limit holds them back, although none is running."
-            ))
+    let lines = queue.details.lines.iter().filter(|line| line.limit.task == name);
+    let since = lines.map(free_to_move_since).min()?.max(last_run.unwrap_or(UNIX_EPOCH));
+    (queue.age(since) >= allowed.saturating_add(longest_gap(queue, name))).then(|| {
+        Problem::warning(ProblemKind::Blocked, summary)
+            .about(name)
+            .since(since)
+            .cause("A limit holds its tasks back, although none is running.")
             .advice("Read the logs of the instances that have this task. See what is held back:")
-            .command(queue.command(QueueAction::ListLimited { task: name })),
-    };
-    Some(problem.about(name).since(since))
+            .command(queue.command(QueueAction::ListLimited { task: name }))
+    })
 }
 
 /// A line may stand still during a debounce, a postponement or the backoff of a task that keeps its turn.
@@ -93,10 +91,11 @@ fn last_run(queue: &QueueView<'_>, name: &str) -> Option<SystemTime> {
     if is_running { Some(queue.now()) } else { queue.details.last_runs.get(name).copied() }
 }
 
-/// A rate limit that is moving lets a task start at least this often.
-fn longest_period(queue: &QueueView<'_>, name: &str) -> Duration {
+/// A rate limit that is moving lets a task start at least this often. One that was just lowered can skip a turn.
+fn longest_gap(queue: &QueueView<'_>, name: &str) -> Duration {
     let limits = queue.stats.limits.iter().filter(|limit| limit.task == name);
-    limits.filter_map(|limit| limit.period).max().unwrap_or_default()
+    let gaps = limits.filter_map(|limit| limit.period?.checked_div(limit.count));
+    gaps.max().unwrap_or_default().saturating_mul(2)
 }
 
 /// One problem for all such names, since its command touches them all.
@@ -121,7 +120,16 @@ fn overdue_without_handler<'a>(queue: &QueueView<'a>) -> Vec<&'a Wait> {
 }
 
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.
-fn unreadable(queue: &QueueView<'_>, wait: &Wait) -> Option<Problem> {
+fn unreadable(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
+    let recent = queue.stuck_after.saturating_add(longest_gap(queue, name));
+    let has_run = last_run(queue, name).is_some_and(|at| queue.age(at) < recent);
+    // Only the former has its error.
+    let refused = waits_for(queue, WaitReason::UnreadablePayload);
+    let held_back = waits_for(queue, WaitReason::WasUnreadable).filter(|_| !has_run);
+    refused.chain(held_back).filter(|wait| wait.task == name).find_map(|wait| overdue_payload(queue, wait))
+}
+
+fn overdue_payload(queue: &QueueView<'_>, wait: &Wait) -> Option<Problem> {
     // The task of a busy coalescing key is always new.
     let mut hours = queue.details.history.iter().flat_map(|history| &history.tasks);
     let busy = hours.find(|hour| hour.task == wait.task && hour.replaced >= MANY_FAILURES);

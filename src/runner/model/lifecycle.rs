@@ -126,8 +126,8 @@ pub(crate) const MIN_CRASHES: u32 = 3;
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
 /// The range of the pauses before an unreadable payload is offered again. They grow slowly, since it is chance which
 /// instance fetches it.
-const SHORTEST_OFFER_PAUSE: Duration = Duration::from_millis(100);
-pub(crate) const LONGEST_OFFER_PAUSE: Duration = Duration::from_secs(60);
+const SHORTEST_OFFER_MS: u64 = 100;
+const LONGEST_OFFER_MS: u64 = 60_000;
 
 impl RetryLimits {
     /// The last attempt that runs the task: its tries, and some more for crashes. Older releases count the callback's
@@ -181,8 +181,7 @@ impl RetryLimits {
                 Transition::HandBack(NextInstance::KnowsTask(name.to_owned()))
             }
             UnreadablePayload if counts.unreadable_ms < millis(UNKNOWN_TASK_WAIT) => {
-                let pause = (counts.unreadable_ms / 4)
-                    .clamp(millis(SHORTEST_OFFER_PAUSE), millis(LONGEST_OFFER_PAUSE));
+                let pause = (counts.unreadable_ms / 4).clamp(SHORTEST_OFFER_MS, LONGEST_OFFER_MS);
                 let counts =
                     Counts { unreadable_ms: counts.unreadable_ms + pause, ..counts.without_attempt() };
                 Transition::Retry(Some(Duration::from_millis(pause)), counts)

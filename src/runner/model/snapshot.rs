@@ -14,7 +14,7 @@ use super::streak::{Streak, TaskStreaks};
 use super::time::dispatched_at;
 use super::workflow::BatchInfo;
 use crate::runner::error::Error;
-use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
+use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD, cause};
 
 /// For how long a dead letter counts as new.
 pub(crate) const NEW_DEAD_LETTER: Duration = Duration::from_secs(3600);
@@ -84,7 +84,7 @@ pub(crate) struct Wait {
     /// Empty if its message cannot be read.
     pub(crate) task: String,
     pub(crate) id: String,
-    /// When it was dispatched, if that is known. A new offer does not change it.
+    /// When it was dispatched. A new offer does not change that. `None` for a task that was delayed, which counts as old.
     pub(crate) since: Option<SystemTime>,
     pub(crate) reason: WaitReason,
     /// Empty if none is stored.
@@ -97,6 +97,8 @@ pub(crate) enum WaitReason {
     Backoff,
     NoHandler,
     UnreadablePayload,
+    /// It was unreadable at its last offer, and now waits for a limit. The instances may have changed since.
+    WasUnreadable,
     /// Another error kept it from starting.
     CouldNotStart,
     HandedBack,
@@ -163,9 +165,8 @@ pub(crate) struct IdleBatch {
 impl QueueDetails {
     /// Keeps it, unless an older task of its name waits for the same reason.
     pub(crate) fn add_wait(&mut self, wait: Wait) {
-        let rank = |wait: &Wait| (wait.since.is_none(), wait.since);
         match self.waits.iter_mut().find(|known| known.task == wait.task && known.reason == wait.reason) {
-            Some(known) if rank(&wait) < rank(known) => *known = wait,
+            Some(known) if wait.since < known.since => *known = wait,
             Some(_) => {}
             None => self.waits.push(wait),
         }
@@ -190,12 +191,8 @@ impl WaitReason {
     /// Why a task with this error could not start.
     pub(crate) fn of_refusal(error: &str) -> Self {
         // The check of a keyed limit reads the payload, too.
-        let cause = error.split_once(COULD_NOT_START).map_or(error, |(_, cause)| cause);
-        if error.starts_with(UNREADABLE_PAYLOAD) || cause.starts_with(UNREADABLE_PAYLOAD) {
-            Self::UnreadablePayload
-        } else {
-            Self::CouldNotStart
-        }
+        let why = cause(error).strip_prefix(COULD_NOT_START).unwrap_or(error);
+        if why.starts_with(UNREADABLE_PAYLOAD) { Self::UnreadablePayload } else { Self::CouldNotStart }
     }
 }
 
@@ -203,7 +200,7 @@ impl Line {
     pub(crate) fn unreadable_wait(&self) -> Option<Wait> {
         let id = self.unreadable.clone()?;
         let (task, since) = (self.limit.task.clone(), dispatched_at(&id));
-        Some(Wait { task, id, since, reason: WaitReason::UnreadablePayload, error: String::new() })
+        Some(Wait { task, id, since, reason: WaitReason::WasUnreadable, error: String::new() })
     }
 }
 

@@ -309,6 +309,27 @@ fn what_a_slow_deploy_has_yet_to_reach_is_shown_and_left_alone() {
 }
 
 #[test]
+fn a_held_back_task_that_was_unreadable_is_reported_only_while_none_of_its_name_runs() {
+    let last_ran = |seconds| {
+        let mut queue = idle();
+        queue.details.add_wait(wait(WaitReason::WasUnreadable, 600));
+        queue.details.last_runs.insert("export".to_owned(), ago(seconds));
+        judge(queue)
+    };
+    assert_eq!(last_ran(60), ["warning unhandled: queue show 999999400000-0"]);
+    assert_eq!(last_ran(59), NOTHING);
+}
+
+#[test]
+fn a_young_task_does_not_hide_an_unreadable_one_that_was_delayed() {
+    let mut queue = idle();
+    let delayed = Wait { id: "uuid".to_owned(), since: None, ..wait(WaitReason::UnreadablePayload, 0) };
+    queue.details.add_wait(delayed);
+    queue.details.add_wait(wait(WaitReason::UnreadablePayload, 1));
+    assert_eq!(judge(queue), ["warning unhandled: queue show uuid"]);
+}
+
+#[test]
 fn only_a_batch_whose_members_are_gone_is_cancelled() {
     let with_batch = |total, idle_for, is_group_idle| {
         let info = BatchInfo {

@@ -5,3 +5,6 @@ local function is_before(id, other)
   if ms == other_ms then return tonumber(number) < tonumber(other_number) end
   return tonumber(ms) < tonumber(other_ms)
 end
+
+-- When a task was dispatched, in Unix ms. The id of one that was delayed has no time, so it counts as old.
+local function time_in_id(id) return tonumber(string.match(id, '^(%d+)%-%d+$') or 0) end

@@ -1,80 +1,53 @@
 //! Finding the oldest task of each name among those that have failed or could not start. Every search is bounded.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use redis::cmd;
 
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
-use crate::runner::model::{
-    LONGEST_OFFER_PAUSE, QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at, due_time,
-};
+use crate::runner::model::{QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at};
 use crate::runner::store::reply::lossy;
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Registry, Script, script};
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
 
 const OLDEST_FAILING: Script = script!("inspect/oldest_failing");
 
-/// How many failing tasks each step reads. Most queues need only the first.
-const FAILING_STEPS: [u32; 11] = [4, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000];
+/// How many failing tasks one call reads, unless they are large.
+const FAILING_STEP: u32 = 1000;
+const MAX_STEPS: usize = 10;
 /// For how many names without a handler the oldest task is read. Anybody can write any name into a stream.
 const MAX_UNHANDLED_NAMES: usize = 100;
 const MAX_HANDED_BACK: u64 = 200;
 
-/// What one call of the script has read.
-struct FailingStep {
-    oldest: Vec<Wait>,
-    /// The cursor of the next step, and when its first task is due. `None` at the end.
-    next: Option<(Vec<u8>, SystemTime)>,
-}
-
 impl QueueStore {
-    /// Reads all that are due within the longest pause between two offers, and goes on while a failing name is missing.
+    /// Adds the oldest task of each name that could not start, and a retry of each name that is failing.
     pub(super) fn add_failing(
         &self,
         connection: &mut BoundedConnection,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        let horizon = details.now.map(|now| now + LONGEST_OFFER_PAUSE + Duration::from_secs(1));
-        let mut missing = BTreeSet::from_iter(details.failing_names().map(str::to_owned));
-
+        type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
+        let key = self.keys.retries();
         let mut cursor = Vec::new();
-        for count in FAILING_STEPS {
-            let step = self.read_failing(connection, &cursor, count)?;
-            for wait in step.oldest {
-                missing.remove(&wait.task);
-                details.add_wait(wait);
+        for _ in 0..MAX_STEPS {
+            let wanted =
+                Vec::from_iter(details.failing_names().filter(|name| details.retry_of(name).is_none()));
+            let mut eval = OLDEST_FAILING.eval(&[&key]);
+            eval.arg(&cursor).arg(FAILING_STEP).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
+            let (next_cursor, rows): StepReply = connection
+                .query(&key, eval.arg(serde_json::json!(wanted).to_string()))
+                .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
+
+            for (task, id, error, has_started) in rows {
+                let (id, error) = (lossy(&id), lossy(&error));
+                let reason = if has_started { WaitReason::Backoff } else { WaitReason::of_refusal(&error) };
+                details.add_wait(Wait { task: lossy(&task), since: dispatched_at(&id), id, reason, error });
             }
-            match step.next {
-                Some((next, due)) if Some(due) <= horizon || !missing.is_empty() => cursor = next,
-                _ => break,
-            }
+            let Some(next_cursor) = next_cursor else { break };
+            cursor = next_cursor;
         }
         Ok(())
-    }
-
-    fn read_failing(
-        &self,
-        connection: &mut BoundedConnection,
-        cursor: &[u8],
-        count: u32,
-    ) -> Result<FailingStep, Error> {
-        type StepReply = (Option<Vec<u8>>, Option<f64>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
-        let key = self.keys.retries();
-        let mut eval = OLDEST_FAILING.eval(&[&key]);
-        eval.arg(cursor).arg(count).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
-        let (next_cursor, next_due_ms, rows): StepReply = connection
-            .query(&key, &eval)
-            .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
-
-        let oldest = rows.into_iter().map(|(task, id, error, has_started)| {
-            let (id, error) = (lossy(&id), lossy(&error));
-            let reason = if has_started { WaitReason::Backoff } else { WaitReason::of_refusal(&error) };
-            Wait { task: lossy(&task), since: dispatched_at(&id), id, reason, error }
-        });
-        let next_due = next_due_ms.and_then(|ms| due_time(ms / 1000.0));
-        Ok(FailingStep { oldest: oldest.collect(), next: next_cursor.zip(next_due) })
     }
 
     /// The tasks of each name without a handler wait with a consumer of their own.

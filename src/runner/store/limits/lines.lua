@@ -23,8 +23,8 @@ local function oldest_unreadable(lane)
     if not (task and task.fields) then break end
     tasks_left, bytes_left = tasks_left - 1, bytes_left - size_of_fields(task.fields)
     local counts = value_of(records.list_fields(id, task.fields), 'counts') or ''
-    local is_unreadable = string.find(counts, '"unreadable_ms":[1-9]') and string.find(id, '^%d+%-%d+$')
-    if is_unreadable and not (oldest and is_before(oldest, id)) then oldest = id end
+    local is_unreadable = string.find(counts, '"unreadable_ms":[1-9]')
+    if is_unreadable and (not oldest or time_in_id(id) < time_in_id(oldest)) then oldest = id end
     id = id ~= lane.last and task.after
   end
   return oldest

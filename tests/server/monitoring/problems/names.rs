@@ -67,17 +67,15 @@ fn young_tasks_without_a_handler_do_not_hide_an_old_one_of_another_name() {
 }
 
 #[test]
-fn a_name_that_never_starts_is_reported_without_a_rule_for_its_cause() {
+fn a_name_that_never_starts_is_found_behind_other_retries_whatever_its_cause() {
     let shop = Shop::new();
     let id = shop.add_old_task(1, "sync", "1");
     let sync = Task::<u32>::new("sync").concurrency_by(1, |_| -> String { panic!("no tenant") });
-    let _runner = shop
-        .instance()
-        .task(sync.backoff(|_| HOUR), succeed)
-        .task("mail", succeed)
-        .start()
-        .expect("it starts");
-    shop.client.dispatch("mail", &1).expect("an id");
+    let postpone = |_: &Context, _: u32| Err(Retry::postpone(HOUR / 2));
+    let instance = shop.instance().task(sync.backoff(|_| HOUR), succeed).task("mail", postpone);
+    let _runner = instance.start().expect("it starts");
+    assert!(shop.client.dispatch_many("mail", 0..1500).iter().all(Result::is_ok));
+    shop.wait_until(|stats| stats.failing == 1501);
 
     let problem = shop.reports("backlog", &["is not running sync", &id, "no tenant"]);
     shop.paste(problem["command"].as_str().expect("a command"));
@@ -96,6 +94,15 @@ fn an_old_task_in_its_backoff_is_no_problem() {
     let _next = shop.instance().task("sync", postpone).start().expect("it starts");
     runner.stop(CAP).expect("it stops");
     assert_eq!(shop.diagnosis(), []);
+}
+
+#[test]
+fn a_handlers_own_error_is_not_taken_for_a_failed_start() {
+    let shop = Shop::new();
+    let fail = |_: &Context, _: u32| Err("ffmpeg (v6) could not start: busy");
+    let _runner = shop.instance().task(Task::new("sync").backoff(|_| HOUR), fail).start().expect("it starts");
+    assert!(shop.client.dispatch_many("sync", 0..10).iter().all(Result::is_ok));
+    shop.reports("failing", &["10 of 10 runs failed", "queue retry --task sync"]);
 }
 
 #[test]

@@ -109,12 +109,12 @@ impl TaskName {
         if let Limit::OnePer(period) = self.limit { period } else { Duration::ZERO }
     }
 
-    /// For how long a task could have run, and none has.
+    /// For how long a task could have run, and none has. A rate excuses two of its turns.
     fn stopped_for(&self, now: SystemTime) -> Duration {
         let first_due = self.startable().iter().map(|task| task.due).min();
         let since =
             first_due.filter(|_| self.running.is_none()).map(|due| due.max(self.last_end.unwrap_or(due)));
-        since.map_or(Duration::ZERO, |since| between(since, now).saturating_sub(self.period()))
+        since.map_or(Duration::ZERO, |since| between(since, now).saturating_sub(2 * self.period()))
     }
 
     /// Adds what the store would read of this name.
