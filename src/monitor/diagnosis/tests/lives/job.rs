@@ -192,7 +192,7 @@ impl SimulatedJob {
 
         match self.planner().started(planned, run.started_at) {
             Start::RunCommand => {
-                self.running = Some(RunInProgress { run, behavior, ends_at: self.now + length })
+                self.running = Some(RunInProgress { run, behavior, ends_at: self.now + length });
             }
             Start::OnlyRecord(finished) => self.record_result(&run, &finished),
         }
