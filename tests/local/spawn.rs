@@ -3,18 +3,13 @@
 use std::fs;
 
 use crossbeam_channel::unbounded;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use taskrunner::election::{ErrorKind, Leadership, MemoryStore, Reason};
 
 use crate::support::electors::{LONG, leads, slow};
+use crate::support::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
 use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
 use crate::support::{CAP, in_own_process, wait_until};
-
-/// The size of the process's address space, in bytes.
-fn address_space() -> u64 {
-    let used = fs::read_to_string("/proc/self/statm").expect("Linux has it");
-    4096 * used.split(' ').next().and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
-}
 
 #[test]
 fn a_term_that_was_made_for_a_test_runs_a_job_and_ends_if_that_fails() {
@@ -53,19 +48,17 @@ fn finished_jobs_keep_no_stacks_and_a_stop_leaves_no_thread() {
 
 #[test]
 fn a_thread_that_the_system_refuses_hands_over() {
-    in_own_process(|| {
+    in_own_process_with_large_stacks(|| {
         let elector = slow(&MemoryStore::new()).start().expect("valid options");
         let leadership = leads(&elector);
         let limit = getrlimit(Resource::As);
-        // Room for the stacks of some jobs, but not of all.
-        let room = Rlimit { current: Some(address_space() + (256 << 20)), ..limit };
-        setrlimit(Resource::As, room).expect("a limit can be lowered");
+        leave_room_for_threads(4);
         let (unblock, blocked) = unbounded::<()>();
         for _ in 0..1000 {
             let blocked = blocked.clone();
             leadership.spawn(move |_| blocked.recv().or(Ok(())));
         }
-        setrlimit(Resource::As, limit).expect("and raised again");
+        setrlimit(Resource::As, limit).expect("the limit can be raised again");
         drop(unblock);
 
         assert_eq!(elector.on_error().recv_timeout(CAP).expect("an error").kind(), ErrorKind::System);

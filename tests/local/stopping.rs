@@ -7,19 +7,19 @@ use std::io::Read;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier, OnceLock};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use crossbeam_channel::{Sender, TryRecvError, bounded, unbounded};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rustix::process::{Resource, Rlimit, setrlimit};
 use taskrunner::election::{Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role};
 use taskrunner::runner;
 use taskrunner::runner::TaskRunner;
 
 use crate::support::electors::{MS, leads, patient, steady};
 use crate::support::leaks::{counts, expect_counts, expect_flat, short_lease};
+use crate::support::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
 use crate::support::procfs::expect_no_threads_of_ours;
 use crate::support::server::free_port;
 use crate::support::warnings::warnings;
@@ -346,12 +346,8 @@ fn a_drop_that_could_not_release_says_so() {
 
 #[test]
 fn a_task_runner_to_which_the_system_refuses_a_thread_waits_for_nothing() {
-    in_own_process(|| {
-        let used = fs::read_to_string("/proc/self/statm").expect("Linux has it");
-        let pages: u64 = used.split(' ').next().and_then(|pages| pages.parse().ok()).expect("a number");
-        // Room for the stacks of some workers, but not of all.
-        let room = Some(pages * 4096 + (256 << 20));
-        setrlimit(Resource::As, Rlimit { current: room, maximum: room }).expect("a limit can be lowered");
+    in_own_process_with_large_stacks(|| {
+        leave_room_for_threads(32);
         let builder = TaskRunner::builder("redis://127.0.0.1:1/", "group").workers(1000).call_limit(CAP);
         let from = Instant::now();
         let error = builder.start().expect_err("there is no room");

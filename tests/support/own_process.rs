@@ -3,18 +3,20 @@
 #![allow(clippy::print_stderr, reason = "the test shows what the other process printed")]
 
 use std::any::type_name;
-use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
 use super::server::reserve_ports;
 use super::{CAP, Process, eventually, test_command};
 
 /// Names the test whose body the new process must run.
 pub(crate) const VARIABLE: &str = "TASKRUNNER_TEST_OWN_PROCESS";
+/// The size of one of glibc's arenas.
+const LARGE_STACK: u64 = 64 << 20;
 
 /// Runs `body`, a closure of the calling test, in a new process that runs nothing else. Fails if it fails there.
 ///
@@ -27,14 +29,41 @@ pub(crate) fn in_own_process<F: FnOnce()>(body: F) {
 /// Like [`in_own_process`], with another limit on the time that the new process may take.
 #[track_caller]
 pub(crate) fn in_own_process_within<F: FnOnce()>(cap: Duration, body: F) {
-    // The name of a closure's type contains the function: `crate::module::test_name::{{closure}}`.
+    run_test(cap, test_of::<F>(), body);
+}
+
+/// Like [`in_own_process`], for a body that calls [`leave_room_for_threads`].
+#[track_caller]
+pub(crate) fn in_own_process_with_large_stacks<F: FnOnce()>(body: F) {
+    run_test_with(4 * CAP, test_of::<F>(), &[("RUST_MIN_STACK", LARGE_STACK.to_string())], body);
+}
+
+/// Limits the address space, so that the system refuses threads once at most `count` more have started.
+///
+/// Half a stack is always left for allocations, since stacks and arenas have the same size. Without that, a thread can
+/// get its stack, find no memory as it starts, and abort the process.
+pub(crate) fn leave_room_for_threads(count: u64) {
+    let statm = fs::read_to_string("/proc/self/statm").expect("Linux has it");
+    let pages: u64 = statm.split(' ').next().and_then(|pages| pages.parse().ok()).expect("a number");
+    let room = 4096 * pages + count * LARGE_STACK + LARGE_STACK / 2;
+    setrlimit(Resource::As, Rlimit { current: Some(room), ..getrlimit(Resource::As) })
+        .expect("a lower limit");
+}
+
+/// The name of a closure's type contains the function: `crate::module::test_name::{{closure}}`.
+fn test_of<F>() -> &'static str {
     let path = type_name::<F>().split("::{{closure}}").next().unwrap_or_default();
-    run_test(cap, path.split_once("::").expect("a test is in a crate").1, body);
+    path.split_once("::").expect("a test is in a crate").1
 }
 
 /// Runs the test of this name in a new process, where it must reach this call and run the body.
 #[track_caller]
 pub(crate) fn run_test(cap: Duration, test: &str, body: impl FnOnce()) {
+    run_test_with(cap, test, &[], body);
+}
+
+#[track_caller]
+fn run_test_with(cap: Duration, test: &str, variables: &[(&str, String)], body: impl FnOnce()) {
     // A process that was started for another test must not start more, or this would never end.
     match env::var_os(VARIABLE) {
         Some(name) if name == test => return body(),
@@ -43,7 +72,11 @@ pub(crate) fn run_test(cap: Duration, test: &str, body: impl FnOnce()) {
     }
     // After the limit, the servers that the body started must be killed, too: they are in its process group.
     let mut process = Process::capture(
-        reserve_ports(&mut test_command(test)).env(VARIABLE, test).stdin(Stdio::null()).process_group(0),
+        reserve_ports(&mut test_command(test))
+            .env(VARIABLE, test)
+            .envs(variables.iter().cloned())
+            .stdin(Stdio::null())
+            .process_group(0),
     );
     let from = Instant::now();
     let status = eventually(Duration::MAX, || match process.try_wait() {
