@@ -26,7 +26,7 @@ dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills
 endings     10  every state of a task, with every way to end and every set of features
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
-chaos-bugs  25  ten planted bugs, each of which the judge of `chaos` must notice
+chaos-bugs  30  twelve planted bugs, each of which the judge of `chaos` must notice
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 problems    25  what `taskrunner problems` says about an ordinary month, a busy system with rolling deploys, and a blocked one

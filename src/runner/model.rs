@@ -53,7 +53,7 @@ pub(crate) use history::{DEFAULT_HUNG_AFTER, LongRun, RunReport};
 pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
-    FailureKind, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
+    FailureKind, LONGEST_OFFER_MS, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
     belongs_to_other_group,
 };
 pub(crate) use message::{

@@ -38,6 +38,7 @@ pub(crate) mod pool;
 pub(crate) mod process;
 pub(crate) mod queue;
 pub(crate) mod reclaim;
+mod refused;
 pub(crate) mod returns;
 mod settlement;
 pub(crate) mod settler;

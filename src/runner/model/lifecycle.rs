@@ -39,6 +39,7 @@
 //! | idle | reclaimed; the previous holder ignores a later failure | held |
 //! | idle | still too large to read at its [last delivery](RetryLimits::last_delivery) | dead |
 //! | failing | due | waiting |
+//! | failing | its payload was unreadable, and an idle instance can read it | held |
 //! | dead | requeued | waiting, or delayed if it died there |
 //! | dead | deleted, or past the retention limits | ended |
 //! | held | its queue is paused before it starts | idle |
@@ -124,10 +125,10 @@ pub(crate) struct RetryLimits {
 pub(crate) const MIN_CRASHES: u32 = 3;
 /// How long a task waits for an instance that knows it and can read its payload, before it is given up.
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
-/// The range of the pauses before an unreadable payload is offered again. They grow slowly, since it is chance which
-/// instance fetches it.
+/// The range of the pauses before an unreadable payload is offered again. They grow slowly, since busy instances and
+/// older releases get it only by chance.
 const SHORTEST_OFFER_MS: u64 = 100;
-const LONGEST_OFFER_MS: u64 = 60_000;
+pub(crate) const LONGEST_OFFER_MS: u64 = 60_000;
 
 impl RetryLimits {
     /// The last attempt that runs the task: its tries, and some more for crashes. Older releases count the callback's

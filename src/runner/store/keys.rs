@@ -110,6 +110,11 @@ impl QueueKeys {
         self.beside_stream("reclaim")
     }
 
+    /// The key that says when an instance last looked for entries to reclaim. It is in the stream's slot.
+    pub(super) fn last_look(&self) -> String {
+        self.beside_stream("last:reclaim")
+    }
+
     /// The sorted set of failed tasks that wait for their next attempt, by Unix ms. It is in the stream's slot.
     pub(super) fn retries(&self) -> String {
         self.beside_stream("retries")

@@ -17,7 +17,7 @@ use crate::runner::settings::Queue;
 use crate::runner::threads::StopSignal;
 
 /// How many reclaim delays long a returned entry counts as idle: longer than any other entry. So other instances take
-/// it over at their next look, and a late heartbeat recognises it.
+/// it over at their next look.
 const RETURNED_IDLE_DELAYS: u32 = 64;
 /// The longest idle time that is set, since servers count it back from now and need a time after 1970.
 const MAX_IDLE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);

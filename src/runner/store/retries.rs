@@ -2,6 +2,7 @@
 
 pub(super) mod cluster;
 pub(super) mod now;
+pub(super) mod refused;
 
 use std::time::Duration;
 
@@ -126,15 +127,18 @@ impl QueueStore {
     }
 
     /// Moves a batch of due retries to the stream without a fence, which is safe because the move is atomic. Returns
-    /// whether more are due.
-    pub(crate) fn move_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let next = move_due(&self.keys, |keys, action| {
+    /// the time until the next one, if it is due `within` this time.
+    pub(crate) fn move_retries(
+        &self,
+        connection: &mut BoundedConnection,
+        within: Duration,
+    ) -> Result<Option<Duration>, Error> {
+        move_due(&self.keys, |keys, action| {
             let mut eval = MOVE_RETRIES.eval_behind(FenceCheck::None, keys);
             connection
-                .send(&self.keys.stream, eval.arg(id_seed()).arg(0))
+                .send(&self.keys.stream, eval.arg(id_seed()).arg(millis(within)))
                 .map_err(|error| Error::call(action(), error))
-        })?;
-        Ok(next == Some(Duration::ZERO))
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::handler::Handler;
 use super::held_task::{HeldTask, TaskFailure};
 use super::limits::set_timer;
+use super::refused::expect_refusals;
 use super::settlement::{EndedTask, Settlement, StartedTask};
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
@@ -55,16 +56,20 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     };
     handler.check_queue(&store.name);
 
+    // An offer that starts nothing uses up no rate.
+    let is_readable = !limits.has_rate() || handler.can_deserialize(message.payload);
+    let uses_rate = limits.has_rate() && is_readable;
+
     // In a stream that keeps its entries, the permit may be another group's.
     let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
     // Only the server knows whether a later task waits to replace one that keeps crashing. One without attempts left fails instead.
     let may_be_replaced = limits.coalesces() && entry.keeps_crashing() && task.has_attempt_left();
-    if has_permit && !limits.has_rate() && !may_be_replaced {
+    if has_permit && !uses_rate && !may_be_replaced {
         return LimitCheck::Passed;
     }
 
     // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
-    let may_charge_later = has_permit && !limits.has_slow_rate();
+    let may_charge_later = has_permit && is_readable && !limits.has_slow_rate();
     if may_charge_later && try_charge_later(task) {
         return LimitCheck::Passed;
     }
@@ -84,6 +89,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
         expires: message.expires_at.is_some(),
         may_be_uncharged: may_charge_later && entry.deliveries > 1,
         may_be_replaced,
+        is_readable,
     };
     ask_server(task, &request)
 }
@@ -144,6 +150,9 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             LimitCheck::Done
         }
         Admission::Gone => {
+            if request.is_readable && task.entry().counts().unreadable_ms > 0 {
+                expect_refusals(queue);
+            }
             fetched.end_heartbeats();
             LimitCheck::Done
         }

@@ -95,6 +95,11 @@ impl Handler {
         (self.read)(payload)
     }
 
+    /// Like [`check_payload`](Self::check_payload). A panic counts as a success here, since the run then fails for it.
+    pub(crate) fn can_deserialize(&self, payload: &RawValue) -> bool {
+        caught(|| self.check_payload(payload).is_ok()).unwrap_or(true)
+    }
+
     /// Warns once if a limited task arrives in another queue than its own.
     pub(crate) fn check_queue(&self, queue: &str) {
         if *self.queue != *queue {

@@ -42,6 +42,8 @@ pub(crate) struct QueueState {
     pub(crate) is_empty: AtomicBool,
     /// There are entries that were handed back. They are older than new ones, and so run first.
     pub(crate) has_returned: AtomicBool,
+    /// A limit has held back a task that another instance could not read.
+    pub(super) expects_refusals: AtomicBool,
     /// Entries are on their way back to the server. A fetch now would overtake them.
     pub(crate) is_returning: AtomicBool,
     /// For this queue's own threads.
@@ -84,6 +86,7 @@ impl QueueState {
             is_empty: AtomicBool::new(false),
             is_returning: AtomicBool::new(false),
             has_returned: AtomicBool::new(false),
+            expects_refusals: AtomicBool::new(false),
             wakeups: Wakeups::default(),
             wake_watcher: Wakeup::default(),
             limit_timer: bounded(16),

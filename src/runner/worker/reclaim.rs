@@ -1,5 +1,5 @@
 //! Taking over pending entries: from instances that are gone, from earlier failed runs, and those that others have
-//! returned.
+//! returned or [refused](super::refused).
 //!
 //! Entries are first claimed and then read, so that an entry that is too large to arrive is known by its id.
 
@@ -12,13 +12,14 @@ use super::expiry::uncount_expiring;
 use super::handler::Handler;
 use super::instance::{Delivery, Instance};
 use super::queue::QueueState;
+use super::refused::RefusedSearch;
 use super::returns::return_withdrawn;
 use crate::base::Instant;
 use crate::base::text::counted;
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Entry, RetryLimits, first_gap};
+use crate::runner::model::{Entry, LONGEST_OFFER_MS, RetryLimits, first_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
@@ -96,6 +97,15 @@ pub(super) struct Reclaimer<'a> {
     suspect_starts: u64,
     /// No claim has asked for a suspect since then.
     has_unused_turn: bool,
+    refused: RefusedSearch,
+}
+
+/// A [`Claim`] whose entries the workers have got.
+struct Taken {
+    count: usize,
+    has_more: bool,
+    pause: Option<Duration>,
+    last_batch: Option<Arc<EntryBatch>>,
 }
 
 impl<'a> Reclaimer<'a> {
@@ -110,6 +120,7 @@ impl<'a> Reclaimer<'a> {
             extra: Weak::new(),
             suspect_starts: 0,
             has_unused_turn: false,
+            refused: RefusedSearch::new(),
         }
     }
 
@@ -151,18 +162,50 @@ impl<'a> Reclaimer<'a> {
         let known = instance.handlers.keys().map(|name| &**name);
         let last_attempt = highest_limits(instance, queue).last_attempt();
 
+        let consumer = Arc::clone(&self.consumer);
+        let Taken { count, has_more, pause, last_batch } = self.take(connection, |connection| {
+            queue.store.claim(connection, &consumer, room, longest_pause, last_attempt, known.clone())
+        })?;
+        if let Some(batch) = last_batch
+            && room.takes_extra
+        {
+            self.extra = Arc::downgrade(&batch);
+        }
+        queue.has_returned.store(has_more, Ordering::Relaxed);
+
+        // It searches a little later than the server suggests, so that a late heartbeat comes first.
+        let pause = pause.map_or(longest_pause, |pause| (pause + SHORTEST_PAUSE).min(longest_pause));
+        Ok((count, pause))
+    }
+
+    /// Takes up to `room` tasks whose payload only other instances could not read, and gives them to the workers.
+    fn take_refused(&mut self, connection: &mut BoundedConnection, room: u32) -> Result<(), CallError> {
+        let Self { instance, queue, .. } = *self;
+        let places = self.refused.find(instance, queue, connection, room)?;
+        if places.is_empty() {
+            return Ok(());
+        }
+
+        let consumer = Arc::clone(&self.consumer);
+        self.take(connection, |connection| {
+            let claimed = queue.store.take_refused(connection, &consumer, &places)?;
+            Ok(Claim { claimed, deleted: Vec::new(), has_more: false, pause: None })
+        })?;
+        Ok(())
+    }
+
+    /// Lets `claim` make entries pending for this consumer, reads them, and gives them to the workers.
+    fn take(
+        &mut self,
+        connection: &mut BoundedConnection,
+        claim: impl Fn(&mut BoundedConnection) -> Result<Claim, CallError>,
+    ) -> Result<Taken, CallError> {
+        let Self { instance, queue, .. } = *self;
         let stream = &queue.store.keys.stream;
         let (claim, ids, confirmation) = on_one_server(connection, stream, |connection, generation| {
             let _turn = queue.custody.take_turn(connection)?;
             let confirmation = queue.confirmation(generation);
-            let claim = queue.store.claim(
-                connection,
-                &self.consumer,
-                room,
-                longest_pause,
-                last_attempt,
-                known.clone(),
-            )?;
+            let claim = claim(connection)?;
 
             // Until they are read, the entries are in no batch, and a recovery would hand them back.
             let ids = Vec::from_iter(claim.claimed.iter().map(|entry| Arc::clone(&entry.id)));
@@ -175,19 +218,9 @@ impl<'a> Reclaimer<'a> {
             instance.report_deleted(queue, id);
         }
 
-        let count = claimed.len();
         let last_batch = self.read_claimed(connection, claimed, confirmation);
         queue.custody.remove_unread(&ids);
-        if let Some(batch) = last_batch?
-            && room.takes_extra
-        {
-            self.extra = Arc::downgrade(&batch);
-        }
-        queue.has_returned.store(has_more, Ordering::Relaxed);
-
-        // It searches a little later than the server suggests, so that a late heartbeat comes first.
-        let pause = pause.map_or(longest_pause, |pause| (pause + SHORTEST_PAUSE).min(longest_pause));
-        Ok((count, pause))
+        Ok(Taken { count: ids.len(), has_more, pause, last_batch: last_batch? })
     }
 
     /// Reads claimed entries, in replies of a bounded size, and gives them to the workers. Returns the last batch.
@@ -290,7 +323,9 @@ impl<'a> Reclaimer<'a> {
         queue.prepare(connection)?;
         if queue.is_paused() {
             // This hands back what dead instances have left, so that a purge reaches it.
-            self.claim(connection, 0, true)?;
+            let (_, pause) = self.claim(connection, 0, true)?;
+            // A longer pause would look like an outage.
+            return Ok(pause.max(STALL.min(self.longest_pause)));
         }
         if !queue.takes_entries() {
             return Ok(LONGEST_PAUSE);
@@ -302,12 +337,19 @@ impl<'a> Reclaimer<'a> {
         let takes_extra = idle == 0
             && self.searched_at.is_none_or(|at| at.elapsed() >= self.longest_pause / 2)
             && !self.extra.upgrade().is_some_and(|batch| batch.has_waiting());
+        let mut may_have_refused = false;
         if (idle > 0 || takes_extra) && !has_returned {
             self.searched_at = Some(Instant::now());
-            move_retries(instance, queue, connection);
+            may_have_refused = move_retries(instance, queue, connection);
         }
 
-        let (_, pause) = self.claim(connection, idle, takes_extra)?;
+        let (claimed, pause) = self.claim(connection, idle, takes_extra)?;
+        let room = if may_have_refused { idle.saturating_sub(claimed as u32) } else { 0 };
+        let stream = &queue.store.keys.stream;
+        self.take_refused(connection, room)
+            .map_err(|error| Error::call(format!("take refused tasks of the stream {stream:?}"), error))?;
+
+        let pause = pause.min(self.refused.pause());
         Ok(if pause < LONGEST_PAUSE { pause } else { queue.store.unless_polled(pause) })
     }
 }
@@ -336,15 +378,19 @@ fn return_stalled(
 }
 
 /// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but one of an earlier version
-/// or a Go instance does not.
-fn move_retries(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+/// or a Go instance does not. Returns whether others are due so soon that they may be refused tasks.
+fn move_retries(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) -> bool {
     while !instance.stopping.is_set() {
-        match queue.store.move_retries(connection) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => return instance.report_unless(&instance.stopping, error),
+        match queue.store.move_retries(connection, Duration::from_millis(LONGEST_OFFER_MS)) {
+            Ok(Some(Duration::ZERO)) => {}
+            Ok(next) => return next.is_some(),
+            Err(error) => {
+                instance.report_unless(&instance.stopping, error);
+                break;
+            }
         }
     }
+    false
 }
 
 /// The limits of the task that has the most retries on this instance.

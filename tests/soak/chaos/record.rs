@@ -81,6 +81,10 @@ pub(super) enum Event {
         task: Payload,
         id: String,
     },
+    /// A run of a long task is still going on.
+    Running {
+        task: Payload,
+    },
     /// The handler is about to return `Ok`.
     Succeeded {
         task: Payload,
@@ -195,6 +199,8 @@ pub(super) struct Payload {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(super) enum Kind {
     Plain,
+    /// Runs for longer than the reclaim delay.
+    Long,
     Delayed,
     /// Is sent twice with one idempotency key.
     Idempotent,

@@ -9,6 +9,7 @@ mod delayed;
 mod idle;
 mod kills;
 mod neighbours;
+mod outages;
 mod pause;
 mod periodic;
 mod priority;

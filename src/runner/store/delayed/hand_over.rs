@@ -1,5 +1,7 @@
 //! Moving tasks to where Go instances and older releases can see them. No step needs a leader, and each can be repeated.
 
+use std::time::Duration;
+
 use redis::cmd;
 
 use super::due::PlannedMove;
@@ -42,7 +44,7 @@ impl InspectedQueue {
             if instances.is_empty() {
                 store.retry_now(connection, None)?;
             }
-            while store.move_retries(connection)? {}
+            while store.move_retries(connection, Duration::ZERO)?.is_some() {}
             count += stats.failing.saturating_sub(store.stats(connection, None)?.failing);
         }
         // Last, since the other steps can add to them.

@@ -1,13 +1,13 @@
 -- Resets the idle time of a consumer's entries, so that no other instance reclaims them.
 -- KEYS: stream.
--- ARGV: group, consumer, the idle time in ms that marks returned entries; then for each entry its id and, if another server
+-- ARGV: group, consumer; then for each entry its id and, if another server
 -- may have delivered it, its number of deliveries and its digest (either can be empty); and its start: 0 for none, 2 for that
 -- of a task with an expiry, else 1.
 -- Returns for each the name of a `Holding`.
 --#include "../includes/streams.lua"
 
 local key = KEYS[1]
-local group, consumer, returned_idle = unpack(ARGV, 1, 3)
+local group, consumer = ARGV[1], ARGV[2]
 
 local stream = nil
 -- Whether the id names another task here, or may yet do so.
@@ -21,7 +21,7 @@ end
 local function check(id, deliveries, digest, start)
   if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
   local row = redis.call('XPENDING', key, group, id, id, 1)[1]
-  if not row or row[2] ~= consumer or row[3] >= tonumber(returned_idle) then return 'lost' end
+  if not row or row[2] ~= consumer then return 'lost' end
   local delivery = tonumber(deliveries) or row[4]
   if row[4] == 0 and delivery == 1 and start == '2' then
     -- A failover has lost the start of a task that can expire. For any other task, a stop has cleared the count.
@@ -33,5 +33,5 @@ local function check(id, deliveries, digest, start)
 end
 
 local found = {}
-for i = 4, #ARGV, 4 do found[#found + 1] = check(unpack(ARGV, i, i + 3)) end
+for i = 3, #ARGV, 4 do found[#found + 1] = check(unpack(ARGV, i, i + 3)) end
 return found

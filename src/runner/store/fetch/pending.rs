@@ -27,6 +27,10 @@ pub(crate) const MAX_IDS: usize = 500;
 /// The most bytes of entries that one heartbeat compares. A single entry can have more.
 const MAX_COMPARED: usize = 1 << 20;
 
+/// How long the instances have to send a heartbeat after an outage, unless the reclaim delay is shorter. By default a call
+/// that hangs takes 2 s and the pause after it 1 s, and finding a new primary can take another call.
+const OUTAGE_GRACE: Duration = Duration::from_secs(6);
+
 /// What a heartbeat has found out about an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holding {
@@ -87,7 +91,7 @@ pub(crate) struct Claim {
     pub(crate) deleted: Vec<String>,
     /// Whether more entries were handed back that this instance could run.
     pub(crate) has_more: bool,
-    /// When to search again, if this consumer is the one that searches.
+    /// When to look again, unless that is up to the consumer that searches.
     pub(crate) pause: Option<Duration>,
 }
 
@@ -101,7 +105,7 @@ impl QueueStore {
     ) -> Result<(Vec<Holding>, HashSet<String>), CallError> {
         let keys = &self.keys;
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
-        eval.arg(&keys.group).arg(consumer).arg(millis(self.returned_idle()));
+        eval.arg(&keys.group).arg(consumer);
 
         let mut count = 0;
         let mut compared_bytes = 0;
@@ -140,8 +144,7 @@ impl QueueStore {
         known: impl Iterator<Item = &'a str>,
     ) -> Result<Claim, CallError> {
         let keys = &self.keys;
-        let search = keys.search();
-        let mut eval = RECLAIM.eval(&[&keys.stream, &search]);
+        let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
         eval.arg(&keys.group).arg(consumer).arg(millis(self.options.reclaim_delay)).arg(room.entries);
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
@@ -149,7 +152,8 @@ impl QueueStore {
             .arg(holders.join("\n"))
             .arg(room.takes_extra)
             .arg(keys.returned_channel());
-        eval.arg(room.takes_suspect.then(|| keys.suspects()));
+        eval.arg(if room.takes_suspect { keys.suspects() } else { String::new() });
+        eval.arg(millis(self.options.reclaim_delay.min(OUTAGE_GRACE)));
 
         let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             connection.query(&keys.stream, &eval)?;

@@ -5,27 +5,35 @@
 -- Only one consumer at a time searches through all pending entries, 1000 per call. The key `search` has the id at which
 -- the search continues, and the consumer. It expires if that consumer stops searching.
 --
--- KEYS: stream, search.
+-- KEYS: stream, search, the record of `outage.lua`.
 -- ARGV: group, consumer, reclaim delay in ms, most entries, for how many ms the search belongs to this consumer, for
 -- how many ms more an entry waits whose task is unknown, the number of deliveries after which an entry may count as
 -- having waited long enough, the prefix of the consumers under which entries wait for an instance that knows their
 -- task, the consumers whose entries this instance takes at once (one per line, the last for entries that were handed
--- back), how many more idle entries it takes, the channel that announces entries which were handed back, and the consumer
--- of the waiting suspects if it takes one of those.
+-- back), how many more idle entries it takes, the channel that announces entries which were handed back, the consumer
+-- of the waiting suspects if it takes one of those, and the grace after an outage in ms.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
--- consumers have more; and after how many ms to look again, or nil if another consumer searches.
+-- consumers have more; and after how many ms to look again, or nil if that is up to another consumer.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
+--#include "outage.lua"
 
-local stream, search = KEYS[1], KEYS[2]
+local stream, search, last_look = KEYS[1], KEYS[2], KEYS[3]
 local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
 local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), ARGV[7], ARGV[8], ARGV[9]
-local most_idle, channel, suspects = ARGV[10], ARGV[11], ARGV[12]
+local most_idle, channel, suspects, grace = ARGV[10], ARGV[11], ARGV[12], tonumber(ARGV[13])
 
 local left = tonumber(most)
+-- An instance counts on its entries for nine tenths of the reclaim delay, so this much is safe.
+local head_start = math.min(math.floor(delay / 25), 200)
 check_access(stream, 'XACK')
 local now = server_millis()
+local by_holder = redis.call('XPENDING', stream, group)[4] or {}
+local excused, grace_pause = note_look(last_look, now, lease, grace, #by_holder > 0)
+
+-- The other consumers, under which entries wait, have a colon after the group.
+local function is_instance(holder) return string.sub(holder, #group + 1, #group + 1) ~= ':' end
 
 local claimed, deleted = {}, {}
 local function claim(id, count, has_waited)
@@ -41,7 +49,7 @@ local function claim(id, count, has_waited)
 end
 
 local holders = '\n' .. taken_from .. '\n'
-for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
+for _, holder in ipairs(by_holder) do
   if holder[1] == suspects and left > 0 then
     local entry = redis.call('XPENDING', stream, group, '-', '+', 1, suspects)[1]
     claim(entry[1], entry[4], false)
@@ -52,7 +60,7 @@ for _, holder in ipairs(redis.call('XPENDING', stream, group)[4] or {}) do
     end
   end
 end
-if most + most_idle == 0 then return {claimed, deleted, 0, false} end
+if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false} end
 left = left + most_idle
 
 local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
@@ -60,17 +68,22 @@ from, holder = from or '-', holder or ''
 -- A key without expiry, or with a longer one than any consumer sets, is ignored: the clock was set back, or somebody
 -- has changed the key.
 local lasts = redis.call('PTTL', search)
-if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then return {claimed, deleted, 0, false} end
+if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then
+  return {claimed, deleted, 0, grace_pause or false}
+end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
-local longest, has_more, returned = 0, 0, string.match(taken_from, '[^\n]*$')
+local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
 for _, entry in ipairs(pending) do
   local idle = entry[3]
   -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
   -- time would stay 0 until the clock has caught up, so it is counted from now on.
   if idle == 0 then redis.call('XCLAIM', stream, group, entry[2], 0, entry[1], 'JUSTID') end
   if idle >= delay and string.sub(entry[2], 1, #unknown_prefix) == unknown_prefix then idle = idle - patience end
-  if idle < delay then
-    if idle > longest then longest = idle end
+  local remaining = delay + (excused or 0) - idle
+  -- Go reclaims once in each reclaim delay, so an entry that it has reclaimed becomes due just when it looks again.
+  if entry[4] > 1 and is_instance(entry[2]) then remaining = remaining - head_start end
+  if remaining > 0 then
+    pause = math.min(pause, remaining)
   elseif left > 0 then
     claim(entry[1], entry[4], idle ~= entry[3])
   elseif idle == entry[3] and entry[4] <= 2 then
@@ -89,4 +102,4 @@ end
 local is_end = #pending < 1000
 from = is_end and '-' or '(' .. pending[1000][1]
 redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
-return {claimed, deleted, has_more, is_end and delay - longest or 30}
+return {claimed, deleted, has_more, is_end and pause or 30}

@@ -18,6 +18,7 @@ impl QueueStore {
                 keys.paused(),
                 keys.history(),
                 keys.dead_keys(),
+                keys.last_look(),
             ]);
         }
         let keys = &self.keys;

@@ -27,6 +27,8 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) may_be_uncharged: bool,
     /// A later task with its coalescing key replaces it, although it has run.
     pub(crate) may_be_replaced: bool,
+    /// Otherwise it takes its turn, but will not start, and so uses up no rate.
+    pub(crate) is_readable: bool,
 }
 
 /// Whether a fetched task may start.
@@ -63,7 +65,8 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
-        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced } = *request;
+        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced, is_readable } =
+            *request;
         let is_unstarted = expires && !entry.has_run();
         let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
@@ -73,6 +76,7 @@ impl QueueStore {
             .arg(entry.has_run())
             .arg(may_be_uncharged)
             .arg(may_be_replaced)
+            .arg(is_readable)
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());

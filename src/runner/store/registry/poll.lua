@@ -4,7 +4,7 @@
 -- cancelled tasks, delayed tasks of workflows; then the stream, the retries, the pause key and the limits of each queue that is served.
 -- ARGV: id, host and stream, workers, for how many ms a record lasts, group, how many ms the leader looks ahead (0 for a
 -- follower), whether to check the schedules (1 or 0), the queues to register,
--- the channel that announces new ones.
+-- the channel that announces new ones, the longest pause in ms before an unreadable payload is offered again.
 -- Returns whether there may be entries to reclaim, retries to move and delayed tasks to move; digests of the capacity,
 -- the schedules and the pauses; each stream's other groups; whether own delayed tasks are due; the registry;
 -- whether any limit is in use; a digest of the latest cancellation; whether the server is out of memory.
@@ -17,7 +17,7 @@ local instances, go_record, shared_retries, shared_delayed, capacity, schedules_
   unpack(KEYS, 1, 8)
 local cancelled, workflow_delayed = KEYS[9], KEYS[10]
 local id, where, workers, lasts, group, ahead = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
-local checks_schedules, queues, channel = ARGV[7] == '1', ARGV[8], ARGV[9]
+local checks_schedules, queues, channel, longest_offer = ARGV[7] == '1', ARGV[8], ARGV[9], ARGV[10]
 
 -- Before the first write, after which a full server refuses nothing.
 local refusal = redis.pcall('ZADD', cancelled, 'XX', 0, '')
@@ -41,7 +41,7 @@ local may_reclaim, has_limits, paused, groups = false, false, {}, {}
 for i = 11, #KEYS, 4 do
   local stream, retries, pause_key, limits = unpack(KEYS, i, i + 3)
   has_limits = has_limits or redis.pcall('EXISTS', limits) == 1
-  may_reclaim = may_reclaim or any(redis.pcall('XPENDING', stream, group, '-', '+', 1)) or any_due(retries, now)
+  may_reclaim = may_reclaim or any(redis.pcall('XPENDING', stream, group, '-', '+', 1)) or any_due(retries, now + longest_offer)
   paused[#paused + 1] = redis.pcall('GET', pause_key)
   groups[#groups + 1] = other_groups(stream, group)
 end

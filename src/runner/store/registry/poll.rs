@@ -12,6 +12,7 @@ use super::{Registry, parse_registry_reply};
 use crate::base::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
+use crate::runner::model::LONGEST_OFFER_MS;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::keys::replication;
 use crate::runner::store::notifications::Topic;
@@ -113,7 +114,7 @@ impl QueueStore {
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
         eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
-        eval.arg(queues).arg(keys.registry_channel());
+        eval.arg(queues).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
         let reply =
             connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.

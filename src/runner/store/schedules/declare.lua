@@ -15,6 +15,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
+--#include "../registry/silence.lua"
 
 local schedules, declarations, instances = unpack(KEYS, 1, 3)
 local action, caller, declared_json, channel, record_lasts, records_json = unpack(ARGV, 1, 6)
@@ -97,6 +98,8 @@ end
 local function live_instances()
   local records = instances and redis.pcall('HGETALL', instances) or decode(records_json)
   if not records or records.err then return nil, true end
+  -- Nobody is known to be alive or gone, so the schedules stay as they are.
+  if is_after_outage(records, caller, now, record_lasts) then return {}, true end
   local live, has_anonymous = {}, false
   for i = 1, #records, 2 do
     if is_within(tonumber(record_lasts), string.match(records[i + 1], '^%d+') or 0) then

@@ -1,7 +1,9 @@
 //! Skips waits by moving a group's stored times into the past, and waking whoever would have had a timer for them.
 
+use std::time::Duration;
+
 use super::app::{HOUR, YEAR};
-use crate::support::{Reply, Server};
+use crate::support::{Reply, Server, wait_until};
 
 pub(super) struct Clock<'a> {
     pub(super) server: &'a Server,
@@ -77,6 +79,33 @@ impl Clock<'_> {
         );
         self.wake("returned");
         self.wake("schedules");
+    }
+
+    /// Lets two hours pass without a heartbeat from these hosts, until an instance has looked for idle entries.
+    pub(super) fn pass_outage(&self, hosts: &[String]) {
+        let script = "local stream, search, last_look = unpack(KEYS)
+            local count = 0
+            for _, entry in ipairs(redis.pcall('XPENDING', stream, ARGV[1], '-', '+', 1000)) do
+                if string.find(ARGV[2], string.match(entry[2], '([^_]+)_%d+$') or '?', 1, true) then
+                    count = count + #redis.call('XCLAIM', stream, ARGV[1], entry[2], 0, entry[1], 'IDLE', ARGV[3], 'JUSTID')
+                end
+            end
+            redis.call('DEL', search)
+            redis.call('SET', last_look, string.format('%.0f 0 0 0', (redis.call('TIME')[1] + 1) * 1000 - ARGV[3]), 'KEEPTTL')
+            return count";
+        let (last_look, hosts) = (self.of_stream("last:reclaim"), hosts.join(" "));
+        let set_idle = |idle: Duration| {
+            let keys = ["EVAL", script, "3", &self.stream(), &self.of_stream("reclaim"), &last_look];
+            self.server
+                .command(&[&keys[..], &[self.group, &hosts, &idle.as_millis().to_string()]].concat())
+                .int()
+        };
+
+        if set_idle(2 * HOUR) > 0 {
+            self.wake("returned");
+            wait_until(|| !self.server.command(&["GET", &last_look]).text().ends_with(" 0 0 0"));
+        }
+        set_idle(Duration::ZERO);
     }
 
     pub(super) fn stream(&self) -> String {

@@ -346,6 +346,7 @@ impl Model {
                     task.state = if task.is_cancelled { State::Ended } else { State::Waiting };
                 }
             }
+            Operation::RedisOutage => {}
             Operation::Kill(instance) => {
                 self.instances.remove(&instance);
                 for task in self.tasks.iter_mut().filter(|task| task.is_in_queue()) {

@@ -121,6 +121,10 @@ impl<'a> Group<'a> {
             Operation::Tick => self.clock(TICKS).make_schedules_due(),
             Operation::Start(version) => self.start(self.model.started_instances, version),
             Operation::Stop(instance) => self.instances.remove(&instance).expect("it runs").stop(),
+            Operation::RedisOutage => {
+                let hosts = Vec::from_iter(self.instances.keys().map(|instance| host(*instance)));
+                QUEUES.iter().for_each(|queue| self.clock(queue).pass_outage(&hosts));
+            }
             Operation::Kill(instance) => {
                 self.instances.remove(&instance).expect("it runs").kill();
                 let lease = inspect(&RedisStore::open(&self.server.url())?, self.name)?.key;

@@ -43,6 +43,8 @@ pub(super) enum Operation {
     Stop(usize),
     /// `kill -9`, and the time until the others notice.
     Kill(usize),
+    /// Nobody reaches Redis for longer than the reclaim delay.
+    RedisOutage,
     Workflow(WorkflowStep),
 }
 
@@ -126,6 +128,7 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
         (3, is_up.then_some(Tick)),
         (5, (instances.len() < MAX_INSTANCES).then_some(Start(version))),
         (2, instance.map(Stop)),
+        (2, any(|task| task.state == State::Running).map(|_| RedisOutage)),
         (2, instance.filter(|_| survives_kill).map(Kill)),
     ];
     let mut choices: Vec<_> =

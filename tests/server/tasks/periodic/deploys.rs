@@ -10,7 +10,7 @@ use super::TICK;
 use crate::support::calendar::distant_interval;
 use crate::support::cluster::join;
 use crate::support::electors::key_of;
-use crate::support::{CAP, Reply, Server, eventually};
+use crate::support::{CAP, Proxy, Reply, Server, eventually, wait_until};
 
 const INSTANCES: &str = "taskrunner:shop:instances";
 const OFTEN: &str = "every 50ms";
@@ -56,9 +56,13 @@ impl Group {
     }
 
     fn builder(&self) -> Builder {
+        self.builder_at(&self.url)
+    }
+
+    fn builder_at(&self, url: &str) -> Builder {
         let runs = self.runs.0.clone();
         let note = move |context: &Context, payload| runs.send((payload, ms(context.due().expect("a time"))));
-        TaskRunner::builder(&self.url, "shop")
+        TaskRunner::builder(url, "shop")
             .call_limit(CAP)
             .queue(Queue::new("tests", "queue"))
             .workers(1)
@@ -136,6 +140,35 @@ fn a_canarys_definition_applies_only_while_it_runs() {
         assert_eq!(group.get("timing:job").as_deref(), Some(OFTEN));
         group.runs_again("stable");
     }
+}
+
+#[test]
+fn after_an_outage_a_silent_instance_keeps_its_schedules_for_a_few_seconds() {
+    let group = Group::on_server();
+    let proxy = Proxy::to(&group.server);
+    let _leader = group.start_leader();
+    let late = group.builder_at(&proxy.url()).periodic("tick", "late", yearly().name("job"));
+    let _late = late.start().expect("it starts");
+    eventually(CAP, || group.get("timing:job").ok_or("it is not declared"));
+    wait_until(|| group.server.command(&["HLEN", INSTANCES]).int() == 2);
+
+    proxy.hold();
+    group.server.command(&["PING"]);
+    let skip_a_minute = "local earlier = function(time) return string.format('%.0f', time - 60000) end
+        for _, key in ipairs(KEYS) do
+          for _, field in ipairs(redis.call('HKEYS', key)) do
+            local value = string.gsub(redis.call('HGET', key, field), '%d%d%d%d%d%d%d%d%d%d%d%d%d ', function(time) return earlier(time) .. ' ' end)
+            redis.call('HSET', key, field, value)
+          end
+        end";
+    let returned = now();
+    group.server.command(&["EVAL", skip_a_minute, "2", INSTANCES, "tests:queue:declarations:shop"]);
+
+    group.retires("job");
+    let retired: u128 = group.get("retired:job").and_then(|at| at.parse().ok()).expect("a time");
+    assert!(retired >= returned + 4000, "it was retired after {} ms", retired - returned);
+    proxy.pass();
+    wait_until(|| group.get("retired:job").is_none());
 }
 
 #[test]

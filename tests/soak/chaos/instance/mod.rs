@@ -21,7 +21,7 @@ use taskrunner::election::RedisStore;
 
 pub(super) use self::jobs::{HEARTBEAT, JOBS, Job};
 pub(super) use self::periodic::{PERIOD, RUN};
-pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES};
+pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES, RECLAIM_DELAY};
 pub(super) use self::work::SLOWEST_START;
 use super::SECOND;
 use super::record::{Event, Recorder};

@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use taskrunner::runner::{
     Client, Completion, Context, Error, ErrorKind, Queue, Task, TaskRunner, TaskWithResult,
@@ -20,10 +21,13 @@ pub(in crate::chaos) const QUEUES: [&str; 2] = ["queue", "other"];
 pub(in crate::chaos) const PRODUCERS: usize = 2;
 /// The tasks of a batch. The last is a delayed follow-up of the first, and keeps the batch open through other faults.
 pub(in crate::chaos) const MEMBERS: u32 = 4;
+pub(in crate::chaos) const RECLAIM_DELAY: Duration = Duration::from_secs(2);
+const LONG_RUN: Duration = Duration::from_secs(6);
 
 fn task(kind: Kind) -> Task<Payload> {
     let task = Task::new(format!("{kind:?}")).retries(1000).backoff(|_| 200 * MS).timeout(SECOND);
     match kind {
+        Kind::Long => task.timeout(4 * LONG_RUN),
         Kind::Ordered => task.concurrency_by(1, |it: &Payload| it.key.clone()),
         Kind::Coalescing => task.coalesce_by(|it: &Payload| it.key.clone()),
         Kind::DistantFinal => task.queue(QUEUES[1]),
@@ -36,7 +40,7 @@ fn echo() -> TaskWithResult<Payload, Payload> {
 }
 
 fn queue(name: &str) -> Queue {
-    Queue::named(name).reclaim_delay(2 * SECOND)
+    Queue::named(name).reclaim_delay(RECLAIM_DELAY)
 }
 
 pub(super) fn start(instance: &'static Instance) -> TaskRunner {
@@ -45,12 +49,12 @@ pub(super) fn start(instance: &'static Instance) -> TaskRunner {
         .queue(queue(QUEUES[0]))
         .add_queue(queue(QUEUES[1]))
         .host(&instance.settings.name)
-        .workers(4)
+        .workers(6)
         .call_limit(SECOND)
         .election(|election| election.ttl(2 * SECOND).wait(WAIT))
         .on_error(|error| instance.record_error(error.kind(), error))
         .task_with_result(echo(), |context, payload| run(instance, context, payload));
-    for kind in [Plain, Delayed, Idempotent, Ordered, Coalescing, Member, Final, DistantFinal] {
+    for kind in [Plain, Long, Delayed, Idempotent, Ordered, Coalescing, Member, Final, DistantFinal] {
         builder = builder.task(task(kind), |context, payload| run(instance, context, payload).map(drop));
     }
     for is_durable in [false, true] {
@@ -72,6 +76,11 @@ fn run(
         instance.recorder.add(Event::Counted { task: task.clone(), total, succeeded });
     }
     instance.recorder.add(Event::Started { task: task.clone(), id: context.id().to_owned() });
+    let began = Instant::now();
+    while task.kind == Kind::Long && instance.has_faults() && began.elapsed() < LONG_RUN {
+        context.sleep(100 * MS)?;
+        instance.recorder.add(Event::Running { task: task.clone() });
+    }
     // Some runs ignore a request to stop, and end after another instance has taken their task over.
     thread::sleep(rand::random_range(0..200) * MS);
     while instance.health() == Health::Hanging {
@@ -105,8 +114,19 @@ fn produce(instance: &Instance, is_durable: bool) {
         }
         // Each turn has a new key, so that no later dispatch hides a lost one.
         let key = format!("{}/{}/{turn}", instance.settings.name, u8::from(is_durable));
-        let kinds =
-            [Plain, Delayed, Idempotent, Echo, Ordered, Ordered, Coalescing, Final, Final, DistantFinal];
+        let kinds = [
+            Plain,
+            Long,
+            Delayed,
+            Idempotent,
+            Echo,
+            Ordered,
+            Ordered,
+            Coalescing,
+            Final,
+            Final,
+            DistantFinal,
+        ];
         let first = Payload { key, kind: kinds[rand::random_range(0..kinds.len())], number: 0, is_durable };
         if let Err(error) = dispatch(instance, &client, first) {
             instance.record_error(error.kind(), error);

@@ -36,6 +36,9 @@ exceptions! {
     OLD_PRIMARY = "failover.md": "There can be two leaders until that partition heals.";
     NO_PRIMARY = "failover.md": "Nobody leads, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
+    SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for longer than the [reclaim delay](#crashes)";
+    STOPPED_INSTANCE = "lifecycle.md": "`stop()` interrupts it, or it outlives the grace period";
+    LOST_DELIVERY = "failover.md": "Its delivery or its acknowledgement";
     NOT_DURABLE = "failover.md": "If the new primary lacks a task, it never runs there.";
     LOST_KEY = "failover.md": "The key of a lost task, so that a repeat adds it";
     REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";

@@ -7,6 +7,7 @@ mod order;
 mod periods;
 mod progress;
 mod queue;
+mod takeovers;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -58,6 +59,7 @@ pub(super) struct Figures {
     refused_writes: usize,
     tasks: usize,
     durable_tasks: usize,
+    runs_through_outages: usize,
     results: usize,
     batches: usize,
     longest_gap: u64,
@@ -104,6 +106,7 @@ impl Judge {
         successes.judge(lines, terms, losses, &mut verdict);
         notices.judge(lines, &mut verdict);
         queue::judge(lines, losses, &mut verdict);
+        figures.runs_through_outages += takeovers::judge(lines, losses, &mut verdict);
         progress::judge(lines, terms, successes, losses, figures, &mut verdict);
         for Line { at, by, event } in lines {
             match event {
@@ -148,6 +151,7 @@ impl fmt::Display for Figures {
         writeln!(f, "fenced writes: {} accepted, {} refused", self.accepted_writes, self.refused_writes)?;
         writeln!(f, "tasks and batches: {}", self.tasks)?;
         writeln!(f, "of them durable: {}", self.durable_tasks)?;
+        writeln!(f, "long runs that met a long outage of a server: {}", self.runs_through_outages)?;
         writeln!(f, "results: {}", self.results)?;
         writeln!(f, "final tasks: {}", self.batches)?;
         writeln!(f, "longest without a working leader: {:.1} s", seconds(self.longest_gap))?;

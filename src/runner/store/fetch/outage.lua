@@ -1,0 +1,34 @@
+-- Tells an outage from a crash. While nobody reaches the server, the entries of healthy instances become idle, too.
+--
+-- Every instance looks for idle entries regularly while any are pending, so a gap between two looks may have been an outage.
+-- For a short grace after it, the gap is not counted as idle time. By then every live instance has sent a heartbeat.
+--
+-- The record has the Unix ms of the last look, of the start of the gap and of the end of the grace, and the number of gaps.
+--#include "../../../lua/time.lua"
+
+-- An outage that lasts longer is no longer recognized.
+local RECORD_LASTS = 7 * 24 * 3600 * 1000
+-- Gaps count together if each begins in the grace of the one before, but only this many: an instance that always
+-- stops within the grace must still reclaim.
+local MOST_GAPS = 3
+
+-- Records a look. Returns for how many ms the silence of an instance is excused, and within how many ms to look again.
+-- Both are nil outside a grace.
+local function note_look(key, now, longest_gap, grace, has_pending)
+  local stored = redis.pcall('GET', key)
+  local last, began, ends, gaps = string.match(type(stored) == 'string' and stored or '', '^(%d+) (%d+) (%d+) (%d+)$')
+  last, began, ends, gaps = tonumber(last) or now, tonumber(began) or 0, tonumber(ends) or 0, tonumber(gaps) or 0
+
+  local was_in_grace = last < ends
+  if now - last > (was_in_grace and grace / 2 or longest_gap) then
+    if not was_in_grace or gaps >= MOST_GAPS then began, gaps = last, 0 end
+    ends, gaps = now + grace, gaps + 1
+  end
+  -- If the last look is in the future, the clock has been set back.
+  if not has_pending or last > now then ends = 0 end
+
+  local record = table.concat({digits(now), digits(began), digits(ends), digits(gaps)}, ' ')
+  -- A grace that is not recorded would begin again at each look.
+  if redis.pcall('SET', key, record, 'PX', RECORD_LASTS).err or now >= ends then return nil, nil end
+  return now - began, math.ceil(math.min(grace / 5, ends - now))
+end

@@ -1,0 +1,91 @@
+//! Failing tasks that wait for an instance that can read their payload: finding them, and taking them before they are due.
+
+use std::sync::Arc;
+
+use redis::Value;
+
+use crate::redis::CallError;
+use crate::runner::model::{Entry, LONGEST_OFFER_MS};
+use crate::runner::store::reply::lossy;
+use crate::runner::store::script::id_seed;
+use crate::runner::store::{BoundedConnection, ClaimedEntry, QueueStore, Script, script};
+use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD, cause};
+
+const FIND_REFUSED: Script = script!("retries/find_refused");
+const TAKE_REFUSED: Script = script!("retries/take_refused");
+
+/// How many failing tasks one call reads, unless they are large.
+const STEP: u32 = 500;
+
+/// A failing task whose payload an instance could not read.
+pub(crate) struct RefusedTask {
+    pub(crate) place: RetryPlace,
+    /// The entry that it will have, under the task's id.
+    pub(crate) entry: Entry,
+}
+
+/// Where a task is in the set of retries.
+pub(crate) struct RetryPlace {
+    score: String,
+    id: Arc<str>,
+}
+
+/// Where a search for refused tasks goes on.
+#[derive(Default)]
+pub(crate) struct RefusedCursor(Vec<u8>);
+
+impl QueueStore {
+    /// Does one step of a search, which begins again after its end.
+    pub(crate) fn find_refused(
+        &self,
+        connection: &mut BoundedConnection,
+        cursor: &mut RefusedCursor,
+    ) -> Result<Vec<RefusedTask>, CallError> {
+        type StepReply = (Option<Vec<u8>>, Vec<(String, Vec<u8>, Value)>);
+        let key = self.keys.retries();
+        let mut eval = FIND_REFUSED.eval(&[&key]);
+        eval.arg(&cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
+        let (next_cursor, rows): StepReply = connection.query(&key, &eval)?;
+        cursor.0 = next_cursor.unwrap_or_default();
+
+        let tasks = rows.into_iter().filter_map(|(score, error, entry)| {
+            let entry = Entry::from_value(entry).filter(|entry| is_refused(entry, &lossy(&error)))?;
+            Some(RefusedTask { place: RetryPlace { score, id: Arc::clone(&entry.id) }, entry })
+        });
+        Ok(tasks.collect())
+    }
+
+    /// Makes these tasks pending for a consumer, except those that have moved meanwhile.
+    pub(crate) fn take_refused(
+        &self,
+        connection: &mut BoundedConnection,
+        consumer: &str,
+        places: &[RetryPlace],
+    ) -> Result<Vec<ClaimedEntry>, CallError> {
+        let keys = &self.keys;
+        let mut eval = TAKE_REFUSED.eval(&[
+            &keys.retries(),
+            &keys.stream,
+            &keys.retries_index(),
+            &keys.stream_index(),
+            &keys.limit_tasks(),
+        ]);
+        eval.arg(id_seed()).arg(&keys.group).arg(consumer);
+        for RetryPlace { score, id } in places {
+            eval.arg(score).arg(&**id);
+        }
+
+        let ids: Vec<String> = connection.query(&keys.stream, &eval)?;
+        Ok(ids
+            .into_iter()
+            .map(|id| ClaimedEntry { id: id.into(), deliveries: 1, has_waited: false })
+            .collect())
+    }
+}
+
+/// A task that was refused earlier may since have postponed itself, or been given up. It must then wait for its time.
+fn is_refused(entry: &Entry, error: &str) -> bool {
+    let counts = entry.counts();
+    let is_refusal = error.starts_with(UNREADABLE_PAYLOAD) || cause(error).starts_with(COULD_NOT_START);
+    is_refusal && counts.unreadable_ms > 0 && counts.given_up.is_none()
+}

@@ -1,0 +1,38 @@
+-- Moves failing tasks to the stream, and fetches as many entries for a consumer. Unless the stream has a backlog, those are
+-- the same tasks: no other consumer can read in between. It stops after 1 MB, and skips a task that has moved.
+-- KEYS: retries, stream, the index of each, and the records of limited tasks.
+-- ARGV: a seed for ids, group, consumer; then the score and the id of each task.
+-- Returns the ids of the entries.
+--#include "../includes/access.lua"
+--#include "../includes/append.lua"
+--#include "../includes/index.lua"
+--#include "../includes/lists.lua"
+--#include "../includes/sets.lua"
+--#include "../limits/moved.lua"
+
+local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
+local queue, group, consumer = {stream = stream, seed = ARGV[1]}, ARGV[2], ARGV[3]
+
+check_access(retries, 'ZREM')
+local fetched, moved, bytes_left = {}, {}, 1048576
+for i = 4, #ARGV, 2 do
+  local score, prefix = ARGV[i], cmsgpack.pack(ARGV[i + 1])
+  local rank = seek(retries, score, prefix)
+  local member, found_score = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
+  if found_score == score and string.sub(member, 1, #prefix) == prefix then
+    local id, fields = unpack_failing(member)
+    local entry_id = append(queue, next_id(queue), unpack(fields))
+    redis.call('ZREM', retries, member)
+    redis.pcall('ZREM', retries_index, id)
+    record_entry(limited_tasks, id, entry_id)
+    push_pair(moved, id, entry_id)
+
+    local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
+    local entry = found and found[1][2][1]
+    fetched[#fetched + 1] = entry and entry[1] or nil
+    bytes_left = bytes_left - #member - size_of(entry and entry[2] or {})
+    if bytes_left <= 0 then break end
+  end
+end
+index_entries(stream_index, stream, moved)
+return fetched

@@ -1,0 +1,137 @@
+//! An outage of Redis is not a crash. These tests skip its duration, and `tests/soak.sh tasks` waits for real ones.
+
+use std::time::UNIX_EPOCH;
+
+use taskrunner::runner::Task;
+
+use super::*;
+use crate::support::Proxy;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Makes it look as if nobody had reached the server for this long. Each entry was idle for `idle_before` by then.
+fn skip_outage(bench: &Bench, lasts: Duration, idle_before: Duration) {
+    let script = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], ARGV[1], '-', '+', 100)) do
+          redis.call('XCLAIM', KEYS[1], ARGV[1], row[2], 0, row[1], 'IDLE', ARGV[2] + ARGV[3], 'JUSTID')
+        end
+        redis.call('DEL', KEYS[2])
+        local earlier = function(time) return string.format('%.0f', time - ARGV[2]) end
+        local record = string.gsub(redis.call('GET', KEYS[3]), '%d%d+', earlier)
+        return redis.call('SET', KEYS[3], record)";
+    let search = format!("{STREAM}:reclaim:{}", bench.group);
+    let [lasts, idle] = [lasts, idle_before].map(|time| time.as_millis().to_string());
+    let call = ["EVAL", script, "3", STREAM, &search, &last_look(bench), &bench.group, &lasts, &idle];
+    assert_eq!(bench.server.command(&call).text(), "OK");
+}
+
+fn last_look(bench: &Bench) -> String {
+    format!("{STREAM}:last:reclaim:{}", bench.group)
+}
+
+/// When an instance last looked for idle entries, and when the grace ends, in Unix ms.
+fn look_and_grace(bench: &Bench) -> Option<(u128, u128)> {
+    let record = bench.server.command(&["GET", &last_look(bench)]);
+    let numbers =
+        Vec::from_iter((record != Reply::Nil).then(|| record.text())?.split(' ').flat_map(str::parse));
+    Some((numbers[0], numbers[2]))
+}
+
+/// Waits for a look from now on. Returns whether that was within a grace.
+fn next_look_is_in_grace(bench: &Bench, since: u128) -> bool {
+    eventually(CAP, || {
+        let (look, ends) = look_and_grace(bench).filter(|(look, _)| *look >= since).ok_or("no look")?;
+        Ok::<_, &str>(look < ends)
+    })
+}
+
+fn now() -> u128 {
+    UNIX_EPOCH.elapsed().expect("after 1970").as_millis()
+}
+
+/// An instance whose task `note` reports its attempt, and then runs until it is asked to end.
+fn busy(bench: &Bench, url: String) -> (TaskRunner, Receiver<u32>) {
+    let (began, attempts) = unbounded();
+    let builder = TaskRunner::builder(url, bench.group.as_str()).queue(bench.queue()).call_limit(CAP);
+    let run = move |context: &Context, _: u32| {
+        began.send(context.attempt()).ok();
+        context.sleep(HOUR)
+    };
+    (
+        builder.interrupt_after(Duration::ZERO).task(Task::new("note"), run).start().expect("it starts"),
+        attempts,
+    )
+}
+
+/// A group whose only instance is gone, and has left one task.
+fn with_crashed_instance() -> Bench {
+    let bench = Bench::new("crashed");
+    let (runner, _) = busy(&bench, bench.server.url());
+    next_look_is_in_grace(&bench, 0);
+    runner.stop(CAP).expect("it stops");
+    bench.pour(1);
+    leave_all(&bench);
+    bench
+}
+
+#[test]
+fn an_instance_that_returns_late_keeps_its_task_from_one_that_starts_after_the_outage() {
+    // The second outage is longer than the idle time of an entry that was handed back.
+    for outage in [2 * NO_RECLAIM, 48 * HOUR] {
+        let bench = Bench::new("late");
+        let proxy = Proxy::to(&bench.server);
+        let (_late, first_run) = busy(&bench, proxy.url());
+        bench.pour(1);
+        assert_eq!(first_run.recv_timeout(CAP), Ok(1));
+        next_look_is_in_grace(&bench, 0);
+
+        proxy.hold();
+        bench.server.command(&["PING"]);
+        skip_outage(&bench, outage, Duration::ZERO);
+        let since = now();
+        let (_new, second_run) = busy(&bench, bench.server.url());
+        assert!(next_look_is_in_grace(&bench, since));
+        proxy.pass();
+
+        wait_until(|| !next_look_is_in_grace(&bench, since));
+        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        assert_eq!(pending.list()[0].list()[3], Reply::Int(1), "its number of deliveries");
+        assert_eq!((first_run.len(), second_run.len()), (0, 0));
+    }
+}
+
+#[test]
+fn the_task_of_an_instance_that_died_in_the_outage_is_reclaimed_after_the_grace() {
+    let bench = with_crashed_instance();
+    skip_outage(&bench, HOUR, Duration::ZERO);
+    let (_new, attempts) = busy(&bench, bench.server.url());
+    assert!(attempts.recv_timeout(CAP).is_ok_and(|attempt| attempt > 1));
+    assert!(!next_look_is_in_grace(&bench, 0));
+}
+
+#[test]
+fn a_task_that_was_abandoned_before_the_outage_gets_no_grace() {
+    let bench = with_crashed_instance();
+    skip_outage(&bench, HOUR, 2 * NO_RECLAIM);
+    // It lengthens the grace beyond the test's patience, and leaves the gap as it is.
+    let record = format!("{} {} {} 1", now(), now() - HOUR.as_millis(), now() + HOUR.as_millis());
+    bench.server.command(&["SET", &last_look(&bench), &record]);
+    let (_new, attempts) = busy(&bench, bench.server.url());
+    assert!(attempts.recv_timeout(CAP).is_ok_and(|attempt| attempt > 1));
+}
+
+#[test]
+fn instances_that_each_stop_within_the_grace_reclaim_the_task_at_the_fourth_start() {
+    let bench = with_crashed_instance();
+    for start in 1..=4 {
+        skip_outage(&bench, HOUR, (start - 1) * HOUR);
+        let since = now();
+        let (runner, attempts) = busy(&bench, bench.server.url());
+        if start == 4 {
+            assert!(attempts.recv_timeout(CAP).is_ok());
+        } else {
+            assert!(next_look_is_in_grace(&bench, since));
+            runner.stop(CAP).expect("it stops");
+            assert_eq!(attempts.len(), 0, "start {start}");
+        }
+    }
+}
