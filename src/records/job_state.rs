@@ -25,6 +25,7 @@ pub struct JobState {
     pub is_abort_requested: bool,
     pub(crate) rescheduled_at: Option<SystemTime>,
     pub(crate) notified_at: Option<SystemTime>,
+    pub(crate) renewed_at: Option<SystemTime>,
     /// The number of the latest entry of its history, which may be a skip.
     pub(crate) entries: u64,
 }
@@ -53,6 +54,7 @@ impl RawRecord {
             is_hung: self.has(fields::HUNG, last_start),
             is_abort_requested: self.has(fields::ABORT, last_start),
             rescheduled_at: self.get(fields::RESCHEDULED).filter(|at| *at <= self.now()),
+            renewed_at: self.get(fields::RENEWED).filter(|at| *at <= self.now()),
             notified_at: self.get(fields::NOTIFIED).filter(|at| *at <= self.now()),
             entries: self.get(fields::RUNS).unwrap_or(0),
         }

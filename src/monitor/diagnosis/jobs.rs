@@ -92,8 +92,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         problem.severity = Severity::Warning;
     }
     if first.outcome == RunOutcome::Abandoned && first.due.is_none() {
-        // A service worked until its machine died, and Redis does not record when that was.
-        problem.since = runs.iter().rfind(|run| run.number > first.number).map(|next| next.started_at);
+        // A service worked until its machine died. Older releases record no renewals.
+        let next_start = runs.iter().rfind(|run| run.number > first.number).map(|next| next.started_at);
+        problem.since = next_start.or(status.job.renewed_at).max(Some(first.started_at));
     }
     let retry_at =
         status.next_due.filter(|at| *at > status.now && last.has_failed() && last.due > status.last_due);

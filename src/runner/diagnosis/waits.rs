@@ -28,8 +28,8 @@ pub(super) fn problems(queue: &QueueView<'_>, known: &[Problem]) -> Vec<Problem>
 
     let in_lines = queue.details.lines.iter().map(|line| &*line.limit.task);
     let names = BTreeSet::from_iter(names.into_iter().chain(in_lines));
-    let unexplained =
-        Vec::from_iter(names.difference(&explained).filter_map(|name| not_running(queue, name)));
+    let by_outcome = |name: &&str| not_starting(queue, name).or_else(|| held_back(queue, name));
+    let unexplained = Vec::from_iter(names.difference(&explained).filter_map(by_outcome));
     [problems, unexplained].concat()
 }
 
@@ -44,51 +44,52 @@ fn has_history(queue: &QueueView<'_>) -> bool {
     points.any(|point| point.succeeded.is_some())
 }
 
-/// The rule of outcome. Without a known cause, it says what was seen.
-fn not_running(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
-    let last_run = last_run(queue, name);
-    let allowed = queue.stuck_after.saturating_add(REPORT_DELAY);
-    let summary = format!("{} is not running {}", queue.subject, task_name(Some(name)));
-
-    let unstarted =
-        queue.details.waits.iter().filter(|it| it.task == name && it.reason != WaitReason::Backoff);
-    let unstarted = unstarted.filter(|wait| wait.reason != WaitReason::WasUnreadable);
-    if let Some(wait) = unstarted.min_by_key(|wait| wait.since) {
-        let since = wait.since.max(last_run);
-        if since.is_none_or(|since| queue.age(since) >= allowed) {
-            let problem = Problem::warning(ProblemKind::Backlog, summary)
-                .about(name)
-                .since(since)
-                .task(&wait.id)
-                .cause(format!("Task {} was fetched, but did not start.", wait.id))
-                .error(cause(&wait.error))
-                .advice("Read the logs of the instances, and fix what keeps it from starting. See the task:");
-            return Some(problem.command(queue.command(QueueAction::Show { id: &wait.id })));
-        }
+/// The rule of outcome, for a task that gets as far as an instance. It says what was seen.
+fn not_starting(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
+    let waits = queue.details.waits.iter().filter(|it| it.task == name && it.reason != WaitReason::Backoff);
+    let wait = waits.min_by_key(|wait| wait.since)?;
+    let since = wait.since.max(queue.details.last_run(name));
+    if since.is_some_and(|since| queue.age(since) < longest_wait(queue)) {
+        return None;
     }
 
+    let problem = not_running(queue, ProblemKind::Backlog, name)
+        .since(since)
+        .task(&wait.id)
+        .cause(format!("Task {} was fetched, but did not start.", wait.id))
+        .error(cause(&wait.error))
+        .advice("Read the logs of the instances, and fix what keeps it from starting. See the task:");
+    Some(problem.command(queue.command(QueueAction::Show { id: &wait.id })))
+}
+
+/// The same rule for a task that a limit holds back.
+fn held_back(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
     let lines = queue.details.lines.iter().filter(|line| line.limit.task == name);
-    let since = lines.map(free_to_move_since).min()?.max(last_run.unwrap_or(UNIX_EPOCH));
-    (queue.age(since) >= allowed.saturating_add(longest_gap(queue, name))).then(|| {
-        Problem::warning(ProblemKind::Blocked, summary)
-            .about(name)
-            .since(since)
-            .cause("A limit holds its tasks back, although none is running.")
-            .advice("Read the logs of the instances that have this task. See what is held back:")
-            .command(queue.command(QueueAction::ListLimited { task: name }))
-    })
+    let since = lines.map(free_to_move_since).min()?.max(queue.details.last_run(name).unwrap_or(UNIX_EPOCH));
+    if queue.age(since) < longest_wait(queue).saturating_add(longest_gap(queue, name)) {
+        return None;
+    }
+
+    let problem = not_running(queue, ProblemKind::Blocked, name)
+        .since(since)
+        .cause("A limit holds its tasks back, although none is running.")
+        .advice("Read the logs of the instances that have this task. See what is held back:");
+    Some(problem.command(queue.command(QueueAction::ListLimited { task: name })))
+}
+
+fn not_running(queue: &QueueView<'_>, kind: ProblemKind, name: &str) -> Problem {
+    Problem::warning(kind, format!("{} is not running {}", queue.subject, task_name(Some(name)))).about(name)
+}
+
+/// It allows for a run that its instance has yet to report.
+fn longest_wait(queue: &QueueView<'_>) -> Duration {
+    queue.stuck_after.saturating_add(REPORT_DELAY)
 }
 
 /// A line may stand still during a debounce, a postponement or the backoff of a task that keeps its turn.
 fn free_to_move_since(line: &Line) -> SystemTime {
     let backoffs = line.holders.iter().filter_map(|holder| Some(holder.backoff.as_ref()?.end));
     backoffs.chain(line.held_until).fold(line.since, SystemTime::max)
-}
-
-/// Now, if one is running.
-fn last_run(queue: &QueueView<'_>, name: &str) -> Option<SystemTime> {
-    let is_running = queue.details.runs.iter().any(|run| run.report.task == name);
-    if is_running { Some(queue.now()) } else { queue.details.last_runs.get(name).copied() }
 }
 
 /// A rate limit that is moving lets a task start at least this often. One that was just lowered can skip a turn.
@@ -103,7 +104,9 @@ fn unhandled(queue: &QueueView<'_>) -> Option<Problem> {
     let overdue = overdue_without_handler(queue);
     let since = overdue.first()?.since;
     let names = Vec::from_iter(overdue.iter().map(|wait| task_name(Some(&wait.task))));
-    let summary = format!("{} has {} without a handler", queue.subject, tasks(queue.stats.unhandled));
+    // A task that keeps being replaced is not counted between two offers.
+    let count = queue.stats.unhandled.max(overdue.len() as u64);
+    let summary = format!("{} has {} without a handler", queue.subject, tasks(count));
     let problem = Problem::warning(ProblemKind::Unhandled, summary)
         .since(since)
         .cause(format!("No instance can run tasks such as {}.", excerpt(&names.join(", "), 300)))
@@ -121,15 +124,7 @@ fn overdue_without_handler<'a>(queue: &QueueView<'a>) -> Vec<&'a Wait> {
 
 /// Such a task waits an hour for an instance that can read it, and uses no attempt.
 fn unreadable(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
-    let recent = queue.stuck_after.saturating_add(longest_gap(queue, name));
-    let has_run = last_run(queue, name).is_some_and(|at| queue.age(at) < recent);
-    // Only the former has its error.
-    let refused = waits_for(queue, WaitReason::UnreadablePayload);
-    let held_back = waits_for(queue, WaitReason::WasUnreadable).filter(|_| !has_run);
-    refused.chain(held_back).filter(|wait| wait.task == name).find_map(|wait| overdue_payload(queue, wait))
-}
-
-fn overdue_payload(queue: &QueueView<'_>, wait: &Wait) -> Option<Problem> {
+    let wait = waits_for(queue, WaitReason::UnreadablePayload).find(|wait| wait.task == name)?;
     // The task of a busy coalescing key is always new.
     let mut hours = queue.details.history.iter().flat_map(|history| &history.tasks);
     let busy = hours.find(|hour| hour.task == wait.task && hour.replaced >= MANY_FAILURES);
@@ -142,7 +137,7 @@ fn overdue_payload(queue: &QueueView<'_>, wait: &Wait) -> Option<Problem> {
     let summary = format!("{} has unreadable payloads for {name}", queue.subject);
     let problem = Problem::warning(ProblemKind::Unhandled, summary)
         .about(&wait.task)
-        .since(since)
+        .since(since.or(wait.since))
         .task(&wait.id)
         .cause(format!("The payload of task {} does not fit the handler of {name}.", wait.id))
         .error(&wait.error)

@@ -11,7 +11,6 @@ use super::listing::DeadLetter;
 use super::schedule::ScheduleInfo;
 use super::stats::Stats;
 use super::streak::{Streak, TaskStreaks};
-use super::time::dispatched_at;
 use super::workflow::BatchInfo;
 use crate::runner::error::Error;
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD, cause};
@@ -97,8 +96,6 @@ pub(crate) enum WaitReason {
     Backoff,
     NoHandler,
     UnreadablePayload,
-    /// It was unreadable at its last offer, and now waits for a limit. The instances may have changed since.
-    WasUnreadable,
     /// Another error kept it from starting.
     CouldNotStart,
     HandedBack,
@@ -144,8 +141,6 @@ pub(crate) struct Line {
     pub(crate) holders: Vec<Holder>,
     /// The end of a debounce or a postponement.
     pub(crate) held_until: Option<SystemTime>,
-    /// The id of the oldest task near its front whose payload an instance could not read.
-    pub(crate) unreadable: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -166,6 +161,10 @@ impl QueueDetails {
     /// Keeps it, unless an older task of its name waits for the same reason.
     pub(crate) fn add_wait(&mut self, wait: Wait) {
         match self.waits.iter_mut().find(|known| known.task == wait.task && known.reason == wait.reason) {
+            // The other one has the error.
+            Some(known) if wait.error.is_empty() && !known.error.is_empty() => {
+                known.since = known.since.min(wait.since);
+            }
             Some(known) if wait.since < known.since => *known = wait,
             Some(_) => {}
             None => self.waits.push(wait),
@@ -175,6 +174,12 @@ impl QueueDetails {
     /// A task of this name that waits for a retry.
     pub(crate) fn retry_of(&self, task: &str) -> Option<&Wait> {
         self.waits.iter().find(|wait| wait.task == task && wait.reason == WaitReason::Backoff)
+    }
+
+    /// When a task of this name last ran: now, if one is running.
+    pub(crate) fn last_run(&self, task: &str) -> Option<SystemTime> {
+        let is_running = self.runs.iter().any(|run| run.report.task == task);
+        if is_running { self.now } else { self.last_runs.get(task).copied() }
     }
 
     /// The task names whose last run has failed, and not as the only one.
@@ -193,14 +198,6 @@ impl WaitReason {
         // The check of a keyed limit reads the payload, too.
         let why = cause(error).strip_prefix(COULD_NOT_START).unwrap_or(error);
         if why.starts_with(UNREADABLE_PAYLOAD) { Self::UnreadablePayload } else { Self::CouldNotStart }
-    }
-}
-
-impl Line {
-    pub(crate) fn unreadable_wait(&self) -> Option<Wait> {
-        let id = self.unreadable.clone()?;
-        let (task, since) = (self.limit.task.clone(), dispatched_at(&id));
-        Some(Wait { task, id, since, reason: WaitReason::WasUnreadable, error: String::new() })
     }
 }
 

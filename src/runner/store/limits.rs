@@ -37,7 +37,7 @@
 //!
 //! - `limits` has JSON for each limit: its `numbers` (empty once removed), their `source`, when it was last `declared`, for
 //!   how many seconds looser declarations have `disputed` it, the counts `waiting`, `admitted` and `users`, its `coalescing`
-//!   times, and after a change the cursor `revisit_from`.
+//!   times, after a change the cursor `revisit_from`, and what was `refused`; see `coalesce/refusals.rs`.
 //! - A coalescing key's lane also has its quiet time, its postponement and its last run. A coalescing task's record also has
 //!   its open batch, and its order if its id does not give that.
 //! - The scores of `limit-timers` and `limit-checks` are Unix µs. A timer also says when to delete a lane's record.

@@ -5,6 +5,7 @@ mod failing;
 mod gone;
 mod groups;
 mod jobs;
+mod lives;
 mod names;
 mod older;
 mod outputs;

@@ -220,7 +220,8 @@ fn the_problem_of_a_service_does_not_count_the_time_in_which_it_worked() {
     };
     let mut died = command(&[(RunOutcome::Abandoned, 36_000)]);
     died.status.last_run.as_mut().expect("it has run").ended_at = None;
-    assert_eq!(since(died), None);
+    died.status.job.renewed_at = Some(ago(20));
+    assert_eq!(since(died), Some(ago(20)));
     assert_eq!(since(command(&[(Failed, 36_000)])), Some(ago(0)));
 }
 

@@ -151,7 +151,6 @@ fn add_line(queue: &mut QueueSnapshot, backoff: Option<Duration>) {
         admitted: 1,
         holders: vec![holder],
         held_until: None,
-        unreadable: None,
     });
 }
 
@@ -306,18 +305,6 @@ fn what_a_slow_deploy_has_yet_to_reach_is_shown_and_left_alone() {
     ];
     assert_eq!(after(60), late);
     assert_eq!(after(59), NOTHING);
-}
-
-#[test]
-fn a_held_back_task_that_was_unreadable_is_reported_only_while_none_of_its_name_runs() {
-    let last_ran = |seconds| {
-        let mut queue = idle();
-        queue.details.add_wait(wait(WaitReason::WasUnreadable, 600));
-        queue.details.last_runs.insert("export".to_owned(), ago(seconds));
-        judge(queue)
-    };
-    assert_eq!(last_ran(60), ["warning unhandled: queue show 999999400000-0"]);
-    assert_eq!(last_ran(59), NOTHING);
 }
 
 #[test]

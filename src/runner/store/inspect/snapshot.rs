@@ -10,8 +10,8 @@ use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    CRASHES, HistorySpan, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot,
-    Stats, TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
+    CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
+    TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
@@ -130,9 +130,6 @@ impl QueueStore {
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
             details.lines = self.read_lines(connection, &running)?;
-            for wait in Vec::from_iter(details.lines.iter().filter_map(Line::unreadable_wait)) {
-                details.add_wait(wait);
-            }
         }
         self.add_progress_times(connection, &mut details.runs)
     }
@@ -156,6 +153,9 @@ impl QueueStore {
         }
         if stats.unhandled > 0 {
             self.add_unhandled(connection, details)?;
+        }
+        if stats.limits.iter().any(|limit| limit.admitted > 0) {
+            self.add_refusals(connection, details)?;
         }
         let handed_back = stats.pending.saturating_sub(stats.running + stats.unhandled);
         if handed_back > 0 {

@@ -23,7 +23,7 @@ impl QueueStore {
         running: &[&str],
     ) -> Result<Vec<Line>, Error> {
         type HolderReply = (String, String, Option<f64>);
-        type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64, Option<String>);
+        type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64);
         let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
         let index = keys.retries_index();
         let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
@@ -32,7 +32,7 @@ impl QueueStore {
             .query(&index, &eval)
             .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
         let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
-        let line = |(lane, limit, first_entry, admitted, holders, held_until, unreadable): LineReply| {
+        let line = |(lane, limit, first_entry, admitted, holders, held_until): LineReply| {
             let holders = holders.into_iter().map(|(id, entry, retry)| {
                 let backoff = || Some(added_at(&entry)?..due_time(retry? / 1000.0)?);
                 Holder { backoff: backoff(), id }
@@ -43,7 +43,6 @@ impl QueueStore {
                 admitted,
                 holders: holders.collect(),
                 held_until: from_unix_ms(held_until / 1000).filter(|_| held_until > 0),
-                unreadable,
             })
         };
         Ok(rows.into_iter().filter_map(line).collect())

@@ -29,6 +29,10 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         return release_lost(&task, error);
     }
 
+    if matches!(kind, FailureKind::UnknownTask { .. } | FailureKind::UnreadablePayload) {
+        note_refusal(&task);
+    }
+
     let transition = choose_transition(&task, kind, &error);
     let counts_before = task.entry().counts();
     let uses_attempt = uses_attempt(&transition, &counts_before);
@@ -47,6 +51,22 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         Transition::Handled => end_handled(task, error),
         Transition::HandBack(to) => hand_back(task, error, to),
         Transition::Abandon => abandon(&task, error),
+    }
+}
+
+/// Leaves a trace of a task that may be replaced before a check sees it. Only `problems` reads that, so a failure changes nothing.
+fn note_refusal(task: &HeldTask<'_>) {
+    let HeldTask { instance, queue, handler, .. } = task;
+    let may_coalesce = handler.map_or(task.entry().permit().is_some(), |it| it.task.limits().coalesces());
+    if !may_coalesce {
+        return;
+    }
+
+    let connection = &mut instance.worker_connection(queue);
+    if let Err(error) =
+        queue.store.note_refusal(connection, task.name(), task.entry().task_id(), handler.is_some())
+    {
+        log::debug!("{error}");
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use taskrunner::runner::{Context, DeadLetterFilter, Problem, ProblemKind, Retry, Task, TaskResult};
 
 use super::{HOUR, Shop, completes, succeed};
-use crate::support::CAP;
+use crate::support::{CAP, wait_until};
 
 impl Shop {
     /// Adds a task that was dispatched an hour ago, and returns its id. It must come before any new one.
@@ -42,16 +42,41 @@ fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
 }
 
 #[test]
-fn an_unreadable_payload_is_found_while_it_waits_for_its_rate() {
+fn a_rate_limit_does_not_hide_an_unreadable_payload() {
     let shop = Shop::new();
     let id = shop.add_old_task(1, "mail", r#""text""#);
+    shop.let_go_lead();
     let _runner =
         shop.instance().task(Task::new("mail").rate_limit(1, HOUR), succeed).start().expect("it starts");
-    shop.wait_until(|stats| stats.limited == 1 && stats.failing == 0);
+    shop.wait_until(|stats| stats.failing == 1);
 
     let problems = shop.diagnosis();
-    let found = Vec::from_iter(problems.iter().map(|it| (it.kind, it.task_id.as_ref())));
-    assert_eq!(found, [(ProblemKind::Unhandled, Some(&id))]);
+    let found = problems.iter().find(|it| it.kind == ProblemKind::Unhandled);
+    assert_eq!(found.and_then(|it| it.task_id.as_ref()), Some(&id));
+}
+
+#[test]
+fn a_coalescing_task_that_is_always_replaced_and_never_runs_is_reported_in_every_check_until_it_runs() {
+    for (handled, words) in [("mail", "unreadable payloads"), ("sync", "without a handler")] {
+        let (shop, mail) = (Shop::new(), Task::<String>::new("mail").coalesce_by(String::clone));
+        let old = Task::new(handled).coalesce_by(u32::to_string);
+        let old = shop.instance().task(old, succeed).start().expect("it starts");
+        // Each check comes right after a replacement, when the task is on its way to the instance.
+        let is_reported = || {
+            mail.dispatch(&shop.client, "key").expect("an id");
+            let snapshot = shop.client.inspector().snapshot().expect("a snapshot");
+            let problems = snapshot.stuck_after(Duration::from_secs(1)).problems();
+            problems.iter().any(|problem| problem.summary.contains(words) && problem.since.is_some())
+        };
+        let began = Instant::now();
+        wait_until(|| is_reported() && began.elapsed() > Duration::from_secs(2));
+        wait_until(|| (0..200).all(|_| is_reported()));
+
+        old.stop(CAP).expect("it stops");
+        let run = |_: &Context, _: String| TaskResult::Ok(());
+        let _new = shop.instance().task(&mail, run).start().expect("it starts");
+        wait_until(|| !is_reported());
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 -- Returns 'renewed' or 'resign', and the time that was left (ms); 'vacant'; or what includes/held.lua returns.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/note_renewal.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, ttl = unpack(ARGV)
@@ -13,10 +14,11 @@ if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'resign')
+local term = redis.call('HMGET', term_key, 'token', 'resign', 'runs')
 if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
 
 local left = redis.call('PTTL', lease)
 redis.call('PEXPIRE', lease, ttl)
+if term[3] then note_renewal(term_key) end
 -- Somebody has asked this term's leader to step down.
 return {term[2] == token and 'resign' or 'renewed', left}

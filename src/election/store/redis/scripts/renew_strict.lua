@@ -5,6 +5,7 @@
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/note_renewal.lua"
 --#include "includes/data_set.lua"
 --#include "includes/count_replicas.lua"
 
@@ -16,7 +17,7 @@ if refused then return refused end
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'resign', 'longest')
+local term = redis.call('HMGET', term_key, 'token', 'resign', 'longest', 'runs')
 if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
 
 local data_set, attached = read_data_set(replicas)
@@ -24,6 +25,7 @@ if type(data_set) == 'table' then return data_set end
 local left = redis.call('PTTL', lease)
 
 redis.call('PEXPIRE', lease, ttl)
+if term[4] then note_renewal(term_key) end
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
 -- A failover can keep a win and lose its confirmation.
 redis.call('HDEL', term_key, 'unconfirmed')

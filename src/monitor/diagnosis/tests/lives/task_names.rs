@@ -147,14 +147,7 @@ impl TaskName {
         queue.stats.limited += limit.limited;
         queue.stats.limits.push(limit.clone());
         if let Some(since) = held_back.into_iter().min() {
-            details.lines.push(Line {
-                limit,
-                since,
-                admitted: 1,
-                holders,
-                held_until: None,
-                unreadable: None,
-            });
+            details.lines.push(Line { limit, since, admitted: 1, holders, held_until: None });
         }
     }
 

@@ -1,0 +1,82 @@
+//! For how long instances have been refusing a coalescing task.
+//!
+//! The task of a busy key is always new and always on its way, so a check can neither find it nor tell its age. Its limit has
+//! the field `refused` instead: `<first Unix ms> <last Unix ms> <unknown or unreadable> <task id>`. It goes with the limit's last task.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use redis::cmd;
+
+use crate::base::between;
+use crate::base::{from_unix_ms, millis};
+use crate::runner::error::Error;
+use crate::runner::model::{LONGEST_OFFER_MS, QueueDetails, REPORT_DELAY, Wait, WaitReason};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+
+const NOTE_REFUSAL: Script = script!("coalesce/note_refusal");
+
+/// What follows a task's name in the name of its coalescing limit.
+const LIMIT_SUFFIX: &str = "\t1";
+
+impl QueueStore {
+    /// Does nothing unless the task coalesces. `is_known` says whether the instance has a handler for it.
+    pub(crate) fn note_refusal(
+        &self,
+        connection: &mut BoundedConnection,
+        task: &str,
+        id: &str,
+        is_known: bool,
+    ) -> Result<(), Error> {
+        let key = self.keys.limits();
+        let why = if is_known { "unreadable" } else { "unknown" };
+        let mut eval = NOTE_REFUSAL.eval_with(&[&key], &[&format!("{task}{LIMIT_SUFFIX}"), why, id]);
+        let reply = connection.send(&key, eval.arg(longest_pause_ms()));
+        reply.map(drop).map_err(|error| Error::call(format!("note a refused task in {key:?}"), error))
+    }
+
+    /// Adds a wait for each name that is still being refused. It needs the runs in `details`.
+    pub(in crate::runner::store) fn add_refusals(
+        &self,
+        connection: &mut BoundedConnection,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
+        let key = self.keys.limits();
+        let limits: BTreeMap<String, String> = connection
+            .query(&key, cmd("HGETALL").arg(&key))
+            .map_err(|error| Error::call(format!("read {key:?}"), error))?;
+
+        for (name, limit) in &limits {
+            if let Some(wait) = name.strip_suffix(LIMIT_SUFFIX).and_then(|task| wait_of(task, limit, details))
+            {
+                details.add_wait(wait);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn longest_pause_ms() -> u64 {
+    LONGEST_OFFER_MS + millis(REPORT_DELAY)
+}
+
+/// `None` if the last refusal is old, or a task of the name has run since.
+fn wait_of(task: &str, limit: &str, details: &QueueDetails) -> Option<Wait> {
+    let limit: serde_json::Value = serde_json::from_str(limit).ok()?;
+    let [first, last, why, id] = Vec::from_iter(limit["refused"].as_str()?.splitn(4, ' ')).try_into().ok()?;
+    let time = |text: &str| -> Option<SystemTime> { from_unix_ms(text.parse().ok()?) };
+    let (first, last) = (time(first)?, time(last)?);
+
+    let last_run = details.last_run(task);
+    if last_run >= Some(last) || millis(between(last, details.now?)) > longest_pause_ms() {
+        return None;
+    }
+    let reason = if why == "unknown" { WaitReason::NoHandler } else { WaitReason::UnreadablePayload };
+    Some(Wait {
+        task: task.to_owned(),
+        id: id.to_owned(),
+        since: last_run.max(Some(first)),
+        reason,
+        error: String::new(),
+    })
+}
