@@ -12,6 +12,7 @@ use jiff::tz::TimeZone;
 
 use super::cron;
 use super::interval::{UNITS, schedule_text};
+use super::zone::time_zone;
 use crate::base::millis;
 
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -74,7 +75,7 @@ enum Rule {
 impl ScheduleTiming {
     pub(super) fn cron(expression: &str, zone: &str) -> Result<Self, String> {
         let expression = cron::normalize(expression, zone)?;
-        let time_zone = TimeZone::get(zone).map_err(|_| {
+        let time_zone = time_zone(zone).ok_or_else(|| {
             format!("there is no time zone {zone:?}; use a name like \"Europe/Berlin\" or \"UTC\"")
         })?;
         if let Some(interval) = expression.strip_prefix("@every ") {

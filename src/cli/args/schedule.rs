@@ -8,7 +8,7 @@ use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, log_targets, usage};
 use crate::jobs::planner::Timetable;
-use crate::schedule::{Missed, Schedule};
+use crate::schedule::{Missed, Schedule, time_zone};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
@@ -102,7 +102,7 @@ impl ScheduleOptions {
 /// A warning if the zone looks as if it would shift an interval's due times.
 pub(crate) fn zone_warning(schedule: &Schedule, zone: &str) -> Option<String> {
     let interval = humantime::parse_duration(schedule.timing().strip_prefix("every ")?).ok()?;
-    let offset = jiff::Timestamp::now().in_tz(zone).ok()?.offset().seconds().unsigned_abs();
+    let offset = time_zone(zone)?.to_offset(jiff::Timestamp::now()).seconds().unsigned_abs();
     (!(u128::from(offset) * 1000).is_multiple_of(interval.as_millis())).then(|| {
         format!("@every counts from the Unix epoch in UTC, and ignores {zone}; for local times, write five time fields")
     })

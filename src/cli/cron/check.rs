@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::crontab::{CronJob, Crontab};
 use crate::cli::output::group_status::table;
 use crate::cli::output::{CliError, print_all};
+use crate::schedule::time_zone;
 
 /// Commands are left out, since they can hold passwords.
 pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
@@ -15,7 +16,8 @@ pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
         let times =
             std::iter::successors(Some(SystemTime::now()), |time| schedule.next_after(*time)).skip(1).take(3);
         let local = times.filter_map(|time| {
-            Some(Timestamp::try_from(time).ok()?.in_tz(&job.zone).ok()?.strftime("%a %F %T").to_string())
+            let local = time_zone(&job.zone)?.to_datetime(Timestamp::try_from(time).ok()?);
+            Some(local.strftime("%a %F %T").to_string())
         });
         let note: &str = if schedule.timing().contains(" +") { " (both days must match)" } else { "" };
         [

@@ -6,6 +6,8 @@ use std::{env, fs};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use crate::schedule::time_zone;
+
 const LOCALTIME: &str = "/etc/localtime";
 /// A zone's file has a few kB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -25,7 +27,7 @@ fn zone_in_variable() -> Option<String> {
         return zone_in_file(Path::new(name));
     }
 
-    let zone = TimeZone::get(name).or_else(|_| TimeZone::posix(name)).ok()?;
+    let zone = time_zone(name).or_else(|| TimeZone::posix(name).ok())?;
     differs_from_utc(&zone).then(|| name.to_owned())
 }
 
