@@ -6,9 +6,9 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use croner::Cron;
+use croner::{Cron, JobType};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use super::cron;
 use super::interval::{UNITS, schedule_text};
@@ -141,9 +141,35 @@ impl ScheduleTiming {
             Rule::Every(interval) => (ms / interval + 1).checked_mul(*interval),
             Rule::Cron(cron, zone) => {
                 let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
-                let next = cron.find_next_occurrence(&at.to_zoned_datetime(zone.clone()), false).ok()?;
-                u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > ms)
+                let next = match cron.determine_job_type() {
+                    JobType::FixedTime => next_fixed_time(cron, zone, at)?,
+                    JobType::IntervalWildcard => cron
+                        .find_next_occurrence(&at.to_zoned_datetime(zone.clone()), false)
+                        .ok()?
+                        .timestamp(),
+                };
+                u64::try_from(next.as_millisecond()).ok().filter(|next| *next > ms)
             }
+        }
+    }
+}
+
+/// A fixed time of day is due when the zone's clocks first reach or pass it.
+///
+/// croner gets only the local time, because it drops a skipped time if the clocks land on a day that does not match.
+fn next_fixed_time(cron: &Cron, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+    let mut local = zone.to_datetime(after);
+    loop {
+        local = cron.find_next_occurrence(&local, false).ok()?;
+        let candidates = zone.to_ambiguous_timestamp(local);
+        let is_skipped = matches!(candidates.offset(), AmbiguousOffset::Gap { .. });
+        // For a skipped time, this is before the change.
+        let earlier = candidates.earlier().ok()?;
+        let due = if is_skipped { zone.following(earlier).next()?.timestamp() } else { earlier };
+
+        // In the second pass through a repeated hour, its times are over.
+        if due > after {
+            return Some(due);
         }
     }
 }

@@ -1,5 +1,8 @@
 //! When schedules are due, and which ones are refused.
 
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+
 use super::*;
 
 fn ms(time: &str) -> u64 {
@@ -58,6 +61,60 @@ fn daylight_saving_neither_drops_nor_repeats_a_daily_task_in_three_time_zones() 
     ];
     for (zone, expression, from, expected) in cases {
         assert_eq!(next_times(expression, zone, from, expected.len()), expected, "{expression} {zone}");
+    }
+}
+
+#[test]
+fn a_fixed_time_that_is_skipped_at_the_end_of_its_day_runs_right_after_the_change() {
+    // Clocks go from 23:00 on Saturday to 0:00 on Sunday.
+    let times = next_times("30 23 * * SAT", "America/Nuuk", "2027-03-27T12:00:00Z", 2);
+    assert_eq!(times, ["03-28 00:00 -01:00", "04-03 23:30 -01:00"]);
+}
+
+/// Clocks change here at or across midnight, at the end of a month or a year, by half an hour, or by a whole day.
+const ODD_ZONES: [&str; 10] = [
+    "Africa/Cairo",
+    "America/Havana",
+    "America/Nuuk",
+    "America/Santiago",
+    "America/Scoresbysund",
+    "Asia/Dhaka",
+    "Australia/Lord_Howe",
+    "Europe/Berlin",
+    "Pacific/Apia",
+    "Pacific/Kiritimati",
+];
+
+proptest! {
+    #![proptest_config(crate::cases::cases(16))]
+
+    #[test]
+    fn a_fixed_time_is_due_once_when_the_clock_first_reaches_it(
+        name in select(&ODD_ZONES),
+        change in any::<Index>(),
+        quarters in -8..8_i64,
+        form in 0..4_usize,
+        from_minutes in -180..180_i64,
+    ) {
+        let zone = TimeZone::get(name).expect("a zone");
+        let changes = zone.following("1990-01-01T00:00:00Z".parse().expect("a time")).take(80);
+        let change = *change.get(&Vec::from_iter(changes.map(|it| it.timestamp())));
+        let minutes = jiff::SignedDuration::from_mins;
+        let time = zone.to_offset(change - minutes(1)).to_datetime(change) + minutes(15 * quarters);
+        let forms = ["%-M %-H * * %a", "%-M %-H %-d * *", "%-M %-H %-d %-m *", "0 %-M %-H %-d %-m * %Y"];
+        let expression = time.strftime(forms[form]).to_string();
+
+        let mut instants = (-16..16).map(|quarter| change + minutes(15 * quarter));
+        let reached = instants.find(|at| zone.to_datetime(*at) >= time);
+        let due = reached.unwrap_or_else(|| zone.to_timestamp(time).expect("a time of this age"));
+        let [due, from] = [due, change + minutes(from_minutes)].map(|at| ms(&at.to_string()));
+
+        let next = ScheduleTiming::cron(&expression, name).expect("a good expression").next_after(from);
+        if from < due {
+            prop_assert_eq!(next, Some(due), "{} around {}", expression, change);
+        } else {
+            prop_assert!(next.is_none_or(|next| next > due + 5 * 86_400_000), "{expression} around {change}");
+        }
     }
 }
 
