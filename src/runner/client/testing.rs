@@ -11,7 +11,6 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::bounded;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::context::{Context, RunWorkflow};
@@ -421,18 +420,22 @@ fn with_timeout<T>(context: &Context, run: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Compares JSON regardless of the order of keys. A `Value` alone would round integers beyond 64 bits.
+/// Compares JSON regardless of the order of keys. A `Value` would round integers beyond 64 bits or, with
+/// serde_json's feature `arbitrary_precision`, tell `1.5` from `1.50`.
 fn is_same_json(one: &RawValue, other: &RawValue) -> bool {
     fn both<'a, T: Deserialize<'a>>(one: &'a RawValue, other: &'a RawValue) -> Option<(T, T)> {
         serde_json::from_str(one.get()).ok().zip(serde_json::from_str(other.get()).ok())
     }
-    let is_integer = one.get().bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
+    let is_integer = |json: &RawValue| json.get().bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
     if let Some((one, other)) = both::<BTreeMap<String, &RawValue>>(one, other) {
         one.keys().eq(other.keys()) && one.iter().all(|(key, value)| is_same_json(value, other[key]))
     } else if let Some((one, other)) = both::<Vec<&RawValue>>(one, other) {
         one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same_json(one, other))
+    } else if let Some((one, other)) = both::<String>(one, other) {
+        one == other
     } else {
+        let are_floats = !is_integer(one) && !is_integer(other);
         one.get() == other.get()
-            || (!is_integer && both::<Value>(one, other).is_some_and(|(one, other)| one == other))
+            || (are_floats && both::<f64>(one, other).is_some_and(|(one, other)| one == other))
     }
 }
