@@ -46,6 +46,7 @@ tools        1  tests of the test tools
 loops       15  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 benchmarks   8  builds every benchmark, and runs none
+features     6  a program that turns on other features of our dependencies, such as jiff's zone files; needs a network
 lowest       2  builds with the lowest version that Cargo.toml allows of each dependency; needs a network
 '
 
@@ -167,6 +168,7 @@ run() {
         cargo bench --no-run --bench '*'
         cargo check --locked --manifest-path benches/peers/Cargo.toml --target-dir target/peers
         ;;
+    features) tests/features.sh ;;
     lowest) tests/lowest_versions.sh ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac
