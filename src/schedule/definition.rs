@@ -75,10 +75,10 @@ impl Schedule {
         self.timing.as_ref().ok()?.next_after(unix_ms(time)).and_then(from_unix_ms)
     }
 
-    /// Checks that the schedule is valid and due after `now`. Returns a warning if it is ambiguous.
+    /// Checks that the schedule is valid. Returns a warning if it is ambiguous, or not due after `now`.
     #[cfg(feature = "cli")]
     pub(crate) fn validate(&self, now: SystemTime) -> Result<Option<String>, String> {
-        self.checked_timing(now).map(|timing| timing.warning.clone())
+        self.checked_timing(now).map(|timing| timing.warning)
     }
 
     /// Its timing as it is stored, such as `every 30s`. Empty if the schedule is invalid.
@@ -101,11 +101,16 @@ impl Schedule {
         (due.first().copied().and_then(from_unix_ms), from_unix_ms(done).unwrap_or(done_until))
     }
 
-    /// Its timing, if that is valid and due after `now`.
-    pub(crate) fn checked_timing(&self, now: SystemTime) -> Result<&ScheduleTiming, String> {
-        let timing = self.timing.as_ref()?;
+    /// Its timing, if that is valid and has any due time. It has a warning if none is after `now`.
+    pub(crate) fn checked_timing(&self, now: SystemTime) -> Result<ScheduleTiming, String> {
+        let mut timing = self.timing.clone()?;
         if timing.next_after(unix_ms(now)).is_none() {
-            return Err(format!("{:?} is never due", timing.text));
+            if timing.next_after(0).is_none() {
+                return Err(format!("{:?} is never due", timing.text));
+            }
+            // No error, or a program that has started before would fail at its next restart.
+            timing.warning =
+                Some(format!("{:?} has had its last due time; remove it, or change its year", timing.text));
         }
         Ok(timing)
     }

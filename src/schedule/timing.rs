@@ -61,7 +61,7 @@ pub(crate) struct ScheduleTiming {
     /// A cron expression and its time zone, such as `0 3 * * * Europe/Berlin`, or an interval, such as `every 30s`.
     pub(crate) text: String,
     rule: Rule,
-    /// Why the expression may not mean what its author expects.
+    /// Why the expression may not do what its author expects.
     pub(crate) warning: Option<String>,
 }
 

@@ -38,8 +38,7 @@ impl DeclaredSchedule {
         if name.is_empty() || name.contains(char::is_control) {
             return Err(refused("a name must not be empty, and have no control characters".to_owned()));
         }
-        let ScheduleTiming { text: timing, warning, .. } =
-            schedule.checked_timing(now).map_err(refused)?.clone();
+        let ScheduleTiming { text: timing, warning, .. } = schedule.checked_timing(now).map_err(refused)?;
         // Each run takes a lock of its own.
         let lock = task.lock(payload)?;
         let message = task.message(lock.as_ref().map(|(name, _)| (name.as_str(), "")), payload).to_json();
@@ -50,6 +49,10 @@ impl DeclaredSchedule {
                 message.len()
             )));
         }
+
+        // Only a warning, since the program's other tasks still work.
+        let key_error = task.limits().lanes(task.name(), payload).err();
+        let warning = key_error.map(|error| format!("its runs will fail: {error}")).or(warning);
         Ok(Self { timing, missed: schedule.missed.as_str(), message, name, warning })
     }
 }
@@ -157,6 +160,7 @@ mod tests {
             ),
             (Schedule::cron("0 3 * *", "UTC"), "5"),
             (Schedule::cron("0 0 30 2 *", "UTC"), "\"0 0 30 2 * UTC\" is never due"),
+            (Schedule::cron("0 0 0 29 2 * 2021", "UTC"), "is never due"),
             (
                 Schedule::cron("0 3 * * *", "Europe/Berln").name("n"),
                 "schedule \"n\": there is no time zone \"Europe/Berln\"",

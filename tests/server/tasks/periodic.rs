@@ -214,3 +214,32 @@ fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
         assert!(found.contains("schedule \"tick\"") && found.contains("\"+MON\""), "{found}");
     });
 }
+
+#[test]
+fn a_schedule_that_has_had_its_last_time_is_logged_and_stops_no_other() {
+    in_own_process(|| {
+        let (warnings, bench) = (warnings(), Bench::new("run-out"));
+        let (builder, dues) = noting_due(&bench);
+        let launch = Schedule::cron("0 0 9 1 6 * 2020", "UTC").name("launch");
+        let builder = builder.periodic("tick", &(), launch).periodic("tick", &(), Schedule::every(TICK));
+        let runner = builder.start().expect("it starts");
+        dues.recv_timeout(CAP).expect("a run");
+        let launch = runner.client().schedules().expect("an answer").remove(0);
+        assert_eq!((launch.name.as_str(), launch.last, launch.next), ("launch", None, None));
+        runner.stop(CAP).expect("it stops");
+        assert_eq!(warnings.with("has had its last due time").len(), 1);
+    });
+}
+
+#[test]
+fn a_periodic_task_without_a_usable_key_is_logged_at_the_start() {
+    in_own_process(|| {
+        let (warnings, bench) = (warnings(), Bench::new("empty-key"));
+        let schedule = |name| Schedule::every(distant_interval()).name(name);
+        let builder = bench.builder().declare(Task::new("sync").coalesce_by(String::clone));
+        let builder = builder.periodic("sync", "", schedule("empty")).periodic("sync", "7", schedule("good"));
+        builder.start().expect("it starts").stop(CAP).expect("it stops");
+        let found = warnings.with("its runs will fail");
+        assert!(matches!(&found[..], [only] if only.contains("\"empty\"")), "{found:?}");
+    });
+}

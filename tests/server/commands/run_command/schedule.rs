@@ -78,6 +78,16 @@ fn a_cron_schedule_waits_for_its_time_in_its_zone() {
 }
 
 #[test]
+fn a_schedule_that_has_had_its_last_time_stays_up_with_a_warning() {
+    let scene = Scene::new();
+    let run = scene.start(&["--cron", "0 0 9 1 6 * 2020"], LOG_DUE);
+    run.prints("has had its last due time");
+    run.prints("no further due time");
+    run.signal(Signal::TERM);
+    assert_eq!((end(run).0, scene.written().as_str()), (128 + 15, ""));
+}
+
+#[test]
 fn times_missed_without_a_leader_follow_the_policy() {
     for (policy, count) in [(&[][..], 1), (&["--missed", "skip"], 0), (&["--missed", "all"], 3)] {
         let scene = Scene::new();
