@@ -113,7 +113,11 @@ impl DueProgress {
             return DueStep::Run { due, done_until: if planned == Some(due) { covered } else { due } };
         }
 
-        let (due, done_until) = schedule.plan(from, idle_since, self.now);
+        // A free leader can fall behind too, as while Redis is unreachable. With `--missed once`, one run catches up.
+        let is_behind =
+            || first_open.and_then(|due| schedule.next_after(due)).is_some_and(|it| it <= self.now);
+        let merge_until = if timetable.missed == Missed::Once && is_behind() { self.now } else { idle_since };
+        let (due, done_until) = schedule.plan(from, merge_until, self.now);
         // A requested run makes up for the due times before it, unless each must have its own run.
         let covered_until = self.ran_unscheduled_at.filter(|_| timetable.missed != Missed::All);
         // `--max-late` applies only to missed due times, which are those up to `idle_since`.
@@ -207,6 +211,16 @@ mod tests {
             let done_until = if missed == Missed::Once { 135 } else { 110 };
             assert_eq!(step(missed, [Some(100), Some(110), Some(110)]), run(110, done_until));
         }
+    }
+
+    #[test]
+    fn one_run_covers_the_times_that_a_free_leader_could_not_start() {
+        // The leader has been free since 105 s, but has not reached Redis.
+        let step = |missed, done| progress([Some(done), None, None]).step(&every(10, missed), time(105));
+        assert_eq!(step(Missed::Once, 100), run(110, 135));
+        assert_eq!(step(Missed::Once, 120), run(130, 130));
+        assert_eq!(step(Missed::Skip, 100), run(110, 110));
+        assert_eq!(step(Missed::All, 100), run(110, 110));
     }
 
     #[test]

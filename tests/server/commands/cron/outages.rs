@@ -43,6 +43,30 @@ fn times_that_pass_while_redis_is_down_follow_the_policy_even_if_it_returns_empt
 }
 
 #[test]
+fn times_that_pass_during_an_outage_within_the_ttl_get_one_late_run() {
+    in_both_modes(|mode| {
+        let (job, interval) = (JobFixture::every("1s", mode, "", LOG_DUE), Duration::from_secs(1));
+        let proxy = Proxy::to(&job.fleet.server);
+        let machine = job.start("first", &["--ttl", "1h", "--redis", &proxy.url()]);
+        job.fleet.wait_for_lines("out", 1);
+        wait_until(|| job.status().last_due >= job.logged().last().copied());
+        // The leader is then most likely waiting for the next due time.
+        thread::sleep(interval / 4);
+
+        proxy.refuse(true);
+        proxy.reset_all();
+        let began = SystemTime::now();
+        wait_until(|| SystemTime::now() > began + interval * 3);
+        let ended = SystemTime::now();
+        proxy.refuse(false);
+
+        wait_until(|| job.logged().last() > Some(&ended));
+        let late = job.logged().into_iter().filter(|due| (began..ended).contains(due));
+        assert!(late.count() <= 1, "{:?}: {}", job.logged(), machine.printed());
+    });
+}
+
+#[test]
 fn a_job_whose_machines_have_all_stopped_becomes_overdue() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", LOG_DUE);
