@@ -1,6 +1,7 @@
 //! Executes a job's command once, and turns its ending into a result for the history.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, never};
@@ -33,7 +34,7 @@ impl<'a> Executor<'a> {
     pub(crate) fn new(
         invocation: &'a Invocation,
         notify: Option<&'a str>,
-        reaper: &'a Reaper,
+        reaper: &'a Arc<Reaper>,
         signals: &'a Signals,
         log: RunLog,
     ) -> Self {
@@ -52,7 +53,7 @@ impl<'a> Executor<'a> {
         let on_demotion = match term.holder {
             Holder::Elector(..) => OnDemotion::Stop,
             // A crontab job's term also ends when the job should move to another machine, which waits for the run.
-            Holder::Shard { .. } => OnDemotion::Continue,
+            Holder::Shard { .. } | Holder::Nobody { .. } => OnDemotion::Continue,
         };
         let supervisor = Supervisor {
             reaper: self.reaper,
