@@ -133,7 +133,7 @@ fn run_until_stopped(jobs: &mut JobTable<'_>, inbox: &Inbox, mut file: CrontabFi
 }
 
 fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
-    match file.load() {
+    match file.reload() {
         Ok(crontab) => {
             let job_count = crontab.jobs.len();
             jobs.load(crontab, LoadCause::Reload);

@@ -1,18 +1,18 @@
 //! Loading the crontab while jobs may be running, and noticing an edit that nobody has loaded.
 
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, SystemTime};
+use std::{env, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::crontab::{Crontab, read_file};
 use super::lint::report_warnings;
 use crate::cli::args::CronOptions;
-use crate::cli::output::{CliError, report};
+use crate::cli::output::{CliError, io_error, report};
 use crate::cli::process::Reaper;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
@@ -23,13 +23,36 @@ const YEAR_2000: i64 = 946_684_800;
 pub(super) struct CrontabFile<'a> {
     options: &'a CronOptions,
     reaper: Arc<Reaper>,
+    /// The path by which the working directory was entered, if that has a link which a deploy may switch.
+    link: Option<PathBuf>,
     /// Dropping it ends the thread that watches the file.
     watching: Option<Sender<()>>,
 }
 
 impl<'a> CrontabFile<'a> {
     pub(super) fn new(options: &'a CronOptions, reaper: Arc<Reaper>) -> Self {
-        Self { options, reaper, watching: None }
+        Self { options, reaper, link: link_to_working_directory(&options.file), watching: None }
+    }
+
+    /// Like [`load`](Self::load), but first follows a link that was switched. After an error, the old directory stays.
+    pub(super) fn reload(&mut self) -> Result<Crontab, CliError> {
+        let Some(link) = self.link.clone().filter(|link| link.is_dir() && !is_working_directory(link)) else {
+            return self.load();
+        };
+        let old = File::open(".").map_err(|error| io_error("cannot open the working directory", &error))?;
+        env::set_current_dir(&link)
+            .map_err(|error| io_error(&format!("cannot enter {}", link.display()), &error))?;
+
+        let loaded = self.load();
+        if loaded.is_ok() {
+            report(&format!(
+                "{} leads to another directory, in which jobs start from now on",
+                link.display()
+            ));
+        } else if let Err(error) = rustix::process::fchdir(&old) {
+            report(&format!("cannot return to the old working directory: {error}"));
+        }
+        loaded
     }
 
     /// Reads the file, and prints its warnings.
@@ -40,10 +63,12 @@ impl<'a> CrontabFile<'a> {
         let jobs = crontab.as_ref().map(|it| it.jobs.clone()).unwrap_or_default();
         let ((linting, linted), (watching, replaced)) = (bounded::<()>(0), bounded(0));
         self.watching = (!self.options.check).then_some(watching);
+        let watched = self.link.as_ref().map_or_else(|| path.clone(), |link| link.join(&path));
+        let notify = self.options.notify.clone();
         let follow = move || {
-            report_warnings(&path, &jobs, &reaper);
+            report_warnings(&path, &jobs, notify.as_deref(), &reaper);
             drop((linting, jobs));
-            report_edit(&path, &bytes, &replaced);
+            report_edit(&watched, &bytes, &replaced);
         };
         if let Err(error) = thread::Builder::new().name("tr-file".to_owned()).spawn(follow) {
             report(&format!("the commands were not checked: cannot start a thread: {error}"));
@@ -54,6 +79,19 @@ impl<'a> CrontabFile<'a> {
         crontab.changed_at = changed_at;
         Ok(crontab)
     }
+}
+
+/// A shell leaves that path in `PWD`. Without a shell, it may be the start of the crontab's path.
+fn link_to_working_directory(crontab: &Path) -> Option<PathBuf> {
+    let from_shell = env::var_os("PWD").map(PathBuf::from);
+    let mut paths = from_shell.as_deref().into_iter().chain(crontab.ancestors());
+    let has_link = |path: &Path| path.ancestors().any(Path::is_symlink);
+    paths.find(|path| path.is_absolute() && has_link(path) && is_working_directory(path)).map(Path::to_owned)
+}
+
+fn is_working_directory(path: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    identity(path) == identity(Path::new("."))
 }
 
 /// When the file was modified, or a link on its path was switched.

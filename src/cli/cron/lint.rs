@@ -1,5 +1,6 @@
 //! Warns about a command that will not do what it seems to. No warning quotes it, since it can hold passwords.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -13,8 +14,11 @@ use crate::cli::process::{Reaper, is_program};
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
 const USE_BASH: &str = "put SHELL=/bin/bash above the job";
 
-pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], reaper: &Reaper) {
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], notify: Option<&str>, reaper: &Reaper) {
     let checked = ShellProbe::start(reaper).and_then(|mut probe| {
+        if let Some(command) = notify {
+            check_notify(command, jobs, &mut probe)?;
+        }
         jobs.iter().try_for_each(|job| {
             let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
             check_text(job, warn);
@@ -27,6 +31,20 @@ pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], reaper: &Reaper) {
             path.display()
         ));
     }
+}
+
+/// The command runs under `/bin/sh` in this process' directory, with the `PATH` of the job that it reports on.
+fn check_notify(command: &str, jobs: &[CronJob], probe: &mut ShellProbe<'_>) -> io::Result<()> {
+    let (code, _) = split_comment(command);
+    let first_word = code.split_whitespace().next().filter(|word| word.contains('/') && is_plain(word));
+    let Some(word) = first_word.or_else(|| program_after_setup(&code)) else { return Ok(()) };
+
+    let paths = BTreeSet::from_iter(jobs.iter().map(CronJob::path));
+    let is_missing = paths.into_iter().any(|path| !is_program(word.as_ref(), path.map(AsRef::as_ref)));
+    if is_missing && (word.contains('/') || !probe.has_builtin("/bin/sh", word)?) {
+        report("--notify: its program is not an executable file on this machine, so notifications will fail");
+    }
+    Ok(())
 }
 
 fn check_text(job: &CronJob, warn: impl Fn(&str)) {
@@ -100,7 +118,11 @@ fn program_after_setup(code: &str) -> Option<&str> {
         code.split("&&").flat_map(|it| it.split(';')).filter(|it| !it.trim_start().starts_with("cd "));
     let word =
         commands.flat_map(str::split_whitespace).find(|it| !it.contains('=') || it.contains(['(', '{']))?;
-    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
     let is_fixed = word.starts_with('/') || !word.contains('/') && !code.contains("PATH=");
-    (is_plain && is_fixed && !BASH_WORDS.contains(&word)).then_some(word)
+    (is_plain(word) && is_fixed && !BASH_WORDS.contains(&word)).then_some(word)
+}
+
+/// Whether the shell takes the word as it is.
+fn is_plain(word: &str) -> bool {
+    word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it))
 }

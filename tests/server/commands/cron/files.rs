@@ -49,6 +49,42 @@ fn a_reload_with_an_error_names_its_line_and_the_old_jobs_go_on() {
 }
 
 #[test]
+fn a_reload_follows_the_link_in_which_cron_was_started() {
+    // A shell names the link in PWD. Under systemd, only the crontab's path does.
+    for is_in_shell in [true, false] {
+        let fleet = Fleet::new();
+        let current = fleet.dir.path().join("current");
+        let deploy = |release: &str, times: &str| {
+            fs::create_dir(fleet.dir.path().join(release)).expect("a writable directory");
+            fleet.write(&format!("{release}/crontab"), &format!("{times} echo {release} in $(cat name)\n"));
+            fleet.write(&format!("{release}/name"), release);
+            let link = fleet.dir.path().join("next");
+            std::os::unix::fs::symlink(release, &link).expect("a writable directory");
+            fs::rename(link, &current).expect("a writable directory");
+        };
+        deploy("old", "@every 100ms");
+        let mut command = fleet.command(&["cron", "--group", "shop", "--wait", "100ms"]);
+        match is_in_shell {
+            true => command.env("PWD", &current).arg("crontab"),
+            false => command.env_remove("PWD").arg(current.join("crontab")),
+        };
+        let machine = Process::capture(command.current_dir(&current));
+        machine.prints("old in old");
+
+        deploy("broken", "61 * * * *");
+        machine.signal(Signal::HUP);
+        machine.prints("not reloaded");
+        let runs = || machine.stdout().matches("old in old").count();
+        let before = runs();
+        wait_until(|| runs() >= before + 3);
+
+        deploy("new", "@every 100ms");
+        machine.signal(Signal::HUP);
+        machine.prints("new in new");
+    }
+}
+
+#[test]
 fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
     let fleet = Fleet::new();
     let check = |text: &str| {
@@ -166,6 +202,28 @@ fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
         machine.prints(found);
     }
     assert!(!printed.contains("hunter2") && !fleet.dir.path().join("out").exists(), "{printed}");
+}
+
+#[test]
+fn check_warns_of_a_notify_command_whose_program_is_missing() {
+    let fleet = Fleet::new();
+    fs::create_dir(fleet.dir.path().join("bin")).expect("a writable directory");
+    std::os::unix::fs::symlink("/bin/sh", fleet.dir.path().join("bin/alert")).expect("a writable directory");
+    fleet.write("crontab", "PATH=bin\n@daily true\n@hourly false\n");
+    for (notify, warnings) in [
+        ("/no/such/alert hunter2", 1),
+        ("./no-such-alert", 1),
+        ("A=1 no-such-alert", 1),
+        ("alert", 0),
+        ("bin/alert", 0),
+        ("cd bin && ./alert", 0),
+        ("if true; then :; fi", 0),
+        ("$ALERT", 0),
+    ] {
+        let printed = fleet.exits(&["cron", "--check", "--notify", notify, "crontab"], 0);
+        assert_eq!(printed.matches("--notify: ").count(), warnings, "{notify}: {printed}");
+        assert!(!printed.contains("hunter2"), "{printed}");
+    }
 }
 
 #[test]
