@@ -70,9 +70,12 @@ fn each_setting_that_endangers_a_lease_is_found_with_what_to_do() {
         let server = Server::with(&[&SAFE, args].concat());
         assert_eq!(problems(&server.url(), "example"), [""; 0], "{args:?} evicts nothing");
     }
-    // Elections go on without free memory.
+    // Elections go on without free memory, although some versions then refuse subscriptions.
     let server = Server::with(&[&SAFE[..], &["--maxmemory", "1"]].concat());
-    assert_eq!(problems(&server.url(), "example"), [""; 0]);
+    match server.admin().command(&["SUBSCRIBE", "channel"]) {
+        Reply::Error(_) => one_problem(&server.url(), "example", &["memory: ", "refuses SUBSCRIBE"]),
+        _ => assert_eq!(problems(&server.url(), "example"), [""; 0]),
+    }
     leads(&builder(&server.url(), "example").start().expect("good options"));
 }
 
