@@ -70,6 +70,7 @@ pub(crate) use fetch::pending::{Claim, ClaimRoom, ClaimedEntry, HeartbeatRequest
 pub(crate) use fetch::read_new::{READ_BYTES, ReadRequest, read_new};
 pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use inspect::index::SweepCursor;
+pub(crate) use inspect::purge::Purged;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};

@@ -185,8 +185,11 @@ fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageErr
             "Nothing was deleted: the count has grown to {now}. Confirm again."
         )));
     }
-    let deleted = queue.client.inspector().purge(&queue.stats.queue, &[state], drop)?;
-    let deleted = counted(deleted, "task");
+    let purged = queue.client.inspector().purge_and_report(&queue.stats.queue, &[state], drop)?;
+    let deleted = counted(purged.deleted, "task");
+    if let Some(gap) = purged.gap() {
+        return Ok(Notice::warning(format!("Deleted {deleted}. The purge is incomplete: {gap}.")));
+    }
     Ok(Notice::done(match queue.client.stats().map(|stats| stats.running) {
         Ok(running @ 1..) if state == TaskState::Waiting => {
             format!("Deleted {deleted}. Instances still hold {running}.")

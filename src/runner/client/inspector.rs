@@ -13,7 +13,7 @@ use crate::runner::model::{
     FinishedTask, InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
 };
 use crate::runner::settings::Queue;
-use crate::runner::store::{BoundedConnection, InspectedQueue};
+use crate::runner::store::{BoundedConnection, InspectedQueue, Purged};
 
 /// Looks into a group's queues, and pauses, resumes and purges them. It works from any process.
 ///
@@ -165,6 +165,8 @@ impl Inspector {
     /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Then it also waits for
     /// the instances to hand back their prefetched tasks, and logs a warning with the number that they still hold.
     ///
+    /// It also logs a warning if it cannot empty a queue's outbox, since follow-ups in there may still run.
+    ///
     /// It never deletes a task that an instance holds, even a dead one; see
     /// [Retiring a group](crate::guide::problems#retiring-a-group).
     ///
@@ -175,12 +177,17 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. [`TaskState::Running`] is
     /// refused before anything is deleted.
-    pub fn purge(
+    pub fn purge(&self, queue: &str, states: &[TaskState], progress: impl FnMut(u64)) -> Result<u64, Error> {
+        self.purge_and_report(queue, states, progress).map(|purged| purged.deleted)
+    }
+
+    /// Like [`purge`](Self::purge), and also says what it has missed.
+    pub(crate) fn purge_and_report(
         &self,
         queue: &str,
         states: &[TaskState],
         mut progress: impl FnMut(u64),
-    ) -> Result<u64, Error> {
+    ) -> Result<Purged, Error> {
         if states.contains(&TaskState::Running) {
             return Err(Error::options("running tasks cannot be purged; cancel them instead"));
         }

@@ -7,7 +7,7 @@ pub(super) mod index;
 pub(super) mod list;
 mod oldest;
 mod orphans;
-mod purge;
+pub(super) mod purge;
 pub(super) mod queue;
 pub(super) mod row;
 pub(super) mod snapshot;

@@ -46,8 +46,9 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
         }
     }
     console.begin("deleting tasks");
-    let purged = target.inspector.purge(target.queue(), &options.states, |count| console.advance(count));
-    let count = purged.map_err(unfinished_error)?;
+    let purged =
+        target.inspector.purge_and_report(target.queue(), &options.states, |count| console.advance(count));
+    let purged = purged.map_err(unfinished_error)?;
     let left = target.client.stats().ok();
     let running = left.as_ref().map(|stats| stats.running);
     if let Some(Stats { running: held @ 1.., instances: 0, leader: None, .. }) = left
@@ -58,11 +59,16 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
             counted(held, "task")
         ));
     }
-    console.print([match format {
-        Format::Json => {
-            JsonObject::new("deleted", count).field("queue", target.queue()).field("running", running).end()
-        }
-        Format::Text => format!("deleted {} from {}", counted(count, "task"), target.describe()),
+    let deleted = format!("deleted {} from {}", counted(purged.deleted, "task"), target.describe());
+    // An incomplete purge still succeeds: a user may be confined to its own queue on purpose.
+    console.print([match (format, purged.gap()) {
+        (Format::Json, gap) => JsonObject::new("deleted", purged.deleted)
+            .field("queue", target.queue())
+            .field("running", running)
+            .field("complete", gap.is_none())
+            .end(),
+        (Format::Text, Some(gap)) => format!("{deleted}\nthe purge is incomplete: {gap}"),
+        (Format::Text, None) => deleted,
     }])
 }
 

@@ -34,6 +34,23 @@ const HAND_BACK_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_HAND_BACK: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
+/// What a purge has achieved.
+pub(crate) struct Purged {
+    pub(crate) deleted: u64,
+    /// The queues whose outboxes could not be emptied, and may still have follow-ups for the purged one.
+    pub(crate) missed_outboxes: Vec<String>,
+}
+
+impl Purged {
+    /// Why the purge is incomplete, if it is.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library only logs it"))]
+    pub(crate) fn gap(&self) -> Option<String> {
+        let names = Vec::from_iter(self.missed_outboxes.iter().map(|name| format!("{name:?}")));
+        (!names.is_empty())
+            .then(|| format!("follow-ups in the outbox of {} may still run", names.join(" or ")))
+    }
+}
+
 impl InspectedQueue {
     /// Waits until the instances have handed back what they had prefetched. The server cannot tell that from running tasks,
     /// so this ends when the number of both is zero or stays the same.
@@ -55,7 +72,7 @@ impl InspectedQueue {
         connection: &mut BoundedConnection,
         states: &[TaskState],
         progress: &mut dyn FnMut(u64),
-    ) -> Result<u64, Error> {
+    ) -> Result<Purged, Error> {
         let (store, keys) = (&self.store, &self.store.keys);
         let others = connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]));
         let others = others.and_then(|others| list(others).ok_or_else(malformed));
@@ -67,13 +84,15 @@ impl InspectedQueue {
                 store.name, keys.group,
             )));
         }
+        let mut missed_outboxes = Vec::new();
         if states.iter().any(|state| matches!(state, TaskState::Waiting | TaskState::Limited)) {
             // Follow-ups for this queue can wait in any queue's outbox.
             for name in store.queue_names(connection)? {
                 if let Err(error) =
-                    store.sibling(&Queue::named(name)).and_then(|queue| queue.drain_outbox(connection))
+                    store.sibling(&Queue::named(&name)).and_then(|queue| queue.drain_outbox(connection))
                 {
                     log::warn!("the purge may miss follow-ups that are still in an outbox: {error}");
+                    missed_outboxes.push(name);
                 }
             }
         }
@@ -122,7 +141,8 @@ impl InspectedQueue {
         }
         // Also for the locks that an earlier step or purge has left.
         let after = format!(" (after deleting {})", counted(deleted, "task"));
-        store.clean_up_for_client(connection).map(|()| deleted).map_err(|error| error.and(&after))
+        store.clean_up_for_client(connection).map_err(|error| error.and(&after))?;
+        Ok(Purged { deleted, missed_outboxes })
     }
 
     /// Returns the next cursor, and the number of deleted tasks.

@@ -122,3 +122,22 @@ fn task_ids_and_dead_letter_ids_are_never_confused() {
         assert_eq!(listed(""), json!([]));
     }
 }
+
+#[test]
+fn a_purge_that_may_not_read_another_queues_outbox_says_that_it_is_incomplete() {
+    let shop = Shop::new();
+    shop.dispatch("mail 1 --queue urgent");
+    let purge = |options: &str| {
+        shop.dispatch("mail 2 --queue bulk");
+        shop.text(&format!("purge --yes --queue bulk {options}"))
+    };
+    let json = || json_lines(&purge("--format json")).remove(0);
+    assert_eq!(json()["complete"], true);
+    assert!(!purge("").contains("incomplete"));
+
+    shop.0.command(&["ACL", "SETUSER", "default", "resetkeys", "~*taskrunner:*", "~*shop:bulk*"]);
+    assert_eq!(json(), json!({"deleted": 1, "queue": "bulk", "running": 0, "complete": false}));
+    assert_has(&purge(""), &["deleted 1 task", "incomplete", "\"urgent\""]);
+    // No follow-up is on its way to the dead letters.
+    assert!(!purge("--state dead").contains("incomplete"));
+}
