@@ -16,7 +16,7 @@ use super::{BoundedConnection, QueueStore, Script, script};
 use crate::base::{Instant, millis};
 use crate::redis::{CallError, ErrorCode, Reply};
 use crate::runner::error::Error;
-use crate::runner::model::UniqueLock;
+use crate::runner::model::{Entry, UniqueLock};
 
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");
@@ -73,6 +73,24 @@ impl QueueStore {
     pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
         let keys = self.keys.lock_keys(&lock.name, lock.scope());
         LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
+    }
+
+    /// Whether a failover may have lost this entry and kept its lock, which on a cluster can be on another node.
+    ///
+    /// The caller no longer holds the entry. If the stream still has it, the lock is its next holder's to release.
+    pub(crate) fn may_have_stray_lock(
+        &self,
+        connection: &mut BoundedConnection,
+        entry: &Entry,
+    ) -> Result<bool, CallError> {
+        if !self.keys.is_cluster {
+            return Ok(false);
+        }
+        let (stream, id) = (&self.keys.stream, &*entry.id);
+        let found: Vec<(Value, Vec<Vec<u8>>)> =
+            connection.query(stream, cmd("XRANGE").arg(stream).arg(id).arg(id))?;
+        // A new primary may have given its id to another task.
+        Ok(!found.iter().flat_map(|(_, fields)| fields).any(|field| Some(&field[..]) == entry.message()))
     }
 
     /// How many locks one call of [`Self::release_locks`] can release.

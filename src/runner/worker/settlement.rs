@@ -22,6 +22,8 @@ pub(crate) enum Settlement {
     DeadLetter(Box<GivenUpTask>),
     /// The entry stays pending for another instance, and this delivery does not count.
     Reassign(Reassignment),
+    /// The task has failed for good after the server had lost it: only releases the lock.
+    Unlock(UniqueLock),
     /// Replies once all earlier settlements are done.
     Flush(Sender<()>),
 }

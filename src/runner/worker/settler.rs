@@ -148,6 +148,7 @@ impl Settler {
             Settlement::Retry(retry) => self.retries.push(*retry),
             Settlement::DeadLetter(task) => self.dead_letters.push(*task),
             Settlement::Reassign(reassignment) => self.reassignments.push(reassignment),
+            Settlement::Unlock(lock) => self.locks.push(lock),
             Settlement::Flush(done) => {
                 self.flushes.push(done);
                 // The stop may have too little time to wait for a backoff.

@@ -16,6 +16,7 @@ use taskrunner::runner::{
 use super::hosted::nodes;
 use super::{RECLAIM, noting};
 use crate::support::cluster::join;
+use crate::support::electors::side_by_side;
 use crate::support::{CAP, Cluster, Flow, Gate, Proxy, Reply, Server, eventually, unique_group, wait_until};
 
 const STREAM: &str = "cluster:queue";
@@ -106,6 +107,58 @@ fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_
     eventually(CAP, || client.dispatch("waits", &false).map_err(|error| error.to_string()));
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
     runner.stop(CAP).expect("it stops");
+}
+
+/// When an instance learns that the server has lost its task.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Noticed {
+    WhileItRuns,
+    AtItsDeadLetter,
+}
+
+/// Lets the stream's node lose a running unique task, which then fails for good. Returns once its lock is free.
+///
+/// On a busy queue, the new primary has delivered later tasks by the time the instance asks.
+fn lose_a_unique_task(noticed: Noticed, is_busy: bool) {
+    let ((nodes, url), gate) = (three_nodes(), Gate::new());
+    let task = Task::<()>::new("one").unique(4 * CAP).retries(0);
+    let (in_task, in_callback) = (gate.clone(), gate.clone());
+    let work = move |context: &Context, (): ()| -> Result<(), BoxedError> {
+        if noticed == Noticed::WhileItRuns {
+            in_task.pass()?;
+            context.sleep(CAP)?;
+        }
+        Err("no luck".into())
+    };
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(3 * RECLAIM));
+    let runner = runner.task(&task, work).on_dead_letter(move |_| _ = in_callback.pass());
+    let runner = runner.start().expect("it starts");
+    task.dispatch(runner.client(), &()).expect("it is dispatched");
+
+    let lock = "taskrunner:unique:one";
+    let is_locked = || node_of(&nodes, lock).command(&["EXISTS", lock]).int() == 1;
+    gate.hold(|| {
+        assert!(is_locked());
+        let delivered = if is_busy { "9999999999999-0" } else { "0-0" };
+        let mut primary = node_of(&nodes, STREAM).admin();
+        for command in [
+            &["MULTI"][..],
+            &["DEL", STREAM],
+            &["XGROUP", "CREATE", STREAM, "g", delivered, "MKSTREAM"],
+            &["CLIENT", "KILL", "TYPE", "normal"],
+            &["EXEC"],
+        ] {
+            primary.command(command);
+        }
+    });
+    eventually(CAP, || if is_locked() { Err((noticed, is_busy)) } else { Ok(()) });
+}
+
+#[test]
+fn a_unique_task_that_a_failover_has_lost_frees_its_lock_when_it_fails_for_good() {
+    for noticed in [Noticed::WhileItRuns, Noticed::AtItsDeadLetter] {
+        side_by_side([false, true], |is_busy| lose_a_unique_task(noticed, is_busy));
+    }
 }
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;

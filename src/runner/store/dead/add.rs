@@ -69,7 +69,11 @@ impl QueueStore {
         }
         if dead_letter.copied_to.is_none() {
             if !self.still_has(connection, entry, consumer).map_err(failed)? {
-                dead_letter.lock = None;
+                if dead_letter.lock.is_some()
+                    && !self.may_have_stray_lock(connection, entry).map_err(failed)?
+                {
+                    dead_letter.lock = None;
+                }
                 return Ok(None);
             }
             // First, since a task that is requeued takes its lock again under the same value.

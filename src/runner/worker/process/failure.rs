@@ -26,6 +26,7 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         return end_without_effects(task, Ending::Cancelled);
     }
     if task.fetched.batch.is_lost(task.fetched.index) {
+        release_stray_lock(&task, kind, &error);
         return release_lost(&task, error);
     }
 
@@ -114,6 +115,26 @@ fn release_lost(task: &HeldTask<'_>, error: Error) {
     };
     task.report(error.and(consequence));
     task.fetched.end_heartbeats();
+}
+
+/// Releases the lock of a lost task that has failed for good, if the server no longer has the task.
+fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) {
+    let HeldTask { instance, queue, retry_limits, .. } = *task;
+    let Some(lock) = task.unique_lock() else { return };
+    let transition =
+        retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), || None);
+    if !matches!(transition, Transition::DeadLetter) {
+        return;
+    }
+
+    match queue.store.may_have_stray_lock(&mut instance.worker_connection(queue), task.entry()) {
+        Ok(true) => instance.settle(queue, Settlement::Unlock(lock)),
+        Ok(false) => {}
+        Err(error) => {
+            let action = format!("release the lock {:?} of a unique task", lock.name);
+            instance.report_unless(&instance.exiting, Error::call(action, error));
+        }
+    }
 }
 
 /// The retry of a failed task.

@@ -2,6 +2,7 @@
 
 use super::operation::{CAPACITY, Operation, OperationContext, clear_and_end_heartbeats};
 use crate::runner::error::Error;
+use crate::runner::model::UniqueLock;
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::worker::settlement::GivenUpTask;
 
@@ -10,6 +11,10 @@ impl Operation for GivenUpTask {
 
     fn entry(&self) -> Option<&FetchedEntry> {
         Some(&self.entry)
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.letter.lock.take()
     }
 
     fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
