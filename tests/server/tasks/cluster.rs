@@ -161,6 +161,25 @@ fn a_unique_task_that_a_failover_has_lost_frees_its_lock_when_it_fails_for_good(
     }
 }
 
+#[test]
+fn a_unique_task_that_was_taken_over_keeps_its_lock_when_its_first_run_fails_for_good() {
+    let ((nodes, url), gate) = (three_nodes(), Gate::new());
+    let task = Task::<()>::new("one").unique(4 * CAP).retries(0);
+    let in_callback = gate.clone();
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(4 * CAP));
+    let runner = runner.task(&task, |_: &Context, (): ()| Err(io::Error::other("no luck")));
+    let runner = runner.on_dead_letter(move |_| _ = in_callback.pass()).start().expect("it starts");
+    let id = task.dispatch(runner.client(), &()).expect("it is dispatched");
+
+    gate.hold(|| {
+        let claimed = node_of(&nodes, STREAM).command(&["XCLAIM", STREAM, "g", "other", "0", &id]);
+        assert_eq!(claimed.list().len(), 1);
+    });
+    runner.stop(CAP).expect("it stops");
+    let lock = "taskrunner:unique:one";
+    assert_eq!(node_of(&nodes, lock).command(&["EXISTS", lock]).int(), 1);
+}
+
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Receives until each of the numbers has come, some perhaps more than once.
