@@ -10,8 +10,8 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Retry, Task};
 
-use super::{Bench, DEAD, STREAM, field, noting};
-use crate::support::electors::key_of;
+use super::{Bench, DEAD, NO_RECLAIM, STREAM, field, noting};
+use crate::support::electors::{key_of, side_by_side};
 use crate::support::go::{GoInstance, go_reclaims};
 use crate::support::warnings::warnings;
 use crate::support::{CAP, Reply, eventually, in_own_process, wait_until};
@@ -277,6 +277,64 @@ fn go_worker(bench: &Bench, end: &Receiver<()>, done: &Sender<u32>) -> (u32, u32
         thread::sleep(MS(1));
     }
     counts
+}
+
+/// Go workers fetch the only entry and reclaim it until it has had its tries. Each run fails, which leaves the entry
+/// pending, as does an error of their `FailedTaskHandler`. Returns the number of runs.
+fn go_fails(bench: &Bench, max_retry: u32) -> u32 {
+    let mut go = bench.server.admin();
+    let read = ["XREADGROUP", "GROUP", &bench.group, "go_host_1", "COUNT", "1", "STREAMS", STREAM, ">"];
+    let id = go.command(&read).list()[0].list()[1].list()[0].list()[0].text().to_owned();
+    let idle = NO_RECLAIM.as_millis().to_string();
+    let let_time_pass = ["XCLAIM", STREAM, &bench.group, "go_host_1", "0", &id, "IDLE", &idle, "JUSTID"];
+
+    go.command(&let_time_pass);
+    let mut runs = 1;
+    // Go judges by the entry's deliveries alone.
+    while runs <= max_retry {
+        assert_eq!(go_reclaims(&mut go, STREAM, &bench.group, NO_RECLAIM), [(id.clone(), runs.into())]);
+        go.command(&let_time_pass);
+        runs += 1;
+    }
+    runs
+}
+
+#[test]
+fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_than_documented() {
+    const CALLBACK_TRIES: u32 = 5;
+    let bound = "(`retries` + 1) × (`retries` + 1 + `failed_task_tries`)";
+    assert!(include_str!("../../../src/guide/upgrading.md").contains(bound));
+
+    // With one retry, the task reaches the bound.
+    side_by_side([(1, 14), (2, 19)], |(retries, expected)| {
+        let bench = Bench::new("go-first");
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+        bench.add("payload", r#"{"task_name":"fails","payload":null}"#);
+        let client = bench.client().connect().expect("valid options");
+        let mut leader = GoInstance::new(bench.server.admin(), &key_of(&bench.group), "go", 10 * MINUTE);
+        let mut runs = 0;
+        while bench.dead().is_empty() {
+            runs += go_fails(&bench, retries);
+
+            let (work, our_runs) = failing(no_luck);
+            let task = Task::new("fails").retries(retries).backoff(|_| 10 * MINUTE);
+            let runner = bench.builder().task(task, work).on_failed_task(|_| Err(no_luck(0)));
+            let runner = runner.start().expect("it starts");
+            wait_until(|| bench.left() == (0, 0));
+            runner.stop(CAP).expect("it stops");
+            runs += our_runs.len() as u32;
+
+            // Under a Go leader, a hand-over enqueues the retry at once.
+            assert!(leader.acquire());
+            wait_until(|| {
+                client.inspector().hand_over(client.queue_name()).expect("an answer");
+                bench.failing() == 0
+            });
+            assert!(leader.release());
+        }
+        assert_eq!(runs, expected);
+        assert!(runs <= (retries + 1) * (retries + 1 + CALLBACK_TRIES));
+    });
 }
 
 #[test]
