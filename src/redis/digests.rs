@@ -16,7 +16,7 @@ use sha1::{Digest as _, Sha1};
 
 use super::deadline::Deadline;
 use super::error::CallError;
-use super::server_error::is_unknown_command;
+use super::server_error::{is_unknown_command, wording};
 use super::stream::Stream;
 use crate::base::{locked, log};
 
@@ -201,7 +201,7 @@ pub(super) fn refuses_digest(reply: &Value) -> bool {
 fn may_be_about_digests(result: &Result<Value, CallError>) -> bool {
     match result {
         Ok(Value::ServerError(error)) => {
-            let is_within_script = error.details().is_some_and(|text| text.contains("@user_script"));
+            let is_within_script = wording(error).contains("@user_script");
             !is_within_script && !matches!(error.code(), "OOM" | "WRONGTYPE")
         }
         Ok(_) => false,
@@ -215,6 +215,5 @@ fn lacks_script(reply: &Value) -> bool {
 
 fn denies_evalsha(reply: &Value) -> bool {
     let Value::ServerError(error) = reply else { return false };
-    (error.code() == "NOPERM" || is_unknown_command(error))
-        && error.details().is_some_and(|text| text.to_lowercase().contains("evalsha"))
+    (error.code() == "NOPERM" || is_unknown_command(error)) && wording(error).contains("evalsha")
 }

@@ -69,6 +69,7 @@ impl ErrorCode {
     /// A script can move the real code into the text. Redis 6.2 then starts with `ERR` or `@user_script:`, and may write
     /// `-CODE`. Later versions put `ERR` before an error that a script has caught and raised again.
     pub(crate) fn parse(first_word: &str, details: &str) -> Self {
+        let details = without_names(details);
         let may_be_wrapped = first_word == "ERR" || first_word.starts_with('@');
         let named = match may_be_wrapped {
             true => details.split_whitespace().find_map(|word| Self::named(word.trim_start_matches('-'))),
@@ -118,6 +119,29 @@ impl ErrorCode {
     }
 }
 
+/// An error's text without the names that it repeats: of a user, keys, groups, channels and arguments. Only the name of a
+/// command stays. Anybody can choose the others, so phrases must be searched for in this text alone.
+pub(super) fn without_names(details: &str) -> String {
+    let mut text = details.split(", with args beginning with").next().unwrap_or_default().to_owned();
+
+    // A user's name has no spaces.
+    if let Some(end) = text.find(" has no permissions")
+        && let Some((before, _)) = text[..end].rsplit_once(' ')
+        && before.ends_with("User")
+    {
+        text.replace_range(before.len()..end, "");
+    }
+
+    // Servers do not escape the quotes within a name, so this drops everything up to the last one.
+    if let Some(start) = text.find(" '")
+        && let Some(end) = text.rfind('\'')
+        && !["run the", "command"].iter().any(|words| text[..start].ends_with(words))
+    {
+        text.replace_range(start..=end, "");
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use redis::Value;
@@ -149,6 +173,14 @@ mod tests {
             ("NOGROUP No such key 'ZOOM calls' or consumer group 'WRONGTYPE'", ErrorCode::NoGroup),
             ("NOPERM User OOM has no permissions to run the 'eval' command", ErrorCode::NoPermission),
             ("ERR unknown command 'x', with args beginning with: 'NOPERM' ", ErrorCode::UnknownCommand),
+            ("ERR unknown command 'x', with args beginning with: 'an OOM b' ", ErrorCode::UnknownCommand),
+            ("NOPERM User keycloak has no permissions to run the 'eval' command", ErrorCode::NoPermission),
+            ("NOPERM User u has no permissions to access the 'a key' channel", ErrorCode::NoPermission),
+            ("NOPERM User 'u has no permissions to access the 'it's' key", ErrorCode::NoKeyPermission),
+            (
+                "ERR ACL failure in script: User READONLY has no permissions to run the 'hset' command",
+                ErrorCode::DeniedInScript,
+            ),
         ] {
             assert_eq!(code_of(text), code, "{text}");
         }

@@ -7,7 +7,7 @@ use redis::ServerError;
 #[cfg(feature = "runner")]
 use super::error::{CallError, Outcome};
 use super::error::{ErrorClass, TOO_LARGE};
-use super::error_code::ErrorCode;
+use super::error_code::{ErrorCode, without_names};
 
 /// How many characters of a server's text are kept. Its own errors are shorter than 600.
 const MAX_TEXT: usize = 1000;
@@ -61,7 +61,7 @@ pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, Str
         return (ErrorClass::Permanent, TOO_LARGE.to_owned());
     }
     let details = error.details().unwrap_or_default();
-    let lower = details.to_lowercase();
+    let lower = wording(error);
     let by_phrase =
         || CLASS_BY_PHRASE.iter().find(|(phrase, _)| lower.contains(phrase)).map(|(_, class)| *class);
     let class = class_of(code).or_else(by_phrase).unwrap_or(ErrorClass::Transient);
@@ -79,6 +79,11 @@ pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, Str
         text.push_str(" (this server is sharded; use RedisStore::cluster or a redis-cluster:// URL)");
     }
     (class, text)
+}
+
+/// The server's own words in an error, in lower case.
+pub(super) fn wording(error: &ServerError) -> String {
+    without_names(error.details().unwrap_or_default()).to_lowercase()
 }
 
 /// `None` if only the text can tell.
@@ -118,14 +123,14 @@ pub(crate) fn shortened(text: &str) -> Cow<'_, str> {
 
 /// Whether this reply to a handshake refuses the user or the password.
 pub(super) fn is_login_refused(error: &ServerError) -> bool {
-    let details = error.details().unwrap_or_default().to_lowercase();
+    let details = wording(error);
     matches!(error.code(), "NOAUTH" | "WRONGPASS" | "NOPERM")
         || ["invalid username-password", "invalid password"].iter().any(|phrase| details.contains(phrase))
 }
 
 /// Whether the server does not know the command, or not these arguments of it.
 pub(super) fn is_unknown_command(error: &ServerError) -> bool {
-    let details = error.details().unwrap_or_default().to_lowercase();
+    let details = wording(error);
     error.code() == "NOPROTO"
         || error.code() == "ERR"
             && (details.starts_with("unknown command") || details.starts_with("syntax error"))
@@ -269,6 +274,17 @@ mod tests {
             }
             let is_right = lacks.iter().any(|(phrase, _)| text.contains(phrase));
             assert!(is_right || !shown.contains("needs the") && !shown.contains("scripts need"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_name_leads_to_no_advice() {
+        for text in [
+            "NOPERM User keycloak has no permissions to run the 'eval' command",
+            "ERR ACL failure in script: User channels has no permissions to run the 'set' command",
+            "NOGROUP No such key 'shop:queue' or consumer group 'can't wait'",
+        ] {
+            assert_eq!(classify(&error(text), RIGHTS).1, text);
         }
     }
 

@@ -21,7 +21,7 @@ end
 -- XADD has no harmless form, except on a key that is not a stream.
 local function check_append(other_key)
   local reply = redis.pcall('XADD', other_key, 'NOMKSTREAM', '*', '', '')
-  if reply and not string.find(reply.err, 'WRONGTYPE', 1, true) then error(reply.err, 0) end
+  if reply and not string.find(reply.err, 'WRONGTYPE Operation', 1, true) then error(reply.err, 0) end
 end
 
 -- Fails on a server that is out of memory, if it comes before the first write. The key is a sorted set.

@@ -10,7 +10,7 @@ local function lock_holder(key)
     holder = redis.pcall('SET', key, '', 'XX', 'GET', 'KEEPTTL')
     if type(holder) == 'string' then redis.call('SET', key, holder, 'KEEPTTL') end
   end
-  if type(holder) == 'table' then return string.find(holder.err, 'WRONGTYPE', 1, true) and '' end
+  if type(holder) == 'table' then return string.find(holder.err, 'WRONGTYPE Operation', 1, true) and '' end
   return holder
 end
 

@@ -21,7 +21,7 @@ local checks_schedules, queues, channel, longest_offer = ARGV[7] == '1', ARGV[8]
 
 -- Before the first write, after which a full server refuses nothing.
 local refusal = redis.pcall('ZADD', cancelled, 'XX', 0, '')
-local is_full = type(refusal) == 'table' and string.find(refusal.err, 'OOM ', 1, true) ~= nil
+local is_full = type(refusal) == 'table' and string.find(refusal.err, 'OOM command', 1, true) ~= nil
 record_for_go(go_record, id, lasts / 1000)
 record_instance(instances, id, where, workers, lasts)
 local now = server_millis()

@@ -20,7 +20,7 @@ if is_by_lease then
   if not holder or term[1] ~= token or term[2] ~= holder or holder:sub(1, 5) == 'hold/' then
     -- A replica's data may be stale. This write changes nothing, but a replica refuses it.
     local probe = redis.pcall('HDEL', term_key, '')
-    if type(probe) == 'table' and probe.err:find('READONLY') then return redis.error_reply('READONLY this is a replica') end
+    if type(probe) == 'table' and probe.err:find('READONLY You') then return redis.error_reply('READONLY this is a replica') end
     if (tonumber(term[1]) or 0) > tonumber(token) then return false end
     return redis.status_reply(term[1] and 'NO_LEASE' or 'NO_GROUP')
   end

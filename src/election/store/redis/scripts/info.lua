@@ -13,7 +13,7 @@ if type(info) ~= 'string' then return '' end
 local good = string.match(info, 'min_slaves_good_slaves:(%d+)')
 local function is_refused()
   local result = redis.pcall('HDEL', key, '')
-  return type(result) == 'table' and string.find(result.err, 'NOREPLICAS', 1, true)
+  return type(result) == 'table' and string.find(result.err, 'NOREPLICAS Not', 1, true)
 end
 local lacks_replicas = good == '0' or good and is_refused()
 return with_real_replicas(info) .. (lacks_replicas and 'lacks_good_replicas:1\r\n' or '')
