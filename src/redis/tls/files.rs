@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{self, Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustls::RootCertStore;
@@ -14,6 +14,7 @@ use super::advice::explain_own;
 use super::pem::{self, AUTHORITY, CERTIFICATE, KEY, unusable};
 use super::renewal::LastGood;
 use super::verifier::provider;
+use crate::base::{Instant, locked};
 
 /// How long a file that has lost certificates must be unchanged before it is used. Only time tells a file that is written up to
 /// the end of one certificate from a file that is meant to be shorter.
@@ -29,6 +30,7 @@ pub(crate) enum Pem {
 pub(super) struct Authorities {
     source: Pem,
     certificates: LastGood<Vec<CertificateDer<'static>>>,
+    shorter: ShorterFile,
 }
 
 /// The client certificate with its chain and its key.
@@ -36,7 +38,12 @@ pub(super) struct Identity {
     chain: Pem,
     key: Pem,
     certified: LastGood<Arc<CertifiedKey>>,
+    shorter: ShorterFile,
 }
+
+/// The contents of a file that has lost certificates, and when they were first read.
+#[derive(Default)]
+struct ShorterFile(Mutex<Option<(Vec<CertificateDer<'static>>, Instant)>>);
 
 impl Pem {
     /// A pipe, such as a shell's `<(command)`, can be read only once, so its text is kept.
@@ -69,7 +76,7 @@ impl Authorities {
     pub(super) fn new(source: Pem) -> Result<Self, String> {
         let source = source.open(AUTHORITY)?;
         let certificates = LastGood::new(read_authorities(&source)?);
-        Ok(Self { source, certificates })
+        Ok(Self { source, certificates, shorter: ShorterFile::default() })
     }
 
     pub(super) fn certificates(&self) -> Vec<CertificateDer<'static>> {
@@ -86,7 +93,7 @@ impl Authorities {
         let old = self.certificates.get();
 
         let renewed = read_authorities(&self.source).and_then(|new| {
-            check_complete(path, old.len(), new.len())?;
+            self.shorter.check_complete(path, old.len(), &new, Instant::now())?;
             Ok((new != old).then_some(new))
         });
         self.certificates.update(&format!("the trusted certificates in {}", path.display()), renewed);
@@ -98,7 +105,7 @@ impl Identity {
         let chain = chain.open(CERTIFICATE)?;
         let key = key.open(KEY)?;
         let certified = LastGood::new(read_identity(&chain, &key)?);
-        Ok(Self { chain, key, certified })
+        Ok(Self { chain, key, certified, shorter: ShorterFile::default() })
     }
 
     pub(super) fn certified(&self) -> Arc<CertifiedKey> {
@@ -116,10 +123,38 @@ impl Identity {
         let old = self.certified.get();
 
         let renewed = read_identity(&self.chain, &self.key).and_then(|new| {
-            check_complete(path, old.cert.len(), new.cert.len())?;
+            self.shorter.check_complete(path, old.cert.len(), &new.cert, Instant::now())?;
             Ok((new.cert != old.cert).then_some(new))
         });
         self.certified.update(&format!("the client certificate in {}", path.display()), renewed);
+    }
+}
+
+impl ShorterFile {
+    /// Refuses a file that has fewer certificates than `before`, and may still be being written.
+    ///
+    /// Its age is not enough to go by, since a program may copy the same contents again and again.
+    fn check_complete(
+        &self,
+        path: &Path,
+        before: usize,
+        contents: &[CertificateDer<'static>],
+        now: Instant,
+    ) -> Result<(), String> {
+        let earlier = locked(&self.0).take().filter(|(earlier, _)| earlier == contents);
+        if contents.len() >= before {
+            return Ok(());
+        }
+
+        let first_read = earlier.map_or(now, |(_, first_read)| first_read);
+        let unchanged_for = now.saturating_duration_since(first_read).max(age_of(path).unwrap_or_default());
+        if unchanged_for >= SETTLING_TIME {
+            return Ok(());
+        }
+        *locked(&self.0) = Some((contents.to_vec(), first_read));
+        Err(format!(
+            "the file has fewer certificates than before, so it counts as half-written until it has been unchanged for {SETTLING_TIME:?}"
+        ))
     }
 }
 
@@ -130,23 +165,11 @@ pub(super) fn can_be_read_again(path: &Path) -> bool {
     !is_descriptor && !is_special
 }
 
-/// Refuses a file that has lost certificates and may still be being written.
-fn check_complete(path: &Path, before: usize, now: usize) -> Result<(), String> {
-    if now >= before {
-        return Ok(());
-    }
-    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
-    let modified = modified
-        .map_err(|error| format!("the file has fewer certificates, and its age is unknown: {error}"))?;
-
+/// How long ago a file was written, if that is known.
+fn age_of(path: &Path) -> Option<Duration> {
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified()).ok()?;
     // The clock of a file server may be ahead of ours.
-    let age = modified.elapsed().unwrap_or_else(|ahead| ahead.duration());
-    if age >= SETTLING_TIME {
-        return Ok(());
-    }
-    Err(format!(
-        "the file has fewer certificates than before, so it counts as half-written until it has been unchanged for {SETTLING_TIME:?}"
-    ))
+    Some(modified.elapsed().unwrap_or_else(|ahead| ahead.duration()))
 }
 
 fn read_authorities(source: &Pem) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -171,5 +194,25 @@ fn unreadable(what: &str, path: &Path, error: &io::Error) -> String {
     match is_path {
         true => format!("{what} cannot be read from {}: {error}", path.display()),
         false => format!("{what} cannot be read from its file: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_contents_restart_the_settling_time() {
+        let (file, start) = (ShorterFile::default(), Instant::now());
+        let is_used = |bytes: &[u8], seconds| {
+            let contents = Vec::from_iter(bytes.iter().map(|byte| CertificateDer::from(vec![*byte])));
+            file.check_complete(Path::new(""), 2, &contents, start + Duration::from_secs(seconds)).is_ok()
+        };
+        assert!(!is_used(b"a", 0));
+        assert!(!is_used(b"b", 10));
+        assert!(is_used(b"bc", 15));
+        assert!(!is_used(b"b", 20));
+        assert!(!is_used(b"b", 29));
+        assert!(is_used(b"b", 30));
     }
 }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, SystemTime};
 
 use taskrunner::election::{Elector, ErrorKind, RedisStore, Tls, inspect};
@@ -297,6 +298,40 @@ fn a_new_authority_is_trusted_at_once_and_a_removed_one_until_its_file_has_settl
     secrets.set_modified("ca.pem", SystemTime::now() - Duration::from_secs(10));
     is_refused(&store(&old_server), "UnknownIssuer");
     connects(&store(&new_server));
+}
+
+#[test]
+fn shorter_files_settle_although_they_are_copied_again_and_again() {
+    if !is_here() {
+        return;
+    }
+    let mut secrets = Secrets::new();
+    let redis = secrets.server(&[]);
+    let next = Authority::new();
+    let next_server = TlsServer::start(&next, &[]);
+    secrets.write("ca.pem", &(secrets.servers.pem() + &next.pem()));
+    let (store, next_store) = (secrets.store(&redis.url()), secrets.store(&next_server.url()));
+    connects(&store);
+    connects(&next_store);
+
+    secrets.renew("");
+    let leaf = secrets.read("client.pem").replace(&secrets.clients.pem(), "");
+    secrets.enforce(&redis.server);
+    eventually(CAP, || {
+        for (name, text) in [("client.pem", &leaf), ("ca.pem", &secrets.servers.pem())] {
+            secrets.replace(name, text);
+            // Keeps the file recent, however slow the machine is.
+            secrets.set_modified(name, SystemTime::now() + Duration::from_secs(9));
+        }
+        drop_clients(&next_server.server);
+        match (inspect(&store, "g"), inspect(&next_store, "g")) {
+            (Ok(_), Err(error)) if error.to_string().contains("UnknownIssuer") => Ok(()),
+            other => {
+                thread::sleep(200 * MS);
+                Err(other)
+            }
+        }
+    });
 }
 
 #[test]

@@ -19,8 +19,8 @@ use crate::redis::{Pem, TlsSettings};
 /// Files are read again for each new connection, and the system's authorities at most every 5 s. Open connections are
 /// not affected. If a file is missing, empty or cut off, or a certificate does not match its key, that is logged once and
 /// the last good version stays in use. A file with fewer certificates than before may be half-written, so it is used only
-/// once it has been unchanged for 10 s. An authority of the system is dropped once two readings in a row have lacked it. A
-/// pipe is read only once.
+/// once it is 10 s old, or new connections have found the same certificates in it for 10 s. An authority of the system is
+/// dropped once two readings in a row have lacked it. A pipe is read only once.
 ///
 /// A connection waits for the files for at most a quarter of its time limit, and never longer than 500 ms.
 ///
