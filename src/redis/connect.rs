@@ -45,6 +45,9 @@ const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time limit of that look-up, which a call has to wait for. A late result serves the next check.
 const NAME_CHECK_LIMIT: Duration = Duration::from_millis(200);
 
+/// The shortest time between two checks for another user on one connection. A permission can be missing for good.
+const USER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Connects to the servers of an endpoint, again and again. Clones share the look-ups.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
@@ -78,6 +81,14 @@ pub(super) struct Connected {
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
     has_warned_of_name: bool,
+    /// Who is logged in. `None` for the default user.
+    user: Option<String>,
+    /// Whether the ACL has refused a command since the last check for another user.
+    pub(super) was_denied: bool,
+    /// The earliest time for the next such check.
+    check_user_at: Instant,
+    /// Whether it was logged that another user could not log in.
+    has_warned_of_user: bool,
     pub(super) scripts: SentScripts,
 }
 
@@ -143,6 +154,44 @@ impl Connector {
         new.ok()
     }
 
+    /// A connection to replace this one, if the ACL has refused it something and the credentials now name another user.
+    ///
+    /// A server keeps the connections of a user that has lost its permissions. The old one may still serve other
+    /// commands, so it is not given up before there is another.
+    pub(super) fn follow_user(&mut self, old: &mut Connected, deadline: &Deadline) -> Option<Connected> {
+        if !old.was_denied || Instant::now() < old.check_user_at {
+            return None;
+        }
+        old.was_denied = false;
+        old.check_user_at = Instant::now() + USER_CHECK_INTERVAL;
+
+        let deadline = deadline.share(2);
+        if self.credentials(&deadline).ok()?.and_then(|credentials| credentials.user) == old.user {
+            return None;
+        }
+        match self.connect(self.endpoint.is_cluster().then_some(&old.address), &deadline) {
+            Ok(new) => {
+                log::debug!("{} has refused a command; logged in again as another user", old.address);
+                Some(Connected { check_user_at: old.check_user_at, ..new })
+            }
+            Err(error) => {
+                if !mem::replace(&mut old.has_warned_of_user, true) {
+                    log::warn!("could not log in as the new user, so the old one stays in use: {error}");
+                }
+                None
+            }
+        }
+    }
+
+    fn credentials(&self, deadline: &Deadline) -> Result<Option<Credentials>, CallError> {
+        let Some(source) = &self.endpoint.credentials else {
+            return Ok(self.endpoint.server.credentials.clone());
+        };
+        let source = Arc::clone(&source.0);
+        let doing = "getting the credentials";
+        self.shared.credentials.get("tr-credentials", doing, move || source(), deadline).map(Some)
+    }
+
     fn handshake<'a>(&'a self, server: &'a Server, stream: Stream, deadline: &'a Deadline) -> Handshake<'a> {
         let servers = &self.endpoint.server;
         Handshake {
@@ -160,14 +209,7 @@ impl Connector {
 
     /// Connects to a server and logs in.
     pub(super) fn connect_to(&self, address: &Address, deadline: &Deadline) -> Result<Connected, CallError> {
-        let credentials = match &self.endpoint.credentials {
-            Some(source) => {
-                let source = Arc::clone(&source.0);
-                let doing = "getting the credentials";
-                Some(self.shared.credentials.get("tr-credentials", doing, move || source(), deadline)?)
-            }
-            None => self.endpoint.server.credentials.clone(),
-        };
+        let credentials = self.credentials(deadline)?;
         let server = Server { address: address.clone(), credentials, ..self.endpoint.server.clone() };
         self.open(address, server.tls, deadline, |stream, deadline| {
             let mut stream = self.handshake(&server, stream, deadline).log_in()?;
@@ -179,6 +221,10 @@ impl Connector {
                 address: address.clone(),
                 check_name_at,
                 has_warned_of_name: false,
+                user: server.credentials.as_ref().and_then(|credentials| credentials.user.clone()),
+                was_denied: false,
+                check_user_at: Instant::now(),
+                has_warned_of_user: false,
                 scripts: SentScripts::new(&self.endpoint.digests),
             })
         })

@@ -169,7 +169,8 @@ impl Connection {
     /// `wait` is sent behind the commands: Redis' WAIT, which is about what came before it on the connection. Its reply is the
     /// second result, unless the server refused all others.
     ///
-    /// This is usually a single exchange. Commands are sent again if a cluster redirects them or their digest is refused.
+    /// This is usually a single exchange. Commands are sent again if a cluster redirects them, their digest is refused, or
+    /// the ACL refuses all of them and there is a new user.
     pub(crate) fn call_and_wait(
         &mut self,
         request: &Request,
@@ -405,6 +406,17 @@ impl Connection {
         connected.stream.pack_lists_at(request.packed_depth);
         let results = receive_all(&mut connected, pending.len(), route.is_asking, deadline);
         connected.stream.pack_lists_at(None);
+
+        connected.was_denied |= results.iter().any(is_denied);
+        if !route.needs_kept
+            && results.iter().all(is_denied_unexecuted)
+            && let Some(new) = self.connector.follow_user(&mut connected, deadline)
+        {
+            self.guard.note_socket(true);
+            self.keep(route, new);
+            return self.exchange(route, pipeline, deadline);
+        }
+
         let address = connected.address.clone();
         connected.scripts.note_results(&results);
         if let Some(Err(error)) = results.last() {
@@ -421,6 +433,8 @@ impl Connection {
             let reply = connected.stream.receive(deadline);
             self.reply("WAIT", Some(&address), reply.map_err(|error| no_reply(error, &address, deadline)))
         });
+        connected.was_denied |=
+            matches!(&wait, Some(Err(error)) if error.code().is_some_and(ErrorCode::is_denial));
         let is_complete = !skips_wait
             && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown)
             && (route.is_asking
@@ -506,7 +520,10 @@ impl Connection {
             self.last_server.is_some() && (!self.connector.endpoint.is_cluster() || node == self.last_server);
         if let Some(mut kept) = self.connected.remove(&node) {
             if !route.needs_kept
-                && let Some(new) = self.connector.follow_name(&mut kept, deadline)
+                && let Some(new) = self
+                    .connector
+                    .follow_name(&mut kept, deadline)
+                    .or_else(|| self.connector.follow_user(&mut kept, deadline))
             {
                 kept = new;
                 self.guard.note_socket(true);
@@ -578,6 +595,15 @@ fn redirect(slot: u16, address: Option<&Address>, result: &Result<Value, CallErr
 
 fn is_redirected(slot: u16, address: Option<&Address>, result: &Result<Value, CallError>) -> bool {
     redirect(slot, address, result).is_some()
+}
+
+fn is_denied(result: &Result<Value, CallError>) -> bool {
+    matches!(result, Ok(Value::ServerError(error)) if ErrorCode::of(error).is_denial())
+}
+
+/// Whether the ACL has refused the command itself. A script that is refused one of its commands may have written before.
+fn is_denied_unexecuted(result: &Result<Value, CallError>) -> bool {
+    matches!(result, Ok(Value::ServerError(error)) if error.code() == "NOPERM")
 }
 
 /// Of two replies to WAIT, the one with fewer replicas: each is about the commands that were executed before it.

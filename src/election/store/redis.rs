@@ -275,6 +275,9 @@ impl RedisStore {
     /// It is called for each new connection, so the password can change while an elector runs. Change it here before
     /// you change it on the server, or at the same time. Existing connections stay logged in.
     ///
+    /// It is also called when the server refuses a permission, at most every 5 s for each connection. If it then names
+    /// another user, the connection is replaced. So you can switch to a new user, and then reset or delete the old one.
+    ///
     /// It is called on a thread of its own, and never twice at once for one elector. If it fails, panics or takes too
     /// long, its last result is used; the first error after a success is logged. Its time counts towards the limit of the
     /// operation that connects, so cache a result that comes from another service.

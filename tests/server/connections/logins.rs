@@ -9,7 +9,9 @@ use taskrunner::election::{
     Credentials, Elector, Error, ErrorKind, Event, Operation, Reason, RedisStore, RenewErrorPolicy, Strict,
     inspect,
 };
+use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
+use crate::support::cluster::join;
 use crate::support::electors::{
     MS, SAFE_TTL, builder, demotion, expect_configuration_errors, expect_listeners, expiring, follows,
     holder, leads, long_lease, next, patient, renews, renews_now, side_by_side,
@@ -199,6 +201,23 @@ fn each_right_that_is_missing_is_named_and_leaves_the_lease_to_those_who_have_it
     });
 }
 
+/// Redis 7.2 and later name the user in a refusal.
+#[test]
+fn the_name_of_a_user_does_not_change_what_a_refusal_means() {
+    let server = Server::start();
+    for right in ["+eval", "+hmget"] {
+        let errors = ["plain", "keycloak", "channels", "READONLY", "OOM"].map(|user| {
+            set_user(&server, user, &[&without(right)[..], &["allkeys"]].concat());
+            let elector = builder(&url(&server, user), "g").wait(100 * MS).start().expect("good options");
+            let errors = elector.on_error();
+            let mut errors = std::iter::repeat_with(|| errors.recv_timeout(CAP).expect("it is refused"));
+            let error = errors.find(|error| error.to_string().contains(&right[1..])).expect("it never ends");
+            (error.kind(), error.to_string().replace(&format!("User {user} "), "User "))
+        });
+        assert!(errors.iter().all(|error| *error == errors[0]), "{errors:#?}");
+    }
+}
+
 #[test]
 fn a_missing_right_for_wakes_is_named_and_costs_no_more_than_time() {
     let server = Server::start();
@@ -305,6 +324,126 @@ fn a_password_that_changes_mid_term_costs_nothing_where_a_function_knows_the_new
     assert_eq!(demotion.reason, Reason::Expired);
     let shown = format!("{:?} {:?}", old.on_error().try_iter().collect::<Vec<_>>(), vault.give());
     assert!(!shown.contains("secret"), "{shown}");
+}
+
+/// A store that logs in as `old`, and a function that makes it log in as `new`.
+fn changing_user(url: &str) -> (RedisStore, impl Fn() + use<>) {
+    let user = Arc::new(Mutex::new("old"));
+    let known = Arc::clone(&user);
+    let store = RedisStore::open(url).expect("a good url").with_credentials(move || {
+        let user = *known.lock().expect("no panic");
+        Ok(Credentials::new(Some(user), user))
+    });
+    (store, move || *user.lock().expect("no panic") = "new")
+}
+
+/// Takes rights from the old user of an elector, a runner and a client. Returns once all of them work again.
+fn work_as_the_new_user(url: &str, servers: &[&Server], change: &str) {
+    for server in servers {
+        for user in ["old", "new"] {
+            set_user(server, user, &["allkeys", "allchannels", "+@all"]);
+        }
+    }
+    let (store, change_user) = changing_user(url);
+    let elector = Elector::builder(store.clone(), "g").ttl(4 * CAP).wait(100 * MS);
+    let elector = patient(elector).start().expect("good options");
+    let task = || Task::<u32>::new("note");
+    let (sender, done) = crossbeam_channel::unbounded();
+    let runner = TaskRunner::builder(store.clone(), "tasks").call_limit(CAP);
+    let runner = runner.task(task(), move |_: &Context, number: u32| sender.send(number));
+    let runner = runner.start().expect("good options");
+    let client = Client::builder(store, "tasks").call_limit(CAP).connect().expect("good options");
+    let works = |number: u32| {
+        // A refused call is repeated, unless a script had begun.
+        let dispatch = || task().dispatch_after(&client, &number, MS);
+        match change {
+            "reset" => drop(dispatch().expect("no call fails")),
+            _ => drop(eventually(CAP, dispatch)),
+        }
+        while done.recv_timeout(CAP).expect("the task runs") != number {}
+        let token = leads(&elector).token();
+        eventually(CAP, || elector.step_down(Duration::ZERO));
+        assert!(leads(&elector).token() > token);
+    };
+    works(1);
+
+    change_user();
+    for server in servers {
+        assert_eq!(server.command(&["ACL", "SETUSER", "old", change]).text(), "OK");
+    }
+    works(2);
+    let channel = format!("{}:wake", elector.key());
+    let listeners = |server: &&Server| server.command(&["PUBSUB", "NUMSUB", &channel]).list()[1].int();
+    wait_until(|| servers.iter().map(listeners).sum::<i64>() == 1);
+    runner.stop(CAP).expect("it stops");
+}
+
+#[test]
+fn a_new_user_takes_over_when_the_old_one_is_reset() {
+    let server = Server::start();
+    work_as_the_new_user(&server.url(), &[&server], "reset");
+}
+
+#[test]
+fn a_new_user_takes_over_when_the_old_one_is_refused_within_scripts() {
+    let server = Server::start();
+    work_as_the_new_user(&server.url(), &[&server], "-time");
+}
+
+#[test]
+fn a_new_user_takes_over_on_every_node_of_a_cluster() {
+    let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
+    join(&nodes.each_ref().map(|node| (node, node.port())));
+    work_as_the_new_user(&format!("redis-cluster://{}", nodes[0].address()), &nodes.each_ref(), "reset");
+}
+
+#[test]
+fn a_new_user_takes_over_behind_a_sentinel() {
+    let primary = Server::start();
+    let lines = format!("sentinel monitor m 127.0.0.1 {} 1\n", primary.port());
+    let sentinel = Server::configured(&lines, &["--sentinel"]);
+    work_as_the_new_user(&format!("redis-sentinel://{}/m", sentinel.address()), &[&primary], "reset");
+}
+
+#[test]
+fn a_missing_right_causes_no_storm_of_logins() {
+    const CALLS: u64 = 100;
+    let server = Server::start();
+    for user in ["same", "0", "1"] {
+        set_user(&server, user, &["allkeys", "+@all", "-xadd"]);
+    }
+    // One function always returns the same user, and the other never does so twice in a row.
+    for users in [["same", "same"], ["0", "1"]] {
+        let asked = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&asked);
+        let store = RedisStore::open(&server.url()).expect("a good url").with_credentials(move || {
+            let user = users[count.fetch_add(1, Ordering::SeqCst) % 2];
+            Ok(Credentials::new(Some(user), user))
+        });
+        let client = Client::builder(store, "tasks").call_limit(CAP).connect().expect("good options");
+        let is_refused = || Task::<()>::new("note").dispatch(&client, &()).is_err();
+        assert!(is_refused());
+
+        let logins = server.admin().calls("hello");
+        assert!((0..CALLS).all(|_| is_refused()));
+        let logins = server.admin().calls("hello") - logins;
+        assert!(logins < if users[0] == users[1] { 1 } else { CALLS / 2 }, "{logins} logins");
+        assert!((asked.load(Ordering::SeqCst) as u64) < CALLS / 2, "{asked:?}");
+    }
+}
+
+#[test]
+fn a_refusal_does_not_cost_the_old_user_its_connection_before_the_new_one_exists() {
+    let server = Server::start();
+    set_user(&server, "old", &["allkeys", "+@all", "-xadd"]);
+    let (store, change_user) = changing_user(&server.url());
+    let client = Client::builder(store, "tasks").call_limit(CAP).connect().expect("good options");
+    let task = || Task::<()>::new("note");
+    task().dispatch_after(&client, &(), CAP).expect("this needs no XADD");
+
+    change_user();
+    task().dispatch(&client, &()).expect_err("this does");
+    task().dispatch_after(&client, &(), CAP).expect("the old user is still logged in");
 }
 
 #[test]
