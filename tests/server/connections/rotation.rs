@@ -328,7 +328,7 @@ fn shorter_files_settle_although_they_are_copied_again_and_again() {
             (Ok(_), Err(error)) if error.to_string().contains("UnknownIssuer") => Ok(()),
             other => {
                 thread::sleep(200 * MS);
-                Err(other)
+                Err(format!("{other:?}"))
             }
         }
     });
