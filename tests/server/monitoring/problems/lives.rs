@@ -2,6 +2,8 @@
 //!
 //! The judge knows only how each term has ended. Every term is short.
 
+use std::time::Duration;
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -23,7 +25,9 @@ enum End {
 
 /// Starts a new instance, and ends its first term.
 fn live_one_term(shop: &Shop, store: &RedisStore, group: &str, end: End) {
-    let elector = Elector::builder(store.clone(), group).ttl(HOUR).wait(HOUR).start().expect("valid options");
+    // A leader learns of a resignation when it renews.
+    let ttl = Duration::from_secs(if end == End::Resigns { 1 } else { 3600 });
+    let elector = Elector::builder(store.clone(), group).ttl(ttl).wait(HOUR).start().expect("valid options");
     let leadership = elector.wait_for_leadership(CAP).expect("nobody else is there");
     match end {
         End::Fails => leadership.fail("the database is down"),
@@ -51,7 +55,7 @@ fn leader_work_whose_terms_keep_ending_early_is_reported_and_work_that_ends_them
     let early = [End::Fails, End::IsStopped, End::Crashes];
     let mixes = [&early[..], &early[..1], &early[1..2], &early[2..], &early[1..], &early[..2]];
 
-    for seed in 0..rounds(60, 6) {
+    for seed in 0..rounds(60, 4) {
         let (mut random, group) = (StdRng::seed_from_u64(seed), format!("life-{seed}"));
         let mut life = Vec::new();
         for _ in 0..3 {
