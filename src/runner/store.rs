@@ -80,7 +80,7 @@ pub(crate) use queue::{QueueStore, ServerConnections};
 pub(crate) use registry::Registry;
 pub(crate) use registry::poll::PollRequest;
 pub(crate) use reply::{is_denied, may_lack_group};
-pub(crate) use retries::refused::{RefusedCursor, RetryPlace};
+pub(crate) use retries::refused::{RefusedCursor, StoredRetry};
 pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use script::{Script, fits_script, script};

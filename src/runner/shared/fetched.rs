@@ -28,6 +28,8 @@ pub(crate) struct EntryBatch {
     /// How long an entry may go without a heartbeat, in ms.
     heartbeat_interval: AtomicU64,
     confirmation: Mutex<Confirmation>,
+    /// A confirmation has run out before the next one arrived.
+    has_lapsed: AtomicBool,
 }
 
 /// The last delivery or heartbeat by which a server has said that this instance holds some entries.
@@ -148,6 +150,7 @@ impl EntryBatch {
             heartbeat_interval: AtomicU64::new(millis(heartbeat_interval).max(1)),
             // Unconfirmed: this deadline has passed.
             confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
+            has_lapsed: AtomicBool::new(false),
         })
     }
 
@@ -177,7 +180,15 @@ impl EntryBatch {
     }
 
     pub(crate) fn confirm(&self, confirmation: Confirmation) {
-        *locked(&self.confirmation) = confirmation;
+        let mut last = locked(&self.confirmation);
+        let is_first = last.deadline == Instant::from_nanos(0);
+        self.has_lapsed.fetch_or(!is_first && last.deadline <= Instant::now(), Ordering::Relaxed);
+        *last = confirmation;
+    }
+
+    /// Whether its entries have ever gone without a heartbeat for long enough to be reclaimed.
+    pub(crate) fn may_be_taken_over(&self) -> bool {
+        self.confirmation().deadline <= Instant::now() || self.has_lapsed.load(Ordering::Relaxed)
     }
 
     /// Whether its entries were taken over from another consumer. Each instance does that as its consumer 0.

@@ -31,7 +31,7 @@
 //! The lane has no room before `quiet_until` (see `debounce.lua`) and `postponed_until`, and the timers of rate limits wake it.
 //! All these values are at the ends of their records, where older releases ignore and drop those that they do not know.
 
-mod refusals;
+pub(super) mod refusals;
 
 use crate::runner::error::Error;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};

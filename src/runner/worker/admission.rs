@@ -57,8 +57,8 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     handler.check_queue(&store.name);
 
     // An offer that starts nothing uses up no rate.
-    let is_readable = !limits.has_rate() || handler.can_deserialize(message.payload);
-    let uses_rate = limits.has_rate() && is_readable;
+    let is_charged = !limits.has_rate() || handler.can_deserialize(message.payload);
+    let uses_rate = limits.has_rate() && is_charged;
 
     // In a stream that keeps its entries, the permit may be another group's.
     let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
@@ -69,7 +69,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     }
 
     // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
-    let may_charge_later = has_permit && is_readable && !limits.has_slow_rate();
+    let may_charge_later = has_permit && is_charged && !limits.has_slow_rate();
     if may_charge_later && try_charge_later(task) {
         return LimitCheck::Passed;
     }
@@ -89,7 +89,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
         expires: message.expires_at.is_some(),
         may_be_uncharged: may_charge_later && entry.deliveries > 1,
         may_be_replaced,
-        is_readable,
+        is_charged,
     };
     ask_server(task, &request)
 }
@@ -150,7 +150,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             LimitCheck::Done
         }
         Admission::Gone => {
-            if request.is_readable && task.entry().counts().unreadable_ms > 0 {
+            if request.is_charged && task.entry().counts().unreadable_ms > 0 {
                 expect_refusals(queue);
             }
             fetched.end_heartbeats();

@@ -181,14 +181,14 @@ impl<'a> Reclaimer<'a> {
     /// Takes up to `room` tasks whose payload only other instances could not read, and gives them to the workers.
     fn take_refused(&mut self, connection: &mut BoundedConnection, room: u32) -> Result<(), CallError> {
         let Self { instance, queue, .. } = *self;
-        let places = self.refused.find(instance, queue, connection, room)?;
-        if places.is_empty() {
+        let tasks = self.refused.find(instance, queue, connection, room)?;
+        if tasks.is_empty() {
             return Ok(());
         }
 
         let consumer = Arc::clone(&self.consumer);
         self.take(connection, |connection| {
-            let claimed = queue.store.take_refused(connection, &consumer, &places)?;
+            let claimed = queue.store.take_refused(connection, &consumer, &tasks)?;
             Ok(Claim { claimed, deleted: Vec::new(), has_more: false, pause: None })
         })?;
         Ok(())

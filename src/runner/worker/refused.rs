@@ -12,7 +12,7 @@ use super::queue::QueueState;
 use crate::redis::CallError;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{Entry, TaskMessage};
-use crate::runner::store::{BoundedConnection, MAX_IDS, RefusedCursor, RetryPlace, Topic};
+use crate::runner::store::{BoundedConnection, MAX_IDS, RefusedCursor, StoredRetry, Topic};
 
 /// The pause after a search that has found something. It is shorter than the first pause between two offers.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
@@ -21,7 +21,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct RefusedSearch {
     cursor: RefusedCursor,
     /// The tasks that this instance can read, and has not taken yet.
-    found: VecDeque<RetryPlace>,
+    found: VecDeque<StoredRetry>,
     pause: Duration,
 }
 
@@ -37,11 +37,11 @@ impl RefusedSearch {
         queue: &QueueState,
         connection: &mut BoundedConnection,
         room: u32,
-    ) -> Result<Vec<RetryPlace>, CallError> {
+    ) -> Result<Vec<StoredRetry>, CallError> {
         if room > 0 && self.found.is_empty() {
             let refused = queue.store.find_refused(connection, &mut self.cursor)?;
             let readable = refused.into_iter().filter(|task| can_read(instance, &task.entry));
-            self.found.extend(readable.map(|task| task.place));
+            self.found.extend(readable.map(|task| task.stored));
         }
 
         let count = self.found.len().min(room as usize).min(MAX_IDS);

@@ -130,7 +130,7 @@ fn lose_a_unique_task(noticed: Noticed, is_busy: bool) {
         }
         Err("no luck".into())
     };
-    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(3 * RECLAIM));
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(4 * CAP));
     let runner = runner.task(&task, work).on_dead_letter(move |_| _ = in_callback.pass());
     let runner = runner.start().expect("it starts");
     task.dispatch(runner.client(), &()).expect("it is dispatched");
@@ -166,14 +166,18 @@ fn a_unique_task_that_was_taken_over_keeps_its_lock_when_its_first_run_fails_for
     let ((nodes, url), gate) = (three_nodes(), Gate::new());
     let task = Task::<()>::new("one").unique(4 * CAP).retries(0);
     let in_callback = gate.clone();
-    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(4 * CAP));
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(RECLAIM));
     let runner = runner.task(&task, |_: &Context, (): ()| Err(io::Error::other("no luck")));
     let runner = runner.on_dead_letter(move |_| _ = in_callback.pass()).start().expect("it starts");
     let id = task.dispatch(runner.client(), &()).expect("it is dispatched");
 
+    // The instance is silent for the reclaim delay. Another one takes the task, which then waits for a retry.
     gate.hold(|| {
-        let claimed = node_of(&nodes, STREAM).command(&["XCLAIM", STREAM, "g", "other", "0", &id]);
-        assert_eq!(claimed.list().len(), 1);
+        let mut primary = node_of(&nodes, STREAM).admin();
+        let silence = (2 * RECLAIM).as_millis().to_string();
+        primary.command(&["CLIENT", "PAUSE", &silence, "ALL"]);
+        primary.command(&["XACK", STREAM, "g", &id]);
+        primary.command(&["XDEL", STREAM, &id]);
     });
     runner.stop(CAP).expect("it stops");
     let lock = "taskrunner:unique:one";

@@ -6,6 +6,7 @@ use crossbeam_channel::{TryRecvError, bounded};
 use taskrunner::runner::{Retry, Task};
 
 use super::*;
+use crate::connections::logins::set_user;
 use crate::support::go::go_reclaims;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -40,6 +41,30 @@ fn a_new_instance_takes_the_refused_tasks_that_it_can_read_and_no_others() {
     assert_eq!(runs, [(1, 1), (2, 1)]);
     assert_eq!(members().list(), unreadable);
     assert_eq!(old.activity().failed, 0);
+}
+
+#[test]
+fn a_runner_with_the_minimal_permissions_takes_a_refused_task_which_has_not_waited_for_its_pause() {
+    let bench = Bench::new("minimal");
+    let old = bench.builder().task("note", noting::<String>().0).start().expect("it starts");
+    add_often_refused(&bench, "1");
+    has_failing(&bench, 1);
+    old.stop(CAP).expect("it stops");
+
+    set_user(&bench.server, "app", &["~*", "&*", "+@all", "-zcard", "-zcount", "-xrevrange", "-zscan"]);
+    let ((began, runs), url) = (unbounded(), bench.server.url().replace("redis://", "redis://app:app@"));
+    let run = move |context: &Context, _: u32| {
+        began.send(()).ok();
+        context.sleep(HOUR)
+    };
+    let builder = TaskRunner::builder(url, bench.group.as_str()).queue(bench.queue()).call_limit(CAP);
+    let _new = builder.interrupt_after(Duration::ZERO).task("note", run).start().expect("it starts");
+    runs.recv_timeout(CAP).expect("it runs before its next offer");
+
+    let entries = bench.server.command(&["XRANGE", STREAM, "-", "+"]);
+    let counts: serde_json::Value =
+        serde_json::from_str(entries.list()[0].list()[1].list()[3].text()).expect("JSON");
+    assert!(counts["unreadable_ms"].as_u64().is_some_and(|ms| (600_000..660_000).contains(&ms)), "{counts}");
 }
 
 #[test]

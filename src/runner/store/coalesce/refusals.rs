@@ -1,7 +1,7 @@
 //! For how long instances have been refusing a coalescing task.
 //!
-//! The task of a busy key is always new and always on its way, so a check can neither find it nor tell its age. Its limit has
-//! the field `refused` instead: `<first Unix ms> <last Unix ms> <unknown or unreadable> <task id>`. It goes with the limit's last task.
+//! A busy key's task is replaced so often that a check may miss it, and its id does not show the wait. Its limit has
+//! the field `refused` instead: `<first Unix ms> <last Unix ms> <unknown or unreadable> <task id>`. It is deleted with the limit.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -17,7 +17,7 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 const NOTE_REFUSAL: Script = script!("coalesce/note_refusal");
 
 /// What follows a task's name in the name of its coalescing limit.
-const LIMIT_SUFFIX: &str = "\t1";
+pub(in crate::runner::store) const LIMIT_SUFFIX: &str = "\t1";
 
 impl QueueStore {
     /// Does nothing unless the task coalesces. `is_known` says whether the instance has a handler for it.

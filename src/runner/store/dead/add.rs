@@ -18,6 +18,8 @@ const MOVE_DEAD_LETTER: Script = script!("dead/add");
 pub(crate) struct PendingDeadLetter {
     pub(crate) error: String,
     pub(crate) lock: Option<UniqueLock>,
+    /// Another instance may have the task, and then its lock too, even if the entry is gone.
+    pub(crate) may_be_taken_over: bool,
     /// See [`Effects::result_ms`].
     pub(crate) result_ms: u64,
     /// The id of the dead letter, if the entry was copied and has to be acknowledged.
@@ -69,11 +71,10 @@ impl QueueStore {
         }
         if dead_letter.copied_to.is_none() {
             if !self.still_has(connection, entry, consumer).map_err(failed)? {
-                if dead_letter.lock.is_some()
-                    && !self.may_have_stray_lock(connection, entry).map_err(failed)?
-                {
-                    dead_letter.lock = None;
-                }
+                let is_stray = dead_letter.lock.is_some()
+                    && !dead_letter.may_be_taken_over
+                    && self.may_have_stray_lock(connection, entry).map_err(failed)?;
+                dead_letter.lock.take_if(|_| !is_stray);
                 return Ok(None);
             }
             // First, since a task that is requeued takes its lock again under the same value.

@@ -16,19 +16,20 @@ local MOST_GAPS = 3
 -- Both are nil outside a grace.
 local function note_look(key, now, longest_gap, grace, has_pending)
   local stored = redis.pcall('GET', key)
-  local last, began, ends, gaps = string.match(type(stored) == 'string' and stored or '', '^(%d+) (%d+) (%d+) (%d+)$')
-  last, began, ends, gaps = tonumber(last) or now, tonumber(began) or 0, tonumber(ends) or 0, tonumber(gaps) or 0
+  local numbers = {string.match(type(stored) == 'string' and stored or '', '^(%d+) (%d+) (%d+) (%d+)$')}
+  local last, gap_began = tonumber(numbers[1]) or now, tonumber(numbers[2]) or 0
+  local grace_ends, gaps = tonumber(numbers[3]) or 0, tonumber(numbers[4]) or 0
 
-  local was_in_grace = last < ends
+  local was_in_grace = last < grace_ends
   if now - last > (was_in_grace and grace / 2 or longest_gap) then
-    if not was_in_grace or gaps >= MOST_GAPS then began, gaps = last, 0 end
-    ends, gaps = now + grace, gaps + 1
+    if not was_in_grace or gaps >= MOST_GAPS then gap_began, gaps = last, 0 end
+    grace_ends, gaps = now + grace, gaps + 1
   end
   -- If the last look is in the future, the clock has been set back.
-  if not has_pending or last > now then ends = 0 end
+  if not has_pending or last > now then grace_ends = 0 end
 
-  local record = table.concat({digits(now), digits(began), digits(ends), digits(gaps)}, ' ')
+  local record = table.concat({digits(now), digits(gap_began), digits(grace_ends), digits(gaps)}, ' ')
   -- A grace that is not recorded would begin again at each look.
-  if redis.pcall('SET', key, record, 'PX', RECORD_LASTS).err or now >= ends then return nil, nil end
-  return now - began, math.ceil(math.min(grace / 5, ends - now))
+  if redis.pcall('SET', key, record, 'PX', RECORD_LASTS).err or now >= grace_ends then return nil, nil end
+  return now - gap_began, math.ceil(math.min(grace / 5, grace_ends - now))
 end

@@ -25,7 +25,7 @@ local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]
 local most_idle, channel, suspects, grace = ARGV[10], ARGV[11], ARGV[12], tonumber(ARGV[13])
 
 local left = tonumber(most)
--- An instance counts on its entries for nine tenths of the reclaim delay, so this much is safe.
+-- A redelivered entry is reclaimed this much earlier. Its holder counts on it for only nine tenths of the delay.
 local head_start = math.min(math.floor(delay / 25), 200)
 check_access(stream, 'XACK')
 local now = server_millis()

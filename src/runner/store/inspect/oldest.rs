@@ -7,6 +7,7 @@ use redis::cmd;
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at};
+use crate::runner::store::coalesce::refusals::LIMIT_SUFFIX;
 use crate::runner::store::reply::lossy;
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Registry, Script, script};
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
@@ -110,7 +111,7 @@ impl QueueStore {
     ) -> Result<Option<SystemTime>, Error> {
         let key = self.keys.limits();
         let stored: Option<String> = connection
-            .query(&key, cmd("HGET").arg(&key).arg(format!("{task}\t1")))
+            .query(&key, cmd("HGET").arg(&key).arg(format!("{task}{LIMIT_SUFFIX}")))
             .map_err(|error| Error::call(format!("read {key:?}"), error))?;
         let limit: serde_json::Value = serde_json::from_str(&stored.unwrap_or_default()).unwrap_or_default();
         Ok(limit["declared"].as_u64().filter(|_| limit["coalescing"].is_string()).and_then(from_unix_ms))

@@ -27,8 +27,8 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) may_be_uncharged: bool,
     /// A later task with its coalescing key replaces it, although it has run.
     pub(crate) may_be_replaced: bool,
-    /// Otherwise it takes its turn, but will not start, and so uses up no rate.
-    pub(crate) is_readable: bool,
+    /// False for a payload that this instance will refuse. The task then takes its turn, but uses up no rate.
+    pub(crate) is_charged: bool,
 }
 
 /// Whether a fetched task may start.
@@ -65,7 +65,7 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
-        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced, is_readable } =
+        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced, is_charged } =
             *request;
         let is_unstarted = expires && !entry.has_run();
         let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
@@ -76,7 +76,7 @@ impl QueueStore {
             .arg(entry.has_run())
             .arg(may_be_uncharged)
             .arg(may_be_replaced)
-            .arg(is_readable)
+            .arg(is_charged)
             .arg(entry.tag().batch.unwrap_or_default())
             .arg(lanes.as_str())
             .arg(2 * entry.task_fields().len());

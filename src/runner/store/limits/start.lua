@@ -1,9 +1,9 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run before
--- (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0), whether the
--- instance can read its payload (1 or 0), its batch (or nothing), its lane list,
--- how many of the entry's values it keeps for life, then the fields and values that follow those.
+-- (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0), whether a start
+-- is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life, then the
+-- fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "../coalesce/key.lua"
 --#include "../coalesce/order.lua"
@@ -17,7 +17,7 @@
 
 local queue = new_queue(KEYS, ARGV)
 local entry, consumer, deliveries, id, has_run, may_be_uncharged, keeps_crashing = unpack(ARGV, 6, 12)
-local is_readable, batch, lane_list, kept_values = unpack(ARGV, 13, 16)
+local is_charged, batch, lane_list, kept_values = unpack(ARGV, 13, 16)
 local last_fields = slice(ARGV, 17)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
@@ -70,7 +70,7 @@ if rule then may_run = open_coalescing(queue, endings).enter(task, batch ~= '' a
 if may_run == nil then return {'replaced', false} end
 local function commit() if rule then endings.commit() else limits.commit(true) end end
 if may_run then
-  if is_readable == '1' then limits.start(task) end
+  if is_charged == '1' then limits.start(task) end
   limits.check_after(task, limits.now)
   commit()
   return {'run', limits.next_timer()}

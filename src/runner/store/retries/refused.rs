@@ -1,7 +1,5 @@
 //! Failing tasks that wait for an instance that can read their payload: finding them, and taking them before they are due.
 
-use std::sync::Arc;
-
 use redis::Value;
 
 use crate::redis::CallError;
@@ -19,20 +17,17 @@ const STEP: u32 = 500;
 
 /// A failing task whose payload an instance could not read.
 pub(crate) struct RefusedTask {
-    pub(crate) place: RetryPlace,
+    pub(crate) stored: StoredRetry,
     /// The entry that it will have, under the task's id.
     pub(crate) entry: Entry,
 }
 
-/// Where a task is in the set of retries.
-pub(crate) struct RetryPlace {
-    score: String,
-    id: Arc<str>,
-}
+/// A task as the set of retries stores it.
+pub(crate) struct StoredRetry(Vec<u8>);
 
 /// Where a search for refused tasks goes on.
 #[derive(Default)]
-pub(crate) struct RefusedCursor(Vec<u8>);
+pub(crate) struct RefusedCursor(u64);
 
 impl QueueStore {
     /// Does one step of a search, which begins again after its end.
@@ -41,16 +36,16 @@ impl QueueStore {
         connection: &mut BoundedConnection,
         cursor: &mut RefusedCursor,
     ) -> Result<Vec<RefusedTask>, CallError> {
-        type StepReply = (Option<Vec<u8>>, Vec<(String, Vec<u8>, Value)>);
+        type StepReply = (u64, Vec<(Vec<u8>, Vec<u8>, Value)>);
         let key = self.keys.retries();
         let mut eval = FIND_REFUSED.eval(&[&key]);
-        eval.arg(&cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
+        eval.arg(cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
         let (next_cursor, rows): StepReply = connection.query(&key, &eval)?;
-        cursor.0 = next_cursor.unwrap_or_default();
+        cursor.0 = next_cursor;
 
-        let tasks = rows.into_iter().filter_map(|(score, error, entry)| {
+        let tasks = rows.into_iter().filter_map(|(member, error, entry)| {
             let entry = Entry::from_value(entry).filter(|entry| is_refused(entry, &lossy(&error)))?;
-            Some(RefusedTask { place: RetryPlace { score, id: Arc::clone(&entry.id) }, entry })
+            Some(RefusedTask { stored: StoredRetry(member), entry })
         });
         Ok(tasks.collect())
     }
@@ -60,7 +55,7 @@ impl QueueStore {
         &self,
         connection: &mut BoundedConnection,
         consumer: &str,
-        places: &[RetryPlace],
+        tasks: &[StoredRetry],
     ) -> Result<Vec<ClaimedEntry>, CallError> {
         let keys = &self.keys;
         let mut eval = TAKE_REFUSED.eval(&[
@@ -71,8 +66,8 @@ impl QueueStore {
             &keys.limit_tasks(),
         ]);
         eval.arg(id_seed()).arg(&keys.group).arg(consumer);
-        for RetryPlace { score, id } in places {
-            eval.arg(score).arg(&**id);
+        for StoredRetry(member) in tasks {
+            eval.arg(member);
         }
 
         let ids: Vec<String> = connection.query(&keys.stream, &eval)?;

@@ -1,8 +1,9 @@
 -- Moves failing tasks to the stream, and fetches as many entries for a consumer. Unless the stream has a backlog, those are
 -- the same tasks: no other consumer can read in between. It stops after 1 MB, and skips a task that has moved.
 -- KEYS: retries, stream, the index of each, and the records of limited tasks.
--- ARGV: a seed for ids, group, consumer; then the score and the id of each task.
+-- ARGV: a seed for ids, group, consumer; then each task's member of the retries.
 -- Returns the ids of the entries.
+--#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/index.lua"
@@ -13,14 +14,20 @@
 local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
 local queue, group, consumer = {stream = stream, seed = ARGV[1]}, ARGV[2], ARGV[3]
 
+-- A refusal adds its whole pause to the time that the task has waited. Takes back the part that has not passed.
+local function refund_pause(fields, unused_ms)
+  local counts, at = value_of(fields, 'counts')
+  if not counts then return end
+  fields[at] = string.gsub(counts, '("unreadable_ms":)(%d+)', function(name, ms) return name .. digits(math.max(ms - unused_ms, 1)) end)
+end
+
 check_access(retries, 'ZREM')
-local fetched, moved, bytes_left = {}, {}, 1048576
-for i = 4, #ARGV, 2 do
-  local score, prefix = ARGV[i], cmsgpack.pack(ARGV[i + 1])
-  local rank = seek(retries, score, prefix)
-  local member, found_score = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
-  if found_score == score and string.sub(member, 1, #prefix) == prefix then
+local now, fetched, moved, bytes_left = server_millis(), {}, {}, 1048576
+for _, member in ipairs(slice(ARGV, 4)) do
+  local due = redis.call('ZSCORE', retries, member)
+  if due then
     local id, fields = unpack_failing(member)
+    refund_pause(fields, math.max(due - now, 0))
     local entry_id = append(queue, next_id(queue), unpack(fields))
     redis.call('ZREM', retries, member)
     redis.pcall('ZREM', retries_index, id)

@@ -120,7 +120,7 @@ fn release_lost(task: &HeldTask<'_>, error: Error) {
 /// Releases the lock of a lost task that has failed for good, if the server no longer has the task.
 fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) {
     let HeldTask { instance, queue, retry_limits, .. } = *task;
-    let Some(lock) = task.unique_lock() else { return };
+    let Some(lock) = task.unique_lock().filter(|_| !task.fetched.batch.may_be_taken_over()) else { return };
     let transition =
         retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), || None);
     if !matches!(transition, Transition::DeadLetter) {
@@ -216,6 +216,7 @@ fn move_to_dead_letters(task: HeldTask<'_>, error: &Error) {
         error: stored_error(error, MAX_ERROR_CHARS),
         lock: task.unique_lock(),
         result_ms: task.result_ms(),
+        may_be_taken_over: false,
         copied_to: None,
     };
     let given_up = GivenUpTask { entry: task.fetched, letter };

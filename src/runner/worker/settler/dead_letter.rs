@@ -26,6 +26,7 @@ impl Operation for GivenUpTask {
         // `per_call` allows only one item.
         let Self { entry: fetched, letter } = &mut items[0];
         let entry = fetched.entry();
+        letter.may_be_taken_over = fetched.batch.may_be_taken_over();
 
         match queue.store.move_dead_letter(context.connection, entry, &fetched.batch.consumer, letter) {
             Ok(Some(id)) => {
