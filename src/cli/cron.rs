@@ -31,9 +31,7 @@ use self::job_thread::JobEvent;
 use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, io_error, report};
-use super::process::{
-    EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output, wait_for_notifications,
-};
+use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output};
 use crate::base::Instant;
 use crate::base::text::counted;
 use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
@@ -92,7 +90,6 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
     let inbox = Inbox { events, signals };
     let signal = run_until_stopped(&mut jobs, &inbox, file);
     stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
-    wait_for_notifications();
 
     let dropped_lines = flush_output();
     if dropped_lines > 0 {

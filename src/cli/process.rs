@@ -34,7 +34,6 @@ pub(super) use detached::REPORT_DETACHED;
 pub(super) use executor::{Executor, describe_dropped, ended_run};
 pub(super) use exit::{EarlyExit, USAGE, exit_after};
 pub(super) use invocation::{Invocation, command_digest, is_program, short_digest};
-pub(super) use notifier::wait_for_notifications;
 pub(super) use reaper::Reaper;
 pub(super) use signals::{CHECK_INTERVAL, STOP_SIGNALS, Signals};
 pub(super) use supervisor::KEEPER_ALLOWANCE;

@@ -9,7 +9,6 @@ mod restart;
 mod scheduled;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use self::candidate::Candidate;
 use self::once::Period;
@@ -19,7 +18,6 @@ use crate::cli::http::BoundAddress;
 use crate::cli::output::{io_error, report};
 use crate::cli::process::{
     EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
-    wait_for_notifications,
 };
 use crate::election::RunLog;
 use crate::jobs::crontab::catalog::Listing;
@@ -41,7 +39,6 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
 
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
-    let reaper = Arc::new(reaper);
     let invocation = invocation(options);
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
@@ -61,7 +58,6 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
         None => once::run(&candidate, &executor, options, period.as_ref()),
     };
     candidate.stop();
-    wait_for_notifications();
     result
 }
 

@@ -1,7 +1,6 @@
 //! Executes a job's command once, and turns its ending into a result for the history.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, never};
@@ -34,7 +33,7 @@ impl<'a> Executor<'a> {
     pub(crate) fn new(
         invocation: &'a Invocation,
         notify: Option<&'a str>,
-        reaper: &'a Arc<Reaper>,
+        reaper: &'a Reaper,
         signals: &'a Signals,
         log: RunLog,
     ) -> Self {
@@ -53,7 +52,7 @@ impl<'a> Executor<'a> {
         let on_demotion = match term.holder {
             Holder::Elector(..) => OnDemotion::Stop,
             // A crontab job's term also ends when the job should move to another machine, which waits for the run.
-            Holder::Shard { .. } | Holder::Nobody { .. } => OnDemotion::Continue,
+            Holder::Shard { .. } => OnDemotion::Continue,
         };
         let supervisor = Supervisor {
             reaper: self.reaper,

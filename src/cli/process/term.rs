@@ -22,17 +22,12 @@ pub(crate) enum Holder<'a> {
     Elector(&'a Elector, Sender<()>),
     /// A job of a crontab. Its term also ends when it should move to another machine, which a run need not fear.
     Shard { _guard: ReleaseGuard },
-    /// A notification needs no lease. Its keeper gets a deadline that is always this far away.
-    Nobody { ttl: Duration },
 }
 
 impl Term<'_> {
     /// How long no other instance can lead. This outlasts a demotion, since renewals go on during the grace period.
     pub(crate) fn lease_remaining(&self) -> Duration {
-        match self.holder {
-            Holder::Nobody { ttl } => ttl,
-            Holder::Elector(..) | Holder::Shard { .. } => self.leadership.lease_remaining(),
-        }
+        self.leadership.lease_remaining()
     }
 
     /// When [`lease_remaining`](Self::lease_remaining) runs out. The clock is read first, so this is never too late.

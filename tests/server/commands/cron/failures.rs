@@ -143,23 +143,6 @@ fn a_notification_that_fails_is_reported_and_the_job_goes_on() {
 }
 
 #[test]
-fn a_slow_notification_goes_on_beside_the_next_run_and_a_stop_waits_for_it() {
-    in_both_modes(|mode| {
-        let job = JobFixture::new(mode, "missed=all", &format!("{LOG_DUE}; test $(wc -l < out) -gt 1"));
-        job.miss(2);
-        let notify = format!("{WAIT_FOR_GO}; echo sent > notified");
-        let mut machine = job.start("first", &["--notify", &notify]);
-        job.wait_for_runs(&[Failed, Succeeded]);
-
-        machine.signal(Signal::TERM);
-        wait_until(|| job.status().lease.leader.is_none());
-        job.fleet.write("go", "");
-        machine.wait();
-        assert_eq!(job.fleet.read("notified"), "sent\n", "{}", machine.printed());
-    });
-}
-
-#[test]
 fn a_failed_run_keeps_the_end_of_its_output_and_its_problem_shows_the_last_line() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "seq 3000; echo disk full; echo; exit 2");
