@@ -66,7 +66,9 @@ pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, P
 pub(crate) use delayed::plan::{entry_fields, plan_task};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, FencedStore};
-pub(crate) use fetch::pending::{Claim, ClaimRoom, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS};
+pub(crate) use fetch::pending::{
+    Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS,
+};
 pub(crate) use fetch::read_new::{READ_BYTES, ReadRequest, read_new};
 pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use inspect::index::SweepCursor;

@@ -34,11 +34,21 @@ impl<'a> CrontabFile<'a> {
         Self { options, reaper, link: link_to_working_directory(&options.file), watching: None }
     }
 
-    /// Like [`load`](Self::load), but first follows a link that was switched. After an error, the old directory stays.
+    /// Like [`load`](Self::load), but first follows a switched link that leads to the crontab. After an error, the old directory stays.
     pub(super) fn reload(&mut self) -> Result<Crontab, CliError> {
         let Some(link) = self.link.clone().filter(|link| link.is_dir() && !is_working_directory(link)) else {
             return self.load();
         };
+        // A crontab from elsewhere may be written for the old directory.
+        let crontab = link.join(&self.options.file);
+        if !crontab.starts_with(&link) || !crontab.exists() {
+            report(&format!(
+                "{} leads to another directory, but jobs stay in the old one until a restart",
+                link.display()
+            ));
+            return self.load();
+        }
+
         let old = File::open(".").map_err(|error| io_error("cannot open the working directory", &error))?;
         env::set_current_dir(&link)
             .map_err(|error| io_error(&format!("cannot enter {}", link.display()), &error))?;

@@ -22,8 +22,8 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Entry, LONGEST_OFFER_MS, RetryLimits, first_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
-    BatchSizer, BoundedConnection, Claim, ClaimRoom, ClaimedEntry, MAX_IDS, Moved, Topic, may_lack_group,
-    on_one_server,
+    BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, Topic,
+    may_lack_group, on_one_server,
 };
 
 /// The longest time between two looks, in case a notification is lost.
@@ -164,7 +164,8 @@ impl<'a> Reclaimer<'a> {
 
         let consumer = Arc::clone(&self.consumer);
         let Taken { count, has_more, pause, last_batch } = self.take(connection, |connection| {
-            queue.store.claim(connection, &consumer, room, longest_pause, last_attempt, known.clone())
+            let claimant = Claimant { consumer: &consumer, running_for: queue.custody.since.elapsed() };
+            queue.store.claim(connection, claimant, room, longest_pause, last_attempt, known.clone())
         })?;
         if let Some(batch) = last_batch
             && room.takes_extra

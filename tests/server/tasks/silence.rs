@@ -134,18 +134,17 @@ fn a_task_that_was_abandoned_before_the_outage_gets_no_grace() {
 }
 
 #[test]
-fn instances_that_each_stop_within_the_grace_reclaim_the_task_at_the_fourth_start() {
+fn the_next_instance_reclaims_what_one_has_left_that_stopped_within_the_grace() {
     let bench = with_crashed_instance();
-    for start in 1..=4 {
-        skip_outage(&bench, HOUR, (start - 1) * HOUR);
-        let since = now();
-        let (runner, attempts) = busy(&bench, bench.server.url());
-        if start == 4 {
-            assert!(attempts.recv_timeout(CAP).is_ok());
-        } else {
-            assert!(next_look_is_in_grace(&bench, since));
-            runner.stop(CAP).expect("it stops");
-            assert_eq!(attempts.len(), 0, "start {start}");
-        }
-    }
+    skip_outage(&bench, HOUR, Duration::ZERO);
+    let since = now();
+    let (short_lived, _) = busy(&bench, bench.server.url());
+    assert!(next_look_is_in_grace(&bench, since));
+    short_lived.stop(CAP).expect("it stops");
+
+    skip_outage(&bench, HOUR, HOUR);
+    let (_next, attempts) = busy(&bench, bench.server.url());
+    assert!(attempts.recv_timeout(CAP).is_ok());
+    let record = bench.server.command(&["GET", &last_look(&bench)]);
+    assert!(record.text().ends_with(" 1"), "the two gaps have counted together: {record:?}");
 }

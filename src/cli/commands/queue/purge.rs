@@ -59,16 +59,18 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
             counted(held, "task")
         ));
     }
-    let deleted = format!("deleted {} from {}", counted(purged.deleted, "task"), target.describe());
     // An incomplete purge still succeeds: a user may be confined to its own queue on purpose.
-    console.print([match (format, purged.gap()) {
-        (Format::Json, gap) => JsonObject::new("deleted", purged.deleted)
+    let gap = purged.gap();
+    if let Some(gap) = &gap {
+        console.note(&format!("the purge is incomplete: {gap}"));
+    }
+    console.print([match format {
+        Format::Json => JsonObject::new("deleted", purged.deleted)
             .field("queue", target.queue())
             .field("running", running)
             .field("complete", gap.is_none())
             .end(),
-        (Format::Text, Some(gap)) => format!("{deleted}\nthe purge is incomplete: {gap}"),
-        (Format::Text, None) => deleted,
+        Format::Text => format!("deleted {} from {}", counted(purged.deleted, "task"), target.describe()),
     }])
 }
 

@@ -8,13 +8,14 @@
 
 -- An outage that lasts longer is no longer recognized.
 local RECORD_LASTS = 7 * 24 * 3600 * 1000
--- Gaps count together if each begins in the grace of the one before, but only this many: an instance that always
--- stops within the grace must still reclaim.
+-- Gaps count together if each begins in the grace of the one before, and the instance has lived through it. They are limited,
+-- since on a slow network every pause between two looks can be a gap.
 local MOST_GAPS = 3
 
--- Records a look. Returns for how many ms the silence of an instance is excused, and within how many ms to look again.
--- Both are nil outside a grace.
-local function note_look(key, now, longest_gap, grace, has_pending)
+-- Records a look. `times` has the `longest_gap` that is no outage, the `grace`, and for how long the instance is `running`, in ms.
+-- Returns for how many ms the silence of an instance is excused, and within how many ms to look again. Both are nil outside a grace.
+local function note_look(key, now, times, has_pending)
+  local longest_gap, grace = times.longest_gap, times.grace
   local stored = redis.pcall('GET', key)
   local numbers = {string.match(type(stored) == 'string' and stored or '', '^(%d+) (%d+) (%d+) (%d+)$')}
   local last, gap_began = tonumber(numbers[1]) or now, tonumber(numbers[2]) or 0
@@ -22,7 +23,8 @@ local function note_look(key, now, longest_gap, grace, has_pending)
 
   local was_in_grace = last < grace_ends
   if now - last > (was_in_grace and grace / 2 or longest_gap) then
-    if not was_in_grace or gaps >= MOST_GAPS then gap_began, gaps = last, 0 end
+    local continues = was_in_grace and now - last <= times.running and gaps < MOST_GAPS
+    if not continues then gap_began, gaps = last, 0 end
     grace_ends, gaps = now + grace, gaps + 1
   end
   -- If the last look is in the future, the clock has been set back.

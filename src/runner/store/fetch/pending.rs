@@ -74,6 +74,13 @@ pub(crate) struct ClaimedEntry {
     pub(crate) has_waited: bool,
 }
 
+/// The instance that claims entries.
+#[derive(Clone, Copy)]
+pub(crate) struct Claimant<'a> {
+    pub(crate) consumer: &'a str,
+    pub(crate) running_for: Duration,
+}
+
 /// How many entries a claim takes.
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimRoom {
@@ -137,7 +144,7 @@ impl QueueStore {
     pub(crate) fn claim<'a>(
         &self,
         connection: &mut BoundedConnection,
-        consumer: &str,
+        claimant: Claimant<'_>,
         room: ClaimRoom,
         longest_pause: Duration,
         last_run: u32,
@@ -145,7 +152,10 @@ impl QueueStore {
     ) -> Result<Claim, CallError> {
         let keys = &self.keys;
         let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
-        eval.arg(&keys.group).arg(consumer).arg(millis(self.options.reclaim_delay)).arg(room.entries);
+        eval.arg(&keys.group)
+            .arg(claimant.consumer)
+            .arg(millis(self.options.reclaim_delay))
+            .arg(room.entries);
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
         eval.arg(keys.waiting_for(""))
@@ -153,7 +163,7 @@ impl QueueStore {
             .arg(room.takes_extra)
             .arg(keys.returned_channel());
         eval.arg(if room.takes_suspect { keys.suspects() } else { String::new() });
-        eval.arg(millis(self.options.reclaim_delay.min(OUTAGE_GRACE)));
+        eval.arg(millis(self.options.reclaim_delay.min(OUTAGE_GRACE))).arg(millis(claimant.running_for));
 
         let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             connection.query(&keys.stream, &eval)?;

@@ -11,7 +11,8 @@
 -- having waited long enough, the prefix of the consumers under which entries wait for an instance that knows their
 -- task, the consumers whose entries this instance takes at once (one per line, the last for entries that were handed
 -- back), how many more idle entries it takes, the channel that announces entries which were handed back, the consumer
--- of the waiting suspects if it takes one of those, and the grace after an outage in ms.
+-- of the waiting suspects if it takes one of those, the grace after an outage, and for how long the instance
+-- is running, both in ms.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
 -- consumers have more; and after how many ms to look again, or nil if that is up to another consumer.
@@ -22,7 +23,8 @@
 local stream, search, last_look = KEYS[1], KEYS[2], KEYS[3]
 local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
 local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), ARGV[7], ARGV[8], ARGV[9]
-local most_idle, channel, suspects, grace = ARGV[10], ARGV[11], ARGV[12], tonumber(ARGV[13])
+local most_idle, channel, suspects = ARGV[10], ARGV[11], ARGV[12]
+local times = {longest_gap = lease, grace = tonumber(ARGV[13]), running = tonumber(ARGV[14])}
 
 local left = tonumber(most)
 -- A redelivered entry is reclaimed this much earlier. Its holder counts on it for only nine tenths of the delay.
@@ -30,7 +32,7 @@ local head_start = math.min(math.floor(delay / 25), 200)
 check_access(stream, 'XACK')
 local now = server_millis()
 local by_holder = redis.call('XPENDING', stream, group)[4] or {}
-local excused, grace_pause = note_look(last_look, now, lease, grace, #by_holder > 0)
+local excused, grace_pause = note_look(last_look, now, times, #by_holder > 0)
 
 -- The other consumers, under which entries wait, have a colon after the group.
 local function is_instance(holder) return string.sub(holder, #group + 1, #group + 1) ~= ':' end

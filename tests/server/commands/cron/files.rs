@@ -85,6 +85,29 @@ fn a_reload_follows_the_link_in_which_cron_was_started() {
 }
 
 #[test]
+fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
+    let fleet = Fleet::new();
+    let current = fleet.dir.path().join("current");
+    for release in ["old", "new"] {
+        fs::create_dir(fleet.dir.path().join(release)).expect("a writable directory");
+        fleet.write(&format!("{release}/name"), release);
+    }
+    std::os::unix::fs::symlink("old", &current).expect("a writable directory");
+    fleet.write("crontab", "@every 100ms echo first in $(cat name)\n");
+    let mut command = fleet.command(&["cron", "--group", "shop", "--wait", "100ms"]);
+    command.env("PWD", &current).arg(fleet.dir.path().join("crontab"));
+    let machine = Process::capture(command.current_dir(&current));
+    machine.prints("first in old");
+
+    fs::remove_file(&current).expect("a writable directory");
+    std::os::unix::fs::symlink("new", &current).expect("a writable directory");
+    fleet.write("crontab", "@every 100ms echo second in $(cat name)\n");
+    machine.signal(Signal::HUP);
+    machine.prints("jobs stay in the old one");
+    machine.prints("second in old");
+}
+
+#[test]
 fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
     let fleet = Fleet::new();
     let check = |text: &str| {

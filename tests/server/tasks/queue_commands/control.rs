@@ -129,15 +129,15 @@ fn a_purge_that_may_not_read_another_queues_outbox_says_that_it_is_incomplete() 
     shop.dispatch("mail 1 --queue urgent");
     let purge = |options: &str| {
         shop.dispatch("mail 2 --queue bulk");
-        shop.text(&format!("purge --yes --queue bulk {options}"))
+        shop.run(&format!("purge --yes --queue bulk {options}")).exits(0)
     };
-    let json = || json_lines(&purge("--format json")).remove(0);
+    let json = || json_lines(&purge("--format json").0).remove(0);
     assert_eq!(json()["complete"], true);
-    assert!(!purge("").contains("incomplete"));
+    assert!(!purge("").1.contains("incomplete"));
 
     shop.0.command(&["ACL", "SETUSER", "default", "resetkeys", "~*taskrunner:*", "~*shop:bulk*"]);
     assert_eq!(json(), json!({"deleted": 1, "queue": "bulk", "running": 0, "complete": false}));
-    assert_has(&purge(""), &["deleted 1 task", "incomplete", "\"urgent\""]);
+    assert_has(&purge("").1, &["incomplete", "\"urgent\""]);
     // No follow-up is on its way to the dead letters.
-    assert!(!purge("--state dead").contains("incomplete"));
+    assert!(!purge("--state dead").1.contains("incomplete"));
 }
