@@ -12,7 +12,7 @@
 --#include "../limits/moved.lua"
 
 local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
-local queue, group, consumer = {stream = stream, seed = ARGV[1]}, ARGV[2], ARGV[3]
+local queue, group, consumer, members = {stream = stream, seed = ARGV[1]}, ARGV[2], ARGV[3], slice(ARGV, 4)
 
 -- A refusal adds its whole pause to the time that the task has waited. Takes back the part that has not passed.
 local function refund_pause(fields, unused_ms)
@@ -23,7 +23,7 @@ end
 
 check_access(retries, 'ZREM')
 local now, fetched, moved, bytes_left = server_millis(), {}, {}, 1048576
-for _, member in ipairs(slice(ARGV, 4)) do
+for _, member in ipairs(members) do
   local due = redis.call('ZSCORE', retries, member)
   if due then
     local id, fields = unpack_failing(member)
