@@ -64,6 +64,15 @@ fn cause(setup: &Setup, Fault { act, lasts, seed, .. }: Fault) -> Option<String>
             network.partition(&side, lasts);
             Some(format!("{side:?}"))
         }
+        Act::Blackout => {
+            thread::scope(|scope| {
+                for later in 0..INSTANCES {
+                    let (machine, lasts) = ((machine + later) % INSTANCES, lasts + later as u32 * 250 * MS);
+                    scope.spawn(move || on_network(network, machine, OnNetwork::Hole, lasts));
+                }
+            });
+            Some("all instances".to_owned())
+        }
         Act::Lag => {
             let replicas = if member == primary { topology.members(set) } else { member..member + 1 };
             let affects =

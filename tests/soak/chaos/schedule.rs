@@ -46,6 +46,8 @@ pub(super) enum Act {
     Data(OnData),
     /// Splits servers, Sentinels and instances into two sides.
     Partition,
+    /// Cuts all instances off for longer than the reclaim delay. They return one after the other.
+    Blackout,
     /// Delays or holds replication.
     Lag,
     PlannedFailover,
@@ -151,6 +153,7 @@ const KINDS: &[(Act, u32, RangeInclusive<u32>, &[Topology])] = &[
     (Act::PlannedFailover, 2, 0..=0, REPLICATED),
     (Act::MoveSlot, 2, 0..=0, &[Cluster]),
     (Act::HalfMoveSlot, 2, 100..=5000, &[Cluster]),
+    (Act::Blackout, 2, 2500..=5000, ALL),
     (Act::Deploy, 1, 500..=4000, ALL),
     (Act::FailWork, 2, 100..=4000, ALL),
     (Act::HangWork, 2, 100..=5000, ALL),

@@ -79,7 +79,9 @@ impl Losses {
                     let machine = match act {
                         Act::Network(OnNetwork::Reset | OnNetwork::Close) => continue,
                         Act::Network(_) => Some(target.clone()),
-                        Act::Partition | Act::Sentinel(_) | Act::Server(OnServer::CutOff) => None,
+                        Act::Partition | Act::Blackout | Act::Sentinel(_) | Act::Server(OnServer::CutOff) => {
+                            None
+                        }
                         _ => continue,
                     };
                     self.partitions.push((machine, Span { from: since, to: at }));

@@ -151,7 +151,7 @@ impl fmt::Display for Figures {
         writeln!(f, "fenced writes: {} accepted, {} refused", self.accepted_writes, self.refused_writes)?;
         writeln!(f, "tasks and batches: {}", self.tasks)?;
         writeln!(f, "of them durable: {}", self.durable_tasks)?;
-        writeln!(f, "long runs that met a long outage of a server: {}", self.runs_through_outages)?;
+        writeln!(f, "long runs that met a long outage: {}", self.runs_through_outages)?;
         writeln!(f, "results: {}", self.results)?;
         writeln!(f, "final tasks: {}", self.batches)?;
         writeln!(f, "longest without a working leader: {:.1} s", seconds(self.longest_gap))?;

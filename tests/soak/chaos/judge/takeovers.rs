@@ -19,7 +19,7 @@ struct Run<'a> {
     longest_pause: u64,
 }
 
-/// Returns how many runs have met an outage of a server that outlasted the reclaim delay.
+/// Returns how many runs have met an outage that outlasted the reclaim delay.
 pub(super) fn judge(lines: &[Line], losses: &Losses, verdict: &mut Verdict) -> usize {
     let runs = long_runs(lines);
     for (task, runs) in &runs {
@@ -35,7 +35,9 @@ pub(super) fn judge(lines: &[Line], losses: &Losses, verdict: &mut Verdict) -> u
         }
     }
 
-    let is_outage = |act| matches!(act, Act::Server(OnServer::Freeze | OnServer::CutOff | OnServer::Restart));
+    let is_outage = |act| {
+        matches!(act, Act::Blackout | Act::Server(OnServer::Freeze | OnServer::CutOff | OnServer::Restart))
+    };
     let outages = Vec::from_iter(
         faults(lines).filter(|(act, _, span)| is_outage(*act) && span.length() > us(RECLAIM_DELAY)),
     );
