@@ -35,8 +35,8 @@ fields! { of_group:
     STREAK: FailedTerms = "streak",
     /// The terms that made the group unstable: `last` is when the latest term began, and `lasted` is their average.
     UNSTABLE: FailedTerms = "unstable",
-    /// When the lease was last renewed. Only a group with runs has it.
-    RENEWED: SystemTime = "renewed",
+    /// When the lease was last renewed, in Unix seconds. Only a group with runs has it.
+    RENEWED: u64 = "renewed",
     TERMS: u64 = "terms",
     /// Only strict mode sets it.
     REPLICAS: u64 = "replicas",

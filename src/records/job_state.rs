@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::fields;
 use super::store::RawRecord;
+use crate::base::from_unix_ms;
 use crate::election::Leader;
 
 /// A standby repeats its disagreement three times as often.
@@ -54,7 +55,10 @@ impl RawRecord {
             is_hung: self.has(fields::HUNG, last_start),
             is_abort_requested: self.has(fields::ABORT, last_start),
             rescheduled_at: self.get(fields::RESCHEDULED).filter(|at| *at <= self.now()),
-            renewed_at: self.get(fields::RENEWED).filter(|at| *at <= self.now()),
+            renewed_at: self
+                .get(fields::RENEWED)
+                .and_then(|seconds| from_unix_ms(seconds.checked_mul(1000)?))
+                .filter(|at| *at <= self.now()),
             notified_at: self.get(fields::NOTIFIED).filter(|at| *at <= self.now()),
             entries: self.get(fields::RUNS).unwrap_or(0),
         }

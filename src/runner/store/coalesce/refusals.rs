@@ -30,7 +30,8 @@ impl QueueStore {
     ) -> Result<(), Error> {
         let key = self.keys.limits();
         let why = if is_known { "unreadable" } else { "unknown" };
-        let mut eval = NOTE_REFUSAL.eval_with(&[&key], &[&format!("{task}{LIMIT_SUFFIX}"), why, id]);
+        let limit = format!("{task}{LIMIT_SUFFIX}");
+        let mut eval = NOTE_REFUSAL.eval_with(&[&key], &[limit.as_str(), why, id]);
         let reply = connection.send(&key, eval.arg(longest_pause_ms()));
         reply.map(drop).map_err(|error| Error::call(format!("note a refused task in {key:?}"), error))
     }

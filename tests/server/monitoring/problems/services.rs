@@ -1,11 +1,13 @@
 //! A command without a schedule that does not stay up.
 
+use std::time::UNIX_EPOCH;
+
 use rustix::process::Signal;
 use taskrunner::election::{RunOutcome, RunRecord, history};
 
 use super::Shop;
 use crate::support::command_line::taskrunner;
-use crate::support::{Process, wait_until};
+use crate::support::{Process, Reply, wait_until};
 
 impl Shop {
     fn service(&self, name: &str, flags: &[&str], script: &str) -> Process {
@@ -36,6 +38,24 @@ fn a_service_that_a_watchdog_keeps_stopping_is_reported() {
 
     let _machine = start(6);
     shop.reports("failing", &["warning", "does not stay up", "5 runs in a row", "stop signal"]);
+}
+
+#[test]
+fn the_problem_of_a_service_whose_only_machine_died_dates_from_its_last_renewal() {
+    let shop = Shop::new();
+    let mut machine = shop.service("web-1", &["--ttl", "4s"], "exec sleep 600");
+    wait_until(|| shop.service_runs().len() == 1);
+    let started = shop.service_runs()[0].started_at.duration_since(UNIX_EPOCH).expect("a time").as_secs();
+    let term_key = shop.server.command(&["KEYS", "*:term"]).list()[0].text().to_owned();
+    let renewed = || match shop.server.command(&["HGET", &term_key, "renewed"]) {
+        Reply::Nil => 0,
+        seconds => seconds.text().parse().expect("a number"),
+    };
+    wait_until(|| renewed() > started);
+    machine.kill();
+
+    let problem = shop.reports("job_failed", &["abandoned"]);
+    assert_eq!(problem["since_us"], renewed() * 1_000_000);
 }
 
 #[test]

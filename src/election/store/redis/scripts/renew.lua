@@ -4,7 +4,6 @@
 -- Returns 'renewed' or 'resign', and the time that was left (ms); 'vacant'; or what includes/held.lua returns.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
---#include "includes/note_renewal.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, ttl = unpack(ARGV)
@@ -19,6 +18,7 @@ if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) en
 
 local left = redis.call('PTTL', lease)
 redis.call('PEXPIRE', lease, ttl)
-if term[3] then note_renewal(term_key) end
+-- If the leader of a group with runs dies, its run has ended about now.
+if term[3] then redis.call('HSET', term_key, 'renewed', redis.call('TIME')[1]) end
 -- Somebody has asked this term's leader to step down.
 return {term[2] == token and 'resign' or 'renewed', left}

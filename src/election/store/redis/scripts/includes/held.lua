@@ -11,8 +11,6 @@ local function held(lease, term_key, holder)
   local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by')
   local left = redis.call('PTTL', lease)
   if term[1] ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
-  local reply = {'held', holder, left, term[2] or '', unpack(term, 3, 5)}
   -- A leader without metadata leaves its predecessor's in place.
-  if term[7] == holder then table.insert(reply, {term[6]}) end
-  return reply
+  return {'held', holder, left, term[2] or '', term[3], term[4], term[5], term[7] == holder and {term[6]} or nil}
 end
