@@ -46,7 +46,7 @@ tools        1  tests of the test tools
 loops       15  tests/run.sh with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 benchmarks   8  builds every benchmark, and runs none
-features     6  a program that turns on other features of our dependencies, such as jiff's zone files; needs a network
+features     6  a program that turns on other features of the dependencies; needs a network
 lowest       2  builds with the lowest version that Cargo.toml allows of each dependency; needs a network
 '
 

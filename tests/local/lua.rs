@@ -151,7 +151,9 @@ fn no_script_depends_on_the_number_of_keys_that_a_queue_has() {
 fn one_file_reads_the_clock_and_one_appends_tasks() {
     // The other two add dead letters, and test a permission.
     let appending = ["includes/append.lua", "dead/letters.lua", "includes/access.lua"];
-    for (call, owners) in [("redis.call('TIME')", &["lua/time.lua"][..]), ("'XADD'", &appending)] {
+    // With the include, a renewal would not fit into one packet.
+    let timing = ["lua/time.lua", "scripts/renew.lua"];
+    for (call, owners) in [("redis.call('TIME')", &timing[..]), ("'XADD'", &appending)] {
         assert_no_lines(|source| {
             let is_owner = owners.iter().any(|owner| source.path.ends_with(owner));
             source.code().filter(|line| !is_owner && line.contains(call)).collect()

@@ -24,7 +24,7 @@ if type(data_set) == 'table' then return data_set end
 local left = redis.call('PTTL', lease)
 
 redis.call('PEXPIRE', lease, ttl)
-if term[4] then redis.call('HSET', term_key, 'renewed', redis.call('TIME')[1]) end
+if term[4] then redis.call('HSET', term_key, 'renewed', digits(math.floor(server_millis() / 1000))) end
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
 -- A failover can keep a win and lose its confirmation.
 redis.call('HDEL', term_key, 'unconfirmed')
