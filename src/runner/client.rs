@@ -1,6 +1,7 @@
 //! Dispatching and inspecting tasks from any process, what a task's code sees, and the test client.
 //! It reaches Redis only through the store.
 
+mod backend;
 mod cancel;
 mod context;
 mod dispatch;
@@ -14,6 +15,7 @@ mod migration;
 mod orphans;
 mod payload;
 mod prepare;
+mod redis_queue;
 mod relay;
 mod schedules;
 mod server_queues;

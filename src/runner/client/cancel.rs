@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::dispatch::DelayedTask;
-use super::handle::{Backend, Client};
+use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
@@ -38,7 +38,7 @@ impl Client {
     pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
         let others = self.other_known_queues();
         if others.is_empty() {
-            return self.cancel_in_own_queue(id);
+            return self.backend().cancel(id);
         }
         let (holders, rest): (Vec<_>, Vec<_>) =
             [self].into_iter().chain(&others).partition(|it| it.is_seen_to_hold(id));
@@ -50,7 +50,7 @@ impl Client {
         }
         let mut outcome = Ok(Cancellation::NotFound);
         for client in holders.into_iter().chain(rest) {
-            match client.cancel_in_own_queue(id) {
+            match client.backend().cancel(id) {
                 Ok(Cancellation::NotFound) => {}
                 // A producer's ACL may cover only its own queue.
                 Err(error) if is_denied(&error) && client.queue_name() != self.queue_name() => {}
@@ -65,13 +65,6 @@ impl Client {
     fn is_seen_to_hold(&self, id: &str) -> bool {
         let lookup = self.inspector().task_within(self.queue_name(), id, Duration::ZERO);
         matches!(lookup, Ok(TaskLookup::Found(task)) if task.state != TaskState::Dead)
-    }
-
-    fn cancel_in_own_queue(&self, id: &str) -> Result<Cancellation, Error> {
-        match self.backend() {
-            Backend::Redis(_) => self.with_store(|store, connection| store.cancel(connection, id)),
-            Backend::Test(queue) => Ok(queue.cancel(self.queue_name(), id)),
-        }
     }
 
     /// Cancels a delayed task of any queue. Returns true if it was still delayed, and will never run; false if it had gone to the
@@ -93,14 +86,10 @@ impl Client {
     ///
     /// Those of [`cancel_delayed`](Self::cancel_delayed).
     pub fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
-        if let Backend::Test(queue) = self.backend() {
-            let id = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.id.into_owned());
-            return Ok(id.is_ok_and(|id| queue.cancel_delayed(&id)));
-        }
         let queue = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.queue).unwrap_or_default();
         // An entry without a valid queue can only be in the shared set, or have been listed by this client.
         let client = self.for_queue(&queue).unwrap_or_else(|_| self.clone());
-        client.with_store(|store, connection| store.cancel_entry(connection, entry))
+        client.backend().cancel_entry(entry)
     }
 }
 

@@ -5,19 +5,20 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::backend::Backend;
 use super::hooks::DispatchHooks;
+use super::redis_queue::RedisQueue;
 use super::test_queue::TestQueue;
-use super::workflow::listener::EndListener;
-use crate::base::{Instant, locked};
+use crate::base::locked;
 use crate::election::{self, RedisStore};
-use crate::runner::error::{Error, ErrorKind};
+use crate::runner::error::Error;
+#[cfg(doc)]
+use crate::runner::error::ErrorKind;
 use crate::runner::model::{AnyTask, TasksByName, by_name};
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BoundedConnection, QueueStore, Registry};
+use crate::runner::store::{BoundedConnection, QueueStore};
 use crate::runner::threads::StopSignal;
 
-/// How often a client renews the registration of a queue while it dispatches to it.
-const REGISTER_EVERY: Duration = Duration::from_secs(10);
 /// How many queues a client remembers.
 const MAX_REMEMBERED: usize = 1000;
 
@@ -56,17 +57,10 @@ struct ClientState {
     main: Arc<Destination>,
     /// The runner's other queues, for their options.
     added_queues: Vec<Queue>,
-    /// As of the last registration that succeeded.
-    registry: Mutex<Arc<Registry>>,
     /// By the name that was asked for.
     others: Mutex<HashMap<String, Arc<Destination>>>,
     tasks: Arc<TasksByName<AnyTask>>,
     call_limit: Duration,
-    /// How many replicas must confirm a dispatch.
-    replicas: u32,
-    /// Ends all calls when the client's task runner stops.
-    stop: Arc<StopSignal>,
-    max_connections: u32,
     hooks: DispatchHooks,
 }
 
@@ -75,28 +69,12 @@ struct Destination {
     backend: Backend,
     queue: Queue,
     name: Arc<str>,
-    /// When the queue was last registered.
-    registered: Mutex<Option<Instant>>,
-    listener: Arc<EndListener>,
 }
 
 impl Destination {
     fn new(backend: Backend, queue: Queue, group: &str) -> Arc<Self> {
-        Arc::new(Self {
-            backend,
-            name: queue.name_in(group).into(),
-            queue,
-            registered: Mutex::default(),
-            listener: Arc::default(),
-        })
+        Arc::new(Self { backend, name: queue.name_in(group).into(), queue })
     }
-}
-
-/// Where the tasks go.
-pub(super) enum Backend {
-    Redis(Arc<QueueStore>),
-    /// The memory of a [`TestClient`](super::TestClient).
-    Test(Arc<TestQueue>),
 }
 
 /// Configures a [`Client`]; see [`Client::builder`].
@@ -243,7 +221,8 @@ impl Client {
         stop: Arc<StopSignal>,
     ) -> Self {
         let group = store.keys.group.clone();
-        Self::with_backend(Backend::Redis(store), group, settings, tasks, stop)
+        let backend = Backend::redis(RedisQueue::new(store, settings, stop));
+        Self::with_backend(backend, group, settings, tasks)
     }
 
     /// For a client that has just been created.
@@ -263,7 +242,8 @@ impl Client {
         settings: &Settings,
         tasks: Arc<TasksByName<AnyTask>>,
     ) -> Self {
-        Self::with_backend(Backend::Test(queue), group.to_owned(), settings, tasks, Arc::default())
+        let backend = Backend::test(queue, settings.queue.name_in(group));
+        Self::with_backend(backend, group.to_owned(), settings, tasks)
     }
 
     fn with_backend(
@@ -271,20 +251,15 @@ impl Client {
         group: String,
         settings: &Settings,
         tasks: Arc<TasksByName<AnyTask>>,
-        stop: Arc<StopSignal>,
     ) -> Self {
         let main = Destination::new(backend, settings.queue.clone(), &group);
         let state = ClientState {
             group,
             main: Arc::clone(&main),
             added_queues: settings.added_queues.clone(),
-            registry: Mutex::default(),
             others: Mutex::default(),
             tasks,
             call_limit: settings.call_limit,
-            replicas: settings.wait_for_replicas,
-            stop,
-            max_connections: settings.max_connections,
             hooks: DispatchHooks::default(),
         };
         Self(Arc::new(state), main, QueueChoice::Configured)
@@ -296,36 +271,10 @@ impl Client {
         if name == *main.name {
             return Ok(Arc::clone(main));
         }
+
         let queue = added_queues.iter().find(|added| added.name_in(group) == name).cloned().unwrap_or(queue);
-        let backend = match &main.backend {
-            Backend::Redis(store) => Backend::Redis(Arc::new(store.sibling(&queue)?)),
-            Backend::Test(tasks) => queue.check(group).map(|()| Backend::Test(Arc::clone(tasks)))?,
-        };
+        let backend = main.backend.sibling(&queue, group)?;
         Ok(Destination::new(backend, queue, group))
-    }
-
-    /// The group's queues. Unless it has done so lately, this registers the client's queue, within `limit`.
-    pub(super) fn registry(
-        &self,
-        store: &QueueStore,
-        connection: &mut BoundedConnection,
-        limit: Duration,
-    ) -> Result<Arc<Registry>, Error> {
-        let registered = || locked(&self.1.registered);
-        let known = || locked(&self.0.registry);
-        if registered().is_none_or(|at| at.elapsed() >= REGISTER_EVERY) {
-            let registry = store.register(connection, limit)?;
-            if !registry.is_empty() {
-                *known() = Arc::new(registry);
-            }
-            *registered() = Some(Instant::now());
-        }
-        Ok(Arc::clone(&known()))
-    }
-
-    /// This queue's listener, and the signal that ends it.
-    pub(super) fn end_listener(&self) -> (&Arc<EndListener>, &Arc<StopSignal>) {
-        (&self.1.listener, &self.0.stop)
     }
 
     /// The clients of the other queues that its runner or its declared tasks name. Empty if the caller has chosen this queue.
@@ -347,17 +296,11 @@ impl Client {
         &self.1.name
     }
 
-    /// A task that was declared. A test client needs no declarations.
+    /// Looks up a task by its name.
     pub(super) fn task(&self, name: &str) -> Result<AnyTask, Error> {
-        match (self.0.tasks.get(name), &self.1.backend) {
-            (Some(task), _) => Ok(task.clone()),
-            (None, Backend::Test(_)) => Ok(name.into()),
-            (None, Backend::Redis(_)) => {
-                let what = format!(
-                    "task {name:?} is not declared here; declare it with task() or a runner's declare(), or correct its name"
-                );
-                Err(Error::new(ErrorKind::UnknownTask, what))
-            }
+        match self.0.tasks.get(name) {
+            Some(task) => Ok(task.clone()),
+            None => self.backend().undeclared_task(name),
         }
     }
 
@@ -369,38 +312,20 @@ impl Client {
         &self.0.group
     }
 
-    pub(super) fn replicas(&self) -> u32 {
-        self.0.replicas
-    }
-
-    pub(super) fn stream(&self) -> &str {
-        match &self.1.backend {
-            Backend::Redis(store) => &store.keys.stream,
-            Backend::Test(_) => &self.1.name,
-        }
-    }
-
     pub(super) fn queue(&self) -> &Queue {
         &self.1.queue
     }
 
-    /// The server, unless the client has been stopped, or is a test client.
+    /// See [`Backend::store`].
     pub(super) fn store(&self) -> Result<&QueueStore, Error> {
-        match &self.1.backend {
-            _ if self.0.stop.is_set() => Err(Error::stopped()),
-            Backend::Redis(store) => Ok(store),
-            Backend::Test(_) => Err(Error::options(
-                "a test client only dispatches and cancels tasks; for anything else, connect the test to a real Redis",
-            )),
-        }
+        self.backend().store()
     }
 
     pub(super) fn with_store<T>(
         &self,
         body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (store, ClientState { stop, call_limit, max_connections, .. }) = (self.store()?, &*self.0);
-        body(store, &mut store.client_connection(stop, *call_limit, *max_connections))
+        self.backend().with_store(body)
     }
 }
 

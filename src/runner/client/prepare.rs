@@ -105,7 +105,7 @@ impl<'a> Preparer<'a> {
             None => random_bytes()?,
         };
 
-        let lock = UniqueLock::new(self.client.stream(), name, lock_name, &nonce);
+        let lock = UniqueLock::new(self.client.backend().stream(), name, lock_name, &nonce);
         let message = check_size(name, self.message(Some((&lock.name, &lock.value)), payload))?;
         Ok(PreparedTask { lock: Some((lock, lasts)), ..self.with_message(message) })
     }

@@ -141,8 +141,36 @@ impl DispatchedTask {
 }
 
 impl TestQueue {
+    /// Adds tasks, and returns for each its id or why it was not added.
+    pub(super) fn add_all(
+        &self,
+        task: &AnyTask,
+        tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
+    ) -> Vec<Result<String, Error>> {
+        let added = tasks.map(|prepared| self.add(task, &prepared?)).collect();
+        // A task that was replaced may have been the last open member of its batch.
+        if task.limits().coalesces() {
+            self.update_batches();
+        }
+        added
+    }
+
+    /// Adds delayed tasks, and returns for each its id and its draft, or why it could not be drafted.
+    pub(super) fn add_all_delayed(
+        &self,
+        due: DueTime,
+        drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
+    ) -> Vec<Result<(String, DelayedDraft), Error>> {
+        let added = drafts.map(|draft| {
+            let draft = draft?;
+            let id = self.add_delayed(due, &draft);
+            Ok((id, draft))
+        });
+        added.collect()
+    }
+
     /// Adds a task, and returns its id.
-    pub(super) fn add(&self, task: &AnyTask, prepared: &PreparedTask) -> Result<String, Error> {
+    fn add(&self, task: &AnyTask, prepared: &PreparedTask) -> Result<String, Error> {
         let message = TaskMessage::parse(prepared.message.as_bytes()).expect("it was just written");
         let lock = prepared.lock.as_ref().map(|(lock, lasts)| TestLock::new((lock.name.clone(), *lasts)));
         let mut tasks = self.tasks();
@@ -171,7 +199,7 @@ impl TestQueue {
     }
 
     /// Adds a delayed task, and returns its id.
-    pub(super) fn add_delayed(&self, due: DueTime, draft: &DelayedDraft) -> String {
+    fn add_delayed(&self, due: DueTime, draft: &DelayedDraft) -> String {
         let (time, delay) = match due {
             DueTime::At(time) => (time, None),
             DueTime::After(delay) => (UNIX_EPOCH.elapsed().unwrap_or_default() + delay, Some(delay)),
@@ -209,12 +237,15 @@ impl TestQueue {
         outcome
     }
 
-    /// Cancels a task if it is still delayed, and returns whether it was.
-    pub(super) fn cancel_delayed(&self, id: &str) -> bool {
+    /// Cancels the task of this entry if it is still delayed, and returns whether it was.
+    pub(super) fn cancel_entry(&self, entry: &str) -> bool {
+        let Ok(DelayedMessage { id, .. }) = DelayedMessage::parse(entry.as_bytes()) else { return false };
+
         let mut tasks = self.tasks();
         let delayed = tasks.iter_mut().find(|task| task.id == id && matches!(task.state, State::Delayed));
         let was_delayed = delayed.map(DispatchedTask::cancel).is_some();
         drop(tasks);
+
         self.update_batches();
         was_delayed
     }

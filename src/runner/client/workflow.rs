@@ -5,7 +5,6 @@ mod checkpoint;
 mod follow_up;
 pub(super) mod listener;
 mod result;
-mod wait;
 
 pub use batch::Batch;
 pub use result::TaskWithResult;

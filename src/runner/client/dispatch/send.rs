@@ -1,5 +1,5 @@
 //! The path that every dispatch takes. A [`Dispatcher`] checks the options and picks the queue, its [`Preparer`] turns each
-//! payload into a message, and `QueueStore::dispatch` or `dispatch_delayed` sends the messages.
+//! payload into a message, and the client's `Backend` adds the messages.
 
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
@@ -9,12 +9,13 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use super::receipt::Dispatched;
-use crate::base::{Instant, since_epoch};
-use crate::runner::client::handle::{Backend, Client};
+use crate::base::since_epoch;
+use crate::runner::client::handle::Client;
 use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
+use crate::runner::client::redis_queue::DelayedDispatch;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedDraft, PreparedTask, Tag};
-use crate::runner::store::{BoundedConnection, DelayedSet, DueTime, QueueStore, Registry};
+use crate::runner::store::DueTime;
 
 /// The longest delay. Up to this time a score, and an integer in Lua, are exact to the microsecond.
 const MAX_DELAY: Duration = Duration::from_secs(200 * 365 * 24 * 60 * 60);
@@ -138,84 +139,28 @@ impl<'a> Dispatcher<'a> {
             return fail_all(payloads, &error);
         }
 
-        if let Backend::Test(queue) = self.client.backend() {
-            let preparer = self.preparer();
-            let add = |payload: &B| {
-                let draft = preparer.draft(payload, self.is_member, self.holding_queue())?;
-                let id = queue.add_delayed(due, &draft);
-                Ok(Dispatched::later(self.queue(), id, &draft))
-            };
-            return payloads.map(|payload| add(payload.borrow())).collect();
-        }
+        let preparer = self.preparer();
+        let holding_queue = self.holding_queue();
+        let dispatch = self.delayed_dispatch(due);
+        let added =
+            self.client.backend().add_delayed(&dispatch, payloads.by_ref(), |payload, stores_lock| {
+                preparer.draft(payload.borrow(), stores_lock, holding_queue)
+            });
+        let added = added.unwrap_or_else(|error| fail_all(payloads, &error));
 
-        let added = self
-            .client
-            .with_store(|store, connection| Ok(self.store_delayed(store, connection, due, payloads.by_ref())))
-            .unwrap_or_else(|error| fail_all(payloads, &error));
         let receipt = |(id, draft): (String, DelayedDraft)| Dispatched::later(self.queue(), id, &draft);
         added.into_iter().map(|added| added.map(receipt)).collect()
     }
 
-    /// Registers the queue, so that the leader finds its delayed tasks, and then adds them. Returns their ids and drafts.
-    fn store_delayed<B: Serialize + ?Sized>(
-        &self,
-        store: &QueueStore,
-        connection: &mut BoundedConnection,
-        due: DueTime,
-        payloads: impl Iterator<Item = impl Borrow<B>>,
-    ) -> Vec<Result<(String, DelayedDraft), Error>> {
-        let preparer = self.preparer();
-        let is_single = payloads.size_hint().1 == Some(1);
-
-        let call_limit = connection.call_limit();
-        let began = Instant::now();
-        let registry = self.client.registry(store, connection, call_limit);
-        // A dispatch with an idempotency key may repeat its call, and gets more time for that.
-        let time_allowed = if self.message.key.is_some() { 2 * call_limit } else { call_limit };
-        let time_left = time_allowed.saturating_sub(began.elapsed());
-
-        let is_only_queue = registry.as_ref().is_ok_and(|registry| registry.names().eq([&*store.name]));
-        let stores_lock = self.should_store_lock(is_only_queue);
-        let holding_queue = self.holding_queue();
-        let mut drafts =
-            payloads.map(|payload| preparer.draft(payload.borrow(), stores_lock, holding_queue)).peekable();
-
-        let set = match registry {
-            Ok(registry) => self.delayed_set(store, &registry),
-            Err(error) => {
-                let error = error.and(&format!(", so task {:?} was not dispatched", self.task.name()));
-                return drafts.map(|draft| draft.and(Err(error.clone()))).collect();
-            }
-        };
-
-        // A single dispatch shares its call limit with the registration. The time to prepare its payload does not count:
-        // `drafts` is lazy, and `peek` prepares the draft before the deadline is set.
-        if is_single && drafts.peek().is_some() {
-            connection.set_deadline(Instant::now() + time_left);
-        }
-        store.dispatch_delayed(connection, self.client.replicas(), self.task, set, due, drafts)
-    }
-
-    /// Whether a delayed unique task is stored with the name of its lock, for a leader that does not know the task.
-    ///
-    /// The name is left out only if a closure makes the key, the task is in no batch, and it goes to the client's main
-    /// queue, which is the only one in the group. Then the leader calls the closure.
-    fn should_store_lock(&self, is_only_queue: bool) -> bool {
-        let is_left_to_leader = is_only_queue && self.client.is_main_queue() && self.task.has_key_closure();
-        self.is_member || !is_left_to_leader
-    }
-
-    /// The sorted set in which these tasks wait.
-    fn delayed_set(&self, store: &QueueStore, registry: &Registry) -> DelayedSet {
-        // A coalescing task needs its id, which a Go leader drops, and the clock of its queue's server.
-        let suits_any_leader =
-            self.headers.is_none() && self.message.is_empty() && !self.task.limits().coalesces();
-        if suits_any_leader {
-            store.set_for_plain_tasks(registry, self.client.is_main_queue())
-        } else if self.is_member && self.headers.is_some() {
-            DelayedSet::Workflow
-        } else {
-            DelayedSet::Own
+    fn delayed_dispatch(&self, due: DueTime) -> DelayedDispatch<'_> {
+        DelayedDispatch {
+            task: self.task,
+            due,
+            is_main_queue: self.client.is_main_queue(),
+            is_member: self.is_member,
+            has_headers: self.headers.is_some(),
+            has_idempotency_key: self.message.key.is_some(),
+            has_message_options: !self.message.is_empty(),
         }
     }
 
@@ -285,37 +230,8 @@ impl Client {
         task: &AnyTask,
         mut tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        if let Backend::Test(queue) = self.backend() {
-            let added = tasks.map(|prepared| queue.add(task, &prepared?)).collect();
-            if task.limits().coalesces() {
-                queue.update_batches();
-            }
-            return added;
-        }
-
-        let added = self.with_store(|store, connection| {
-            let began = Instant::now();
-            // A task that this one replaces may have a result that only the runners know of.
-            let served = if task.limits().coalesces() { self.served_store(store, connection) } else { None };
-            let added =
-                served.as_ref().unwrap_or(store).dispatch(connection, self.replicas(), task, tasks.by_ref());
-
-            if added.iter().any(Result::is_ok) {
-                // A single dispatch shares its call limit with the registration of its queue.
-                let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
-                // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.
-                self.registry(store, connection, connection.call_limit().saturating_sub(spent)).ok();
-            }
-            Ok(added)
-        });
+        let added = self.backend().add(task, tasks.by_ref());
         added.unwrap_or_else(|error| fail_all(tasks, &error))
-    }
-
-    /// The queue's store with the options that its runners have registered, if those can be read quickly.
-    fn served_store(&self, store: &QueueStore, connection: &mut BoundedConnection) -> Option<QueueStore> {
-        let registry = self.registry(store, connection, connection.call_limit() / 4).ok()?;
-        let options = registry.served(&store.name)?;
-        store.sibling(&options).ok()
     }
 }
 

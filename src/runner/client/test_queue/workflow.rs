@@ -1,13 +1,19 @@
 //! The follow-ups, batches and results of a test client. Results and finished batches never expire here.
 
 use std::sync::MutexGuard;
+use std::thread;
+use std::time::Duration;
 
 use super::{DispatchedTask, State, TestQueue, coalesce};
-use crate::base::locked;
+use crate::base::{Instant, locked};
+use crate::runner::error::Error;
 use crate::runner::model::{
     BatchInfo, Completion, Effects, FollowUp, PreparedTask, Progress, SavedRun, Tag, TaskMessage,
 };
 use crate::runner::store::{BatchChange, DueTime};
+
+/// How often a waiter reads its record. A test queue sends no notifications.
+const POLL_EVERY: Duration = Duration::from_millis(1);
 
 /// What a server would keep for a task between its runs.
 #[derive(Clone, Debug, Default)]
@@ -87,6 +93,21 @@ impl TestQueue {
     pub(in crate::runner::client) fn expect_result(&self, id: &str, result_ms: u64) {
         for task in self.tasks().iter_mut().filter(|task| task.id == id) {
             task.tag = Tag::parse(&task.tag).with_result_ms(result_ms).to_string();
+        }
+    }
+
+    /// Calls `read` until it returns a value or an error, or the time is up.
+    pub(in crate::runner::client) fn wait_until<T>(
+        timeout: Duration,
+        read: impl Fn() -> Result<Option<T>, Error>,
+    ) -> Result<Option<T>, Error> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let value = read()?;
+            if value.is_some() || deadline <= Instant::now() {
+                return Ok(value);
+            }
+            thread::sleep(POLL_EVERY);
         }
     }
 

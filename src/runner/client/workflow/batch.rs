@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::base::log;
 use crate::runner::client::dispatch::{Dispatch, Dispatcher, SendOptions};
-use crate::runner::client::handle::{Backend, Client};
+use crate::runner::client::handle::Client;
 use crate::runner::client::prepare::random_bytes;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, BatchInfo, Task, UniqueLock, batch_id, queue_of_batch};
@@ -128,6 +128,7 @@ impl Batch {
             BatchStage::Uncounted => return Err(self.closed()),
             BatchStage::Open | BatchStage::Sealing => self.stage = BatchStage::Sealing,
         }
+
         if self.client.change_batch(&self.id, BatchChange::Seal(self.members))?.is_none() {
             let what = format!(
                 "could not seal batch {}: no member has ended for a day, or Redis has lost it; dispatch it again",
@@ -136,15 +137,20 @@ impl Batch {
             return Err(Error::new(ErrorKind::Lost, what));
         }
         self.stage = BatchStage::Sealed;
+
+        self.coalesce_members();
+        Ok(())
+    }
+
+    /// Lets the coalescing members replace the older tasks of their keys. A failure is only logged, since the batch is
+    /// already sealed.
+    fn coalesce_members(&mut self) {
         for (queue, ids) in std::mem::take(&mut self.coalescing) {
-            let coalesce = |client: Client| {
-                client.with_store(|store, connection| store.coalesce_members(connection, &self.id, &ids))
-            };
-            if let Err(error) = self.client.for_queue(&queue).and_then(coalesce) {
+            let client = self.client.for_queue(&queue);
+            if let Err(error) = client.and_then(|client| client.backend().coalesce_members(&self.id, &ids)) {
                 log::warn!("{error}; the older tasks of their keys may run before them");
             }
         }
-        Ok(())
     }
 
     fn add_all<B: Serialize + ?Sized>(
@@ -157,6 +163,7 @@ impl Batch {
             return Err(self.closed());
         }
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
+
         // Set first, since the caller's iterator can panic.
         self.stage = BatchStage::Uncounted;
         let added = match delay {
@@ -166,19 +173,21 @@ impl Batch {
                 .map(|task| Ok(task?.id().to_owned()))
                 .collect(),
             None => dispatcher.send_now_with(payloads, |task| {
-                self.locks.extend(task.lock.as_ref().map(|(lock, _)| lock.clone()));
+                if let Some((lock, _)) = &task.lock {
+                    self.locks.push(lock.clone());
+                }
             }),
         };
-        self.members += added.iter().flatten().count() as u64;
-        if task.limits().coalesces() && matches!(self.client.backend(), Backend::Redis(_)) {
-            self.coalescing
-                .entry(dispatcher.queue().to_string())
-                .or_default()
-                .extend(added.iter().flatten().cloned());
+
+        let ids = added.iter().flatten();
+        self.members += ids.clone().count() as u64;
+        if task.limits().coalesces() {
+            self.coalescing.entry(dispatcher.queue().to_string()).or_default().extend(ids.cloned());
         }
-        if let Some(error) =
-            added.iter().filter_map(|id| id.as_ref().err()).find(|error| error.kind() == ErrorKind::Unknown)
-        {
+
+        // After an unknown outcome the count may be too low, so the batch stays uncounted.
+        let mut errors = added.iter().filter_map(|id| id.as_ref().err());
+        if let Some(error) = errors.find(|error| error.kind() == ErrorKind::Unknown) {
             return Err(error.clone());
         }
         self.stage = BatchStage::Open;
@@ -187,14 +196,15 @@ impl Batch {
 
     /// Releases the members' locks if the batch is abandoned. Its seal may have arrived after all.
     fn release_locks(&self) -> Result<(), Error> {
-        let (client, locks) = (&self.client, &self.locks);
-        if locks.is_empty()
-            || matches!(client.backend(), Backend::Test(_))
-            || !client.batch_info(&self.id)?.is_some_and(|batch| batch.is_abandoned)
-        {
+        if self.locks.is_empty() {
             return Ok(());
         }
-        client.with_store(|store, connection| store.release_requested(connection, locks))
+
+        let is_abandoned = self.client.batch_info(&self.id)?.is_some_and(|batch| batch.is_abandoned);
+        if is_abandoned {
+            self.client.backend().release_locks(&self.locks)?;
+        }
+        Ok(())
     }
 
     fn closed(&self) -> Error {
@@ -312,10 +322,7 @@ impl Client {
     /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
     pub fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
         let Some(client) = self.for_batch(id) else { return Ok(None) };
-        match client.backend() {
-            Backend::Redis(_) => client.with_store(|store, connection| store.read_batch(connection, id)),
-            Backend::Test(queue) => Ok(queue.batch_info(id)),
-        }
+        client.backend().batch_info(id)
     }
 
     /// Lists up to `limit` unfinished batches whose final tasks are in this client's queue, in no particular order.
@@ -337,7 +344,7 @@ impl Client {
         let missing = || Error::new(ErrorKind::Lost, format!("batch {id:?} has expired or never existed"));
         let client = self.for_batch(id).ok_or_else(missing)?;
         let read = || Ok(Some(client.batch_info(id)?.ok_or_else(missing)?).filter(|batch| batch.is_finished));
-        client.wait_until(RecordName::Batch(id), timeout, read)
+        client.backend().wait_until(RecordName::Batch(id), timeout, read)
     }
 
     /// Returns whether the batch was unfinished, or `None` if there is no such batch.
@@ -347,17 +354,7 @@ impl Client {
         change: BatchChange,
     ) -> Result<Option<bool>, Error> {
         let Some(client) = self.for_batch(id) else { return Ok(None) };
-        if let Backend::Test(queue) = client.backend() {
-            return Ok(queue.change_batch(id, change));
-        }
-        client.with_store(|store, connection| {
-            let was_unfinished = store.change_batch(connection, client.replicas(), id, &change)?;
-            if matches!(change, BatchChange::Open(_)) {
-                // If this fails, a runner that serves the queue registers it.
-                client.registry(store, connection, connection.call_limit()).ok();
-            }
-            Ok(was_unfinished)
-        })
+        client.backend().change_batch(id, change)
     }
 
     /// The client of the queue that counts a batch. `None` for an invalid id.

@@ -32,15 +32,15 @@ struct Waiters {
 }
 
 /// One caller's interest in a record, until it is dropped.
-pub(super) struct Waiter<'a> {
-    pub(super) wakeup: Wakeup,
+pub(in crate::runner::client) struct Waiter<'a> {
+    pub(in crate::runner::client) wakeup: Wakeup,
     listener: &'a EndListener,
     key: (String, u64),
 }
 
 impl EndListener {
     /// From now on, the waiter is woken whenever the record may have become ready.
-    pub(super) fn register<'a>(
+    pub(in crate::runner::client) fn register<'a>(
         self: &'a Arc<Self>,
         store: &QueueStore,
         stop: &Arc<StopSignal>,
@@ -63,7 +63,7 @@ impl EndListener {
     }
 
     /// Whether the thread keeps trying to reach the server. It wakes all waiters once it has.
-    pub(super) fn is_reconnecting(&self) -> bool {
+    pub(in crate::runner::client) fn is_reconnecting(&self) -> bool {
         let waiters = self.waiters();
         waiters.has_thread && waiters.is_unreachable
     }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::runner::client::context::Context;
 use crate::runner::client::dispatch::Dispatched;
-use crate::runner::client::handle::{Backend, Client};
+use crate::runner::client::handle::Client;
 use crate::runner::client::middleware::TaskResult;
 use crate::runner::client::payload::to_limited_json;
 use crate::runner::error::{Error, ErrorKind};
@@ -105,21 +105,23 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
 
     fn wait_in(&self, client: &Client, id: &str, timeout: Duration) -> Result<Option<Completion<R>>, Error> {
         let task = self.task.as_ref();
-        if let Backend::Test(queue) = client.backend() {
-            queue.expect_result(id, task.result_ms());
-        }
-        Ok(match client.wait_until(RecordName::Result(id), timeout, || client.result_json(id))? {
+        let backend = client.backend();
+        backend.expect_result(id, task.result_ms());
+
+        let completion = backend.wait_until(RecordName::Result(id), timeout, || backend.result(id))?;
+        match completion {
             Some(Completion::Succeeded(json)) => {
-                Some(Completion::Succeeded(serde_json::from_str(&json).map_err(|error| {
+                let value = serde_json::from_str(&json).map_err(|error| {
                     let what =
                         format!("could not read the result of task {:?} ({id}) as its type", task.name());
                     Error::with(ErrorKind::Payload, what, error)
-                })?))
+                })?;
+                Ok(Some(Completion::Succeeded(value)))
             }
-            Some(Completion::Failed(error)) => Some(Completion::Failed(error)),
-            Some(Completion::Cancelled) => Some(Completion::Cancelled),
-            None => None,
-        })
+            Some(Completion::Failed(error)) => Ok(Some(Completion::Failed(error))),
+            Some(Completion::Cancelled) => Ok(Some(Completion::Cancelled)),
+            None => Ok(None),
+        }
     }
 }
 
@@ -131,10 +133,7 @@ impl Client {
     ///
     /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
     pub fn result_json(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
-        match self.backend() {
-            Backend::Redis(_) => self.with_store(|store, connection| store.read_result(connection, id)),
-            Backend::Test(queue) => Ok(queue.result(self.queue_name(), id)),
-        }
+        self.backend().result(id)
     }
 }
 

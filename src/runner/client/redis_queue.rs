@@ -1,0 +1,243 @@
+//! A client's calls to one queue in Redis. [`Backend`](super::backend::Backend) documents the operations.
+
+mod wait;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::workflow::listener::EndListener;
+use crate::base::{Instant, locked};
+use crate::runner::error::Error;
+use crate::runner::model::{
+    AnyTask, BatchInfo, Cancellation, Completion, DelayedDraft, PreparedTask, UniqueLock,
+};
+use crate::runner::settings::{Queue, Settings};
+use crate::runner::store::{BatchChange, BoundedConnection, DelayedSet, DueTime, QueueStore, Registry};
+use crate::runner::threads::StopSignal;
+
+/// How often a client renews the registration of a queue while it dispatches to it.
+const REGISTER_EVERY: Duration = Duration::from_secs(10);
+
+/// One queue in Redis, as a client uses it.
+pub(super) struct RedisQueue {
+    store: Arc<QueueStore>,
+    shared: Arc<SharedByQueues>,
+    /// When the queue was last registered.
+    registered: Mutex<Option<Instant>>,
+    listener: Arc<EndListener>,
+}
+
+/// What all queues of a client share.
+struct SharedByQueues {
+    call_limit: Duration,
+    max_connections: u32,
+    /// How many replicas must confirm a dispatch.
+    replicas: u32,
+    /// Ends all calls when the client's task runner stops.
+    stop: Arc<StopSignal>,
+    /// As of the last registration that succeeded.
+    registry: Mutex<Arc<Registry>>,
+}
+
+/// What the delayed tasks of one dispatch have in common.
+pub(super) struct DelayedDispatch<'a> {
+    pub(super) task: &'a AnyTask,
+    pub(super) due: DueTime,
+    /// The tasks go to the client's main queue.
+    pub(super) is_main_queue: bool,
+    /// The tasks join a batch.
+    pub(super) is_member: bool,
+    pub(super) has_headers: bool,
+    pub(super) has_idempotency_key: bool,
+    /// The messages have an idempotency key or an expiry.
+    pub(super) has_message_options: bool,
+}
+
+/// For each delayed task, its id and its draft, or why it was not added.
+pub(super) type AddedDrafts = Vec<Result<(String, DelayedDraft), Error>>;
+
+impl RedisQueue {
+    pub(super) fn new(store: Arc<QueueStore>, settings: &Settings, stop: Arc<StopSignal>) -> Self {
+        let shared = SharedByQueues {
+            call_limit: settings.call_limit,
+            max_connections: settings.max_connections,
+            replicas: settings.wait_for_replicas,
+            stop,
+            registry: Mutex::default(),
+        };
+        Self::sharing(store, Arc::new(shared))
+    }
+
+    pub(super) fn sibling(&self, queue: &Queue) -> Result<Self, Error> {
+        let store = self.store.sibling(queue)?;
+        Ok(Self::sharing(Arc::new(store), Arc::clone(&self.shared)))
+    }
+
+    fn sharing(store: Arc<QueueStore>, shared: Arc<SharedByQueues>) -> Self {
+        Self { store, shared, registered: Mutex::default(), listener: Arc::default() }
+    }
+
+    pub(super) fn stream(&self) -> &str {
+        &self.store.keys.stream
+    }
+
+    /// Adds tasks to the stream, and then registers the queue.
+    pub(super) fn add(
+        &self,
+        task: &AnyTask,
+        tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
+    ) -> Result<Vec<Result<String, Error>>, Error> {
+        self.with_store(|store, connection| {
+            let began = Instant::now();
+            // A task that this one replaces may have a result that only the runners know of.
+            let served = if task.limits().coalesces() { self.served_store(connection) } else { None };
+            let added =
+                served.as_ref().unwrap_or(store).dispatch(connection, self.shared.replicas, task, tasks);
+
+            if added.iter().any(Result::is_ok) {
+                // A single dispatch shares its call limit with the registration of its queue.
+                let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
+                // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.
+                self.registry(connection, connection.call_limit().saturating_sub(spent)).ok();
+            }
+            Ok(added)
+        })
+    }
+
+    /// Registers the queue, so that the leader finds its delayed tasks, and then adds them.
+    pub(super) fn add_delayed<P>(
+        &self,
+        dispatch: &DelayedDispatch<'_>,
+        payloads: impl Iterator<Item = P>,
+        draft: impl Fn(P, bool) -> Result<DelayedDraft, Error>,
+    ) -> Result<AddedDrafts, Error> {
+        let DelayedDispatch { task, due, .. } = *dispatch;
+        self.with_store(|store, connection| {
+            let is_single = payloads.size_hint().1 == Some(1);
+
+            let call_limit = connection.call_limit();
+            let began = Instant::now();
+            let registry = self.registry(connection, call_limit);
+            // A dispatch with an idempotency key may repeat its call, and gets more time for that.
+            let time_allowed = if dispatch.has_idempotency_key { 2 * call_limit } else { call_limit };
+            let time_left = time_allowed.saturating_sub(began.elapsed());
+
+            let is_only_queue = registry.as_ref().is_ok_and(|registry| registry.names().eq([&*store.name]));
+            let stores_lock = dispatch.should_store_lock(is_only_queue);
+            let mut drafts = payloads.map(|payload| draft(payload, stores_lock)).peekable();
+
+            let set = match registry {
+                Ok(registry) => dispatch.delayed_set(store, &registry),
+                Err(error) => {
+                    let error = error.and(&format!(", so task {:?} was not dispatched", task.name()));
+                    return Ok(drafts.map(|draft| draft.and(Err(error.clone()))).collect());
+                }
+            };
+
+            // A single dispatch shares its call limit with the registration. The time to prepare its payload does not
+            // count: `drafts` is lazy, and `peek` prepares the draft before the deadline is set.
+            if is_single && drafts.peek().is_some() {
+                connection.set_deadline(Instant::now() + time_left);
+            }
+            Ok(store.dispatch_delayed(connection, self.shared.replicas, task, set, due, drafts))
+        })
+    }
+
+    pub(super) fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
+        self.with_store(|store, connection| store.cancel(connection, id))
+    }
+
+    pub(super) fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
+        self.with_store(|store, connection| store.cancel_entry(connection, entry))
+    }
+
+    pub(super) fn result(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
+        self.with_store(|store, connection| store.read_result(connection, id))
+    }
+
+    pub(super) fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
+        self.with_store(|store, connection| store.read_batch(connection, id))
+    }
+
+    pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
+        self.with_store(|store, connection| {
+            let was_unfinished = store.change_batch(connection, self.shared.replicas, id, change)?;
+            if matches!(change, BatchChange::Open(_)) {
+                // If this fails, a runner that serves the queue registers it.
+                self.registry(connection, connection.call_limit()).ok();
+            }
+            Ok(was_unfinished)
+        })
+    }
+
+    pub(super) fn coalesce_members(&self, batch: &str, ids: &[String]) -> Result<(), Error> {
+        self.with_store(|store, connection| store.coalesce_members(connection, batch, ids))
+    }
+
+    pub(super) fn release_locks(&self, locks: &[UniqueLock]) -> Result<(), Error> {
+        self.with_store(|store, connection| store.release_requested(connection, locks))
+    }
+
+    /// The store, unless the client has been stopped.
+    pub(super) fn store(&self) -> Result<&QueueStore, Error> {
+        if self.shared.stop.is_set() {
+            return Err(Error::stopped());
+        }
+        Ok(&self.store)
+    }
+
+    pub(super) fn with_store<T>(
+        &self,
+        body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let store = self.store()?;
+        let SharedByQueues { stop, call_limit, max_connections, .. } = &*self.shared;
+        body(store, &mut store.client_connection(stop, *call_limit, *max_connections))
+    }
+
+    /// The queue's store with the options that its runners have registered, if those can be read quickly.
+    fn served_store(&self, connection: &mut BoundedConnection) -> Option<QueueStore> {
+        let registry = self.registry(connection, connection.call_limit() / 4).ok()?;
+        let options = registry.served(&self.store.name)?;
+        self.store.sibling(&options).ok()
+    }
+
+    /// The group's queues. Unless it has done so lately, this registers the queue, within `limit`.
+    fn registry(&self, connection: &mut BoundedConnection, limit: Duration) -> Result<Arc<Registry>, Error> {
+        let is_due = locked(&self.registered).is_none_or(|at| at.elapsed() >= REGISTER_EVERY);
+        if is_due {
+            let registry = self.store.register(connection, limit)?;
+            if !registry.is_empty() {
+                *locked(&self.shared.registry) = Arc::new(registry);
+            }
+            *locked(&self.registered) = Some(Instant::now());
+        }
+
+        Ok(Arc::clone(&locked(&self.shared.registry)))
+    }
+}
+
+impl DelayedDispatch<'_> {
+    /// Whether a delayed unique task is stored with the name of its lock, for a leader that does not know the task.
+    ///
+    /// The name is left out only if a closure makes the key, the task is in no batch, and it goes to the client's main
+    /// queue, which is the only one in the group. Then the leader calls the closure.
+    fn should_store_lock(&self, is_only_queue: bool) -> bool {
+        let is_left_to_leader = is_only_queue && self.is_main_queue && self.task.has_key_closure();
+        self.is_member || !is_left_to_leader
+    }
+
+    /// The sorted set in which these tasks wait.
+    fn delayed_set(&self, store: &QueueStore, registry: &Registry) -> DelayedSet {
+        // A coalescing task needs its id, which a Go leader drops, and the clock of its queue's server.
+        let suits_any_leader =
+            !self.has_headers && !self.has_message_options && !self.task.limits().coalesces();
+        if suits_any_leader {
+            store.set_for_plain_tasks(registry, self.is_main_queue)
+        } else if self.is_member && self.has_headers {
+            DelayedSet::Workflow
+        } else {
+            DelayedSet::Own
+        }
+    }
+}
