@@ -1,5 +1,6 @@
 //! The options of a task runner.
 
+mod spawn;
 mod start;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Starting a task runner: checking its options, building its state and spawning its threads.
+//! Starting a task runner: checking its options, building its state and starting its elector.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -7,27 +7,28 @@ use std::time::SystemTime;
 use crossbeam_channel::bounded;
 use serde_json::value::RawValue;
 
-use super::Builder;
-use crate::base::defer_on_this_thread;
+use super::spawn::{CallbackThreads, ClosureBodies, ClosureBody, SettlerBody, spawn_threads};
+use super::{Builder, ElectionOptions};
 use crate::election::{self, Elector, RedisStore};
-use crate::runner::client::{Client, Registration, TaskScope, TestClient};
+use crate::runner::client::{Client, Hooks, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::leader::closures::ClosureThread;
-use crate::runner::leader::term::Chores;
-use crate::runner::model::{AnyTask, DeclaredSchedule, TasksByName, by_name};
-use crate::runner::shared::callbacks::CallbackQueue;
+use crate::runner::leader::term::{CapacityPolicy, Chores};
+use crate::runner::model::{AnyTask, DeclaredSchedule, FailedTaskCallback, TasksByName, by_name};
+use crate::runner::settings::Settings;
+use crate::runner::shared::callbacks::{CallbackQueue, EventCallbacks};
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::QueueStore;
 use crate::runner::task_runner::TaskRunner;
-use crate::runner::threads::{StopSignal, Threads};
+use crate::runner::threads::StopSignal;
 use crate::runner::worker::handler::Handler;
 use crate::runner::worker::health::HealthState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
 use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::pool::Pool;
 use crate::runner::worker::queue::QueueState;
-use crate::runner::worker::{fetch, heartbeat, keeper, listen, process, reclaim, settler};
+use crate::runner::worker::settler;
 use crate::schedule::Schedule;
 
 /// What the options stand for, once they are found to be valid.
@@ -38,6 +39,39 @@ struct CheckedOptions {
     stores: Vec<Arc<QueueStore>>,
     tasks: Arc<TasksByName<AnyTask>>,
     schedules: Vec<QueueSchedules>,
+}
+
+/// What the client, the leader's chores and the workers share.
+struct SharedParts {
+    store: Arc<QueueStore>,
+    tasks: Arc<TasksByName<AnyTask>>,
+    settings: Arc<Settings>,
+    callbacks: CallbackQueue,
+    exiting: Arc<StopSignal>,
+    wakeups: Wakeups,
+}
+
+/// The queues that an instance serves.
+struct ServedQueues {
+    queues: Vec<QueueState>,
+    /// By the index of the queue.
+    settlers: Vec<SettlerBody>,
+}
+
+/// The leader's chores, and the threads to which they hand the user's closures.
+struct LeaderParts {
+    chores: Chores,
+    closures: ClosureBodies,
+}
+
+/// What an instance runs and watches. [`Instance`] documents the fields.
+struct Workload {
+    queues: Vec<QueueState>,
+    monitored: Vec<Arc<QueueStore>>,
+    schedules: Vec<QueueSchedules>,
+    handlers: TasksByName<Handler>,
+    hooks: Hooks,
+    failed_task_callback: Option<Box<FailedTaskCallback>>,
 }
 
 impl Builder {
@@ -84,69 +118,84 @@ impl Builder {
     /// system refuses a thread or a descriptor.
     pub fn start(mut self) -> Result<TaskRunner, Error> {
         let CheckedOptions { redis, store, stores, tasks, schedules } = self.check()?;
-        let settings = Arc::new(self.settings);
         warn_of_unserved_tasks(&self.handlers, &stores)?;
         let handlers = with_metrics(self.handlers, &stores)?;
         let monitored = monitored_queues(&tasks, &stores)?;
+        let ServedQueues { queues, settlers } = served_queues(stores, &self.settings);
+        let Self { hooks, failed_task_callback, .. } = self;
+        let workload = Workload { queues, monitored, schedules, handlers, hooks, failed_task_callback };
 
-        let (callbacks, events) = CallbackQueue::new();
-        let (stopping, exiting) = (Arc::<StopSignal>::default(), Arc::<StopSignal>::default());
-        let wakeups = Wakeups::default();
-        let served = stores.into_iter().filter(|store| store.options.weight > 0).enumerate();
-        let (queues, settlements_received): (Vec<_>, Vec<_>) = served
-            .map(|(index, store)| {
-                let (settlements, received) = bounded(settler::MAX_UNRECEIVED);
-                (QueueState::new(index, store, settings.largest_batch(), settlements), received)
-            })
-            .unzip();
-        let ((key_thread, run_keys), (policy_thread, run_policy)) =
-            (ClosureThread::new(), ClosureThread::new());
-        let has_policy = self.policy.is_some();
-        let identity = Arc::new(OnceLock::new());
+        let (callback_queue, events) = CallbackQueue::new();
+        let shared = SharedParts::new(store, tasks, self.settings, callback_queue);
+        let client = shared.client().with_hooks(self.dispatch_hooks);
+        let LeaderParts { chores, closures } = shared.leader_parts(self.policy, &self.callbacks);
+
+        let election = configure_election(redis, self.group, &shared.settings, self.election)?;
+        let elector = start_elector(election, chores)?;
+
+        // If anything fails from here on, dropping the task runner ends what has started.
+        let runner = TaskRunner::new(shared.into_instance(workload, elector, &client), client);
+        let callback_threads = CallbackThreads { callbacks: self.callbacks, events, closures };
+        spawn_threads(&runner, callback_threads, settlers)?;
+        Ok(runner)
+    }
+}
+
+impl SharedParts {
+    fn new(
+        store: Arc<QueueStore>,
+        tasks: Arc<TasksByName<AnyTask>>,
+        settings: Settings,
+        callbacks: CallbackQueue,
+    ) -> Self {
+        Self {
+            store,
+            tasks,
+            settings: Arc::new(settings),
+            callbacks,
+            exiting: Arc::default(),
+            wakeups: Wakeups::default(),
+        }
+    }
+
+    fn client(&self) -> Client {
+        Client::new(
+            Arc::clone(&self.store),
+            &self.settings,
+            Arc::clone(&self.tasks),
+            Arc::clone(&self.exiting),
+        )
+    }
+
+    fn leader_parts(&self, policy: Option<Box<CapacityPolicy>>, callbacks: &EventCallbacks) -> LeaderParts {
+        let (key_thread, run_keys) = ClosureThread::new();
+        let (policy_thread, run_policy) = ClosureThread::new();
+        let run_policy: ClosureBody = Box::new(run_policy);
+        let closures =
+            ClosureBodies { keys: Box::new(run_keys), policy: policy.is_some().then_some(run_policy) };
+
         let chores = Chores {
-            store: Arc::clone(&store),
-            settings: Arc::clone(&settings),
-            tasks: Arc::clone(&tasks),
-            callbacks: callbacks.clone(),
-            exiting: Arc::clone(&exiting),
-            wakeups: wakeups.clone(),
-            policy: self.policy.map(Arc::from),
+            store: Arc::clone(&self.store),
+            settings: Arc::clone(&self.settings),
+            tasks: Arc::clone(&self.tasks),
+            callbacks: self.callbacks.clone(),
+            exiting: Arc::clone(&self.exiting),
+            wakeups: self.wakeups.clone(),
+            policy: policy.map(Arc::from),
             policy_thread,
             key_thread,
-            has_measurement_callback: self.callbacks.measured.is_some()
-                || self.callbacks.long_queue.is_some(),
-            identity: Arc::clone(&identity),
+            has_measurement_callback: callbacks.measured.is_some() || callbacks.long_queue.is_some(),
+            identity: Arc::new(OnceLock::new()),
         };
-        let client = Client::new(Arc::clone(&store), &settings, tasks, Arc::clone(&exiting))
-            .with_hooks(self.dispatch_hooks);
+        LeaderParts { chores, closures }
+    }
 
-        let elector = Elector::builder(redis, self.group).kind(election::GroupKind::Queue).ignore_late_work();
-        let name = settings.host.clone().unwrap_or_else(machine_name);
-        // Names that begin with `hold/` are reserved for parked leases.
-        let is_usable =
-            !matches!(name.split('/').next(), Some("" | "hold")) && !name.contains(char::is_control);
-        let elector = if is_usable { elector.name(name) } else { elector };
-        let elector = match self.election {
-            Some(options) => options(elector),
-            None => elector,
-        };
-        if elector.has_leader_work() {
-            return Err(Error::options(
-                "the task runner needs the leader work of its election for itself; use a task, or another elector",
-            ));
-        }
-        let elector = Arc::new(
-            elector
-                .lead(move |leadership| {
-                    chores.run(&leadership);
-                    Ok(())
-                })
-                .start()?,
-        );
-        let (group, id) = elector.identity();
-        identity.set((group.clone(), id.clone())).ok();
+    fn into_instance(self, workload: Workload, elector: Arc<Elector>, client: &Client) -> Instance {
+        let Workload { queues, monitored, schedules, handlers, hooks, failed_task_callback } = workload;
+        let (_, id) = elector.identity();
         let id = id.as_str().to_owned();
-        let host = settings.host.clone().unwrap_or_else(|| default_host(&id));
+        let host = self.settings.host.clone().unwrap_or_else(|| default_host(&id));
+
         let interrupting = Arc::default();
         let scope = |queue: &QueueState| TaskScope {
             queue: Arc::clone(&queue.store.name),
@@ -160,65 +209,88 @@ impl Builder {
             queues: queues.iter().map(|_| QueueCounters::default()).collect(),
         };
 
-        // If anything fails from here on, dropping the task runner ends what has started.
-        let runner = TaskRunner::new(
-            Instance {
-                store,
-                queues,
-                scopes,
-                monitored,
-                schedules,
-                wake_fetcher: Wakeup::default(),
-                settings,
-                handlers,
-                hooks: self.hooks,
-                failed_task_callback: self.failed_task_callback,
-                callbacks,
-                elector,
-                host,
-                timing_reporter: SharedReporter::new(&id),
-                id,
-                stopping,
-                interrupting,
-                exiting,
-                pool: Pool::default(),
-                suspects: Default::default(),
-                wakeups,
-                counters,
-                health: HealthState::default(),
-            },
-            client,
-        );
-        // Bound again, to be dropped before `runner` if this function fails: its stop would otherwise wait for the settler.
-        let settlements_received = settlements_received;
-        let instance = &runner.instance;
-        let callbacks = self.callbacks;
-        runner.threads.callbacks.spawn("tr-events", move || callbacks.run(&events))?;
-        let exiting = Arc::clone(&instance.exiting);
-        runner.threads.callbacks.spawn("tr-closures", move || run_keys(&exiting))?;
-        if has_policy {
-            let exiting = Arc::clone(&instance.exiting);
-            runner.threads.callbacks.spawn("tr-policy", move || run_policy(&exiting))?;
+        Instance {
+            store: self.store,
+            queues,
+            scopes,
+            monitored,
+            schedules,
+            wake_fetcher: Wakeup::default(),
+            settings: self.settings,
+            handlers,
+            hooks,
+            failed_task_callback,
+            callbacks: self.callbacks,
+            elector,
+            host,
+            timing_reporter: SharedReporter::new(&id),
+            id,
+            stopping: Arc::default(),
+            interrupting,
+            exiting: self.exiting,
+            pool: Pool::default(),
+            suspects: Default::default(),
+            wakeups: self.wakeups,
+            counters,
+            health: HealthState::default(),
         }
-        process::resize_pool(instance, instance.settings.workers)?;
-
-        let keepers = &runner.threads.keepers;
-        for (index, received) in settlements_received.into_iter().enumerate() {
-            spawn_connected(instance, keepers, "tr-settle", true, move |instance, connection| {
-                settler::run(instance, &instance.queues[index], &received, connection);
-            })?;
-            spawn_connected(instance, keepers, "tr-heartbeat", true, move |instance, connection| {
-                heartbeat::keep_alive(instance, &instance.queues[index], connection);
-            })?;
-        }
-        spawn_connected(instance, keepers, "tr-keeper", true, keeper::keep)?;
-        let mut subscriber = instance.store.subscriber(&instance.stores())?;
-        spawn(instance, keepers, "tr-listen", false, move |instance| {
-            listen::listen(instance, &mut subscriber);
-        })?;
-        spawn_fetchers(instance, &runner.threads.fetchers)?;
-        Ok(runner)
     }
+}
+
+/// Creates the state of each queue whose weight is not 0, and its settler.
+fn served_queues(stores: Vec<Arc<QueueStore>>, settings: &Settings) -> ServedQueues {
+    let mut queues = Vec::new();
+    let mut settlers = Vec::<SettlerBody>::new();
+    for (index, store) in stores.into_iter().filter(|store| store.options.weight > 0).enumerate() {
+        let (sender, receiver) = bounded(settler::MAX_UNRECEIVED);
+        queues.push(QueueState::new(index, store, settings.largest_batch(), sender));
+        settlers.push(Box::new(move |instance, connection| {
+            settler::run(instance, &instance.queues[index], &receiver, connection);
+        }));
+    }
+    ServedQueues { queues, settlers }
+}
+
+/// Names the instance after its host, applies the user's options, and checks that they add no leader work.
+fn configure_election(
+    redis: RedisStore,
+    group: String,
+    settings: &Settings,
+    options: Option<Box<ElectionOptions>>,
+) -> Result<election::Builder, Error> {
+    let mut election = Elector::builder(redis, group).kind(election::GroupKind::Queue).ignore_late_work();
+
+    let name = settings.host.clone().unwrap_or_else(machine_name);
+    // Names that begin with `hold/` are reserved for parked leases.
+    let is_usable = !matches!(name.split('/').next(), Some("" | "hold")) && !name.contains(char::is_control);
+    if is_usable {
+        election = election.name(name);
+    }
+
+    if let Some(options) = options {
+        election = options(election);
+    }
+    if election.has_leader_work() {
+        return Err(Error::options(
+            "the task runner needs the leader work of its election for itself; use a task, or another elector",
+        ));
+    }
+    Ok(election)
+}
+
+/// Starts the elector with the chores as its leader work, and gives them the identity that it has chosen.
+fn start_elector(election: election::Builder, chores: Chores) -> Result<Arc<Elector>, Error> {
+    let identity = Arc::clone(&chores.identity);
+    let election = election.lead(move |leadership| {
+        chores.run(&leadership);
+        Ok(())
+    });
+    let elector = election.start()?;
+
+    let (group, id) = elector.identity();
+    // This cannot fail, since nothing else sets it.
+    identity.set((group.clone(), id.clone())).ok();
+    Ok(Arc::new(elector))
 }
 
 /// Checks the schedules of periodic tasks. Each name may be there once.
@@ -309,78 +381,6 @@ fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> R
         }
     }
     Ok(())
-}
-
-/// Spawns the threads that take entries from the queues.
-fn spawn_fetchers(instance: &Arc<Instance>, threads: &Threads) -> Result<(), Error> {
-    let mut consumers = instance.consumers();
-    let watcher = consumers.pop_if(|_| instance.has_watchers());
-    for index in 0..instance.queues.len() {
-        spawn_connected(instance, threads, "tr-reclaim", false, move |instance, connection| {
-            reclaim::reclaim(instance, &instance.queues[index], connection);
-        })?;
-        if let Some(consumer) = watcher.clone() {
-            spawn_connected(instance, threads, "tr-watch", false, move |instance, connection| {
-                fetch::watch(instance, &instance.queues[index], &consumer, connection);
-            })?;
-        }
-    }
-    consumers.into_iter().enumerate().skip(1).try_for_each(|(number, consumer)| {
-        spawn_connected(
-            instance,
-            threads,
-            &format!("tr-fetch-{number}"),
-            false,
-            move |instance, connection| {
-                fetch::fetch(instance, &consumer, connection);
-            },
-        )
-    })
-}
-
-/// Spawns a thread that calls the server.
-fn spawn_connected(
-    instance: &Arc<Instance>,
-    threads: &Threads,
-    name: &str,
-    is_vital: bool,
-    body: impl FnOnce(&Arc<Instance>, &mut BoundedConnection) + Send + 'static,
-) -> Result<(), Error> {
-    let call_limit = instance.settings.call_limit;
-    let mut connection = instance.store.connection(&instance.exiting, call_limit);
-    spawn(instance, threads, name, is_vital, move |instance| body(instance, &mut connection))
-}
-
-/// Spawns a thread whose panic is reported.
-fn spawn(
-    instance: &Arc<Instance>,
-    threads: &Threads,
-    name: &str,
-    is_vital: bool,
-    body: impl FnOnce(&Arc<Instance>) + Send + 'static,
-) -> Result<(), Error> {
-    let guard = PanicReport { instance: Arc::clone(instance), name: name.to_owned(), is_vital };
-    threads.spawn(name, move || {
-        let _defers = defer_on_this_thread();
-        let guard = guard;
-        body(&guard.instance);
-    })
-}
-
-/// Reports the panic of the thread that drops it.
-struct PanicReport {
-    instance: Arc<Instance>,
-    name: String,
-    /// See [`Instance::report_thread_panic`].
-    is_vital: bool,
-}
-
-impl Drop for PanicReport {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.instance.report_thread_panic(&self.name, self.is_vital);
-        }
-    }
 }
 
 /// The machine's name and the beginning of the instance's id, since instances on one machine need different names.
