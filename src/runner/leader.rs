@@ -89,7 +89,7 @@ impl Chores {
             delayed: DelayedScheduler::of(DelayedSet::Shared),
             schedule_name: self.store.keys.schedule_timing().into(),
             // A new reporter in each term, since it numbers its reports from 1.
-            reporter: TimingReporter::new(format!("{}:{}", id.as_str(), term.fenced.token)),
+            reporter: TimingReporter::new(format!("{}:{}", id.as_str(), term.fence.token)),
             collected: CollectedTimings::default(),
             published: PublishedCapacity::default(),
             migrator: Migrator::default(),

@@ -4,7 +4,7 @@
 //! `includes/` has the Lua that several subjects share.
 //!
 //! Only this module builds commands, derives keys, decodes replies and knows whether the server is a cluster.
-//! [`QueueStore`] has the operations that anyone may run, and [`FencedStore`] those of the leader. Neither owns a
+//! [`QueueStore`] has the operations that anyone may run, and [`ChoreFence`] those of the leader. Neither owns a
 //! connection: each thread passes its own.
 //!
 //! # Beside Go and releases before 9215a0f
@@ -51,8 +51,10 @@ mod reply;
 mod retries;
 mod schedules;
 mod script;
+mod session;
 mod settle;
 mod stats;
+mod subjects;
 mod workflow;
 
 pub use migration::survey::LegacyQueue;
@@ -65,7 +67,7 @@ pub(crate) use delayed::DueTime;
 pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, Postponed};
 pub(crate) use delayed::plan::{entry_fields, plan_task};
 pub(crate) use dispatch::duplicate;
-pub(crate) use fence::{ChoreError, FencedStore};
+pub(crate) use fence::{ChoreError, ChoreFence};
 pub(crate) use fetch::pending::{
     Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS,
 };
@@ -86,6 +88,7 @@ pub(crate) use retries::refused::{RefusedCursor, StoredRetry};
 pub(crate) use retries::{RetryRequest, retries_per_call};
 pub(crate) use schedules::{ScheduleRun, ScheduleStep};
 pub(crate) use script::{Script, fits_script, script};
+pub(crate) use session::Session;
 pub(crate) use settle::acknowledge::Acknowledged;
 pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, LastRun, endings_per_call};

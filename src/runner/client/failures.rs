@@ -16,7 +16,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats).
     pub fn failing(&self, limit: u32) -> Result<Vec<FailingTask>, Error> {
-        self.with_store(|store, connection| store.failing(connection, limit))
+        self.with_store(|store, connection| store.session(connection).inspection().list_failing(limit))
     }
 
     /// Tries failed tasks now that wait for their next attempt: all, or those with this name. Returns how many.
@@ -27,7 +27,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats), except that some may be tried already. Call it again for the rest.
     pub fn retry_now(&self, task: Option<&str>) -> Result<u64, Error> {
-        self.with_store(|store, connection| store.retry_now(connection, task))
+        self.with_store(|store, connection| store.session(connection).retries().make_due(task))
     }
 
     /// Ends the backoff of the failing task with this id. Returns false if no such task is waiting for a retry.
@@ -36,7 +36,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats), except that the task may have been made due.
     pub fn retry_task(&self, id: &str) -> Result<bool, Error> {
-        self.with_store(|store, connection| store.retry_task(connection, id))
+        self.with_store(|store, connection| store.session(connection).retries().make_one_due(id))
     }
 
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
@@ -50,7 +50,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats).
     pub fn dead_letters(&self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
-        self.with_store(|store, connection| store.dead_letters(connection, filter, limit))
+        self.with_store(|store, connection| store.session(connection).dead_letters().list(filter, limit))
     }
 
     /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read
@@ -60,7 +60,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats).
     pub fn count_dead_letters(&self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
-        self.with_store(|store, connection| store.count_dead_letters(connection, filter))
+        self.with_store(|store, connection| store.session(connection).dead_letters().count(filter))
     }
 
     /// Like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a
@@ -70,7 +70,7 @@ impl Client {
         &self,
         filter: &DeadLetterFilter,
     ) -> Result<(BTreeMap<String, u64>, u64), Error> {
-        self.with_store(|store, connection| store.preview_requeue(connection, filter))
+        self.with_store(|store, connection| store.session(connection).dead_letters().preview_requeue(filter))
     }
 
     /// Brings a [summary of the dead letters](crate::guide::lifecycle#group-by-cause) up to date.
@@ -88,7 +88,7 @@ impl Client {
         limit: Duration,
     ) -> Result<(), Error> {
         self.with_store(|store, connection| {
-            store.summarize_dead_letters(connection, summary, Instant::now() + limit)
+            store.session(connection).dead_letters().summarize(summary, Instant::now() + limit)
         })
     }
 
@@ -108,7 +108,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats), except that some may have been requeued already. Call it again for the rest.
     pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
-        self.with_store(|store, connection| store.requeue(connection, filter))
+        self.with_store(|store, connection| store.session(connection).dead_letters().requeue(filter))
     }
 
     /// Deletes the dead letters that the filter selects, and returns how many.
@@ -117,6 +117,6 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats), except that some may have been deleted already. Call it again for the rest.
     pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        self.with_store(|store, connection| store.delete_dead_letters(connection, filter))
+        self.with_store(|store, connection| store.session(connection).dead_letters().delete(filter))
     }
 }

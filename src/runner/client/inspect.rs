@@ -18,7 +18,7 @@ impl Client {
     /// the server does not answer, or a key has an unexpected type. Nothing was changed.
     pub fn stats(&self) -> Result<Stats, Error> {
         let leader = self.store()?.leader()?;
-        self.with_store(|store, connection| store.stats(connection, leader))
+        self.with_store(|store, connection| store.session(connection).stats().read(leader))
     }
 
     /// Lists at most `limit` delayed tasks, the one that is due first at the beginning.
@@ -29,7 +29,7 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats).
     pub fn delayed(&self, limit: u32) -> Result<Vec<DelayedTaskInfo>, Error> {
-        self.with_store(|store, connection| store.delayed(connection, limit))
+        self.with_store(|store, connection| store.session(connection).inspection().list_delayed(limit))
     }
 
     /// Reads the queue's [throughput, failures and depth](crate::guide::monitoring#a-queues-history) over the last hour or
@@ -39,6 +39,6 @@ impl Client {
     ///
     /// Those of [`stats`](Self::stats).
     pub fn history(&self, span: HistorySpan) -> Result<QueueHistory, Error> {
-        self.with_store(|store, connection| store.history(connection, span))
+        self.with_store(|store, connection| store.session(connection).history().over(span))
     }
 }

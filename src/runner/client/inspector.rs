@@ -54,7 +54,7 @@ impl Inspector {
     /// [`Permanent`](ErrorKind::Permanent) for an invalid argument, a missing permission, a key of the wrong type or a
     /// test client.
     pub fn group_exists(&self) -> Result<bool, Error> {
-        self.client.with_store(|store, connection| store.group_exists(connection))
+        self.client.with_store(|store, connection| store.session(connection).inspection().group_exists())
     }
 
     /// The names of the group's queues, sorted. The client's own queue is always among them.
@@ -63,7 +63,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn queue_names(&self) -> Result<Vec<String>, Error> {
-        self.client.with_store(|store, connection| store.queue_names(connection))
+        self.client.with_store(|store, connection| store.session(connection).inspection().queue_names())
     }
 
     /// The same queues as [`queue_names`](Self::queue_names), with their statistics. It fails if any cannot be read; to
@@ -73,7 +73,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
-        self.client.with_store(|store, connection| store.queue_infos(connection))
+        self.client.with_store(|store, connection| store.session(connection).inspection().queue_infos())
     }
 
     /// The live instances, sorted by host. Go instances are not listed, and a killed instance stays for up to 15 s.
@@ -85,7 +85,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn instances(&self) -> Result<Vec<InstanceInfo>, Error> {
-        self.client.with_store(|store, connection| store.instance_infos(connection))
+        self.client.with_store(|store, connection| store.session(connection).inspection().instance_infos())
     }
 
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
@@ -121,7 +121,9 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn finished(&self, queue: &str, id: &str) -> Result<Option<FinishedTask>, Error> {
-        self.client.for_queue(queue)?.with_store(|store, connection| store.read_finished(connection, id))
+        self.client
+            .for_queue(queue)?
+            .with_store(|store, connection| store.session(connection).finished().read(id))
     }
 
     /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`. Tasks that
@@ -145,8 +147,9 @@ impl Inspector {
     pub fn pause(&self, queue: &str) -> Result<bool, Error> {
         self.with_queue(queue, |queue, connection| {
             // So that it is listed even if nothing has used it yet.
-            queue.store.register(connection, connection.call_limit())?;
-            queue.store.pause_queue(connection, true)
+            let limit = connection.call_limit();
+            queue.store.session(connection).registry().register(limit)?;
+            queue.store.session(connection).consumer_group().set_paused(true)
         })
     }
 
@@ -156,7 +159,9 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
     pub fn resume(&self, queue: &str) -> Result<bool, Error> {
-        self.with_queue(queue, |queue, connection| queue.store.pause_queue(connection, false))
+        self.with_queue(queue, |queue, connection| {
+            queue.store.session(connection).consumer_group().set_paused(false)
+        })
     }
 
     /// Deletes the queue's tasks in these states, usually [`TaskState::QUEUED`], and releases their unique locks.
@@ -206,7 +211,9 @@ impl Inspector {
     /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. It is refused while a worker
     /// that has the limits runs, and for 3 s after that.
     pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
-        self.with_queue(queue, |queue, connection| queue.store.admit_all(connection, &mut progress))
+        self.with_queue(queue, |queue, connection| {
+            queue.store.session(connection).limits().admit_all(&mut progress)
+        })
     }
 
     /// Moves a queue's [stranded tasks](crate::guide::upgrading#stranded-tasks) to where Go instances and older releases can
@@ -231,12 +238,13 @@ impl Inspector {
 
     /// Reads the queues of [`queue_names`](Self::queue_names), and the default queue if that can be read.
     pub(crate) fn queue_snapshots(&self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
-        self.client.with_store(|store, connection| store.queue_snapshots(connection, leader))
+        self.client
+            .with_store(|store, connection| store.session(connection).inspection().queue_snapshots(leader))
     }
 
     /// Deletes what is left of the group's queues once they are empty.
     pub(crate) fn forget_group(&self) -> Result<(), Error> {
-        self.client.with_store(|store, connection| store.forget_group(connection))
+        self.client.with_store(|store, connection| store.session(connection).inspection().forget_group())
     }
 
     pub(super) fn with_queue<T>(
@@ -245,7 +253,7 @@ impl Inspector {
         body: impl FnOnce(&InspectedQueue, &mut BoundedConnection) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.client.with_store(|store, connection| {
-            body(&store.inspect(connection, &Queue::named(name))?, connection)
+            body(&store.session(connection).inspection().inspect(&Queue::named(name))?, connection)
         })
     }
 }

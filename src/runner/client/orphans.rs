@@ -53,7 +53,8 @@ impl GroupOrphans {
 
         // A batch that has finished notifies the other queues through the outbox of its own.
         for client in self.batches.keys().filter_map(|batch| client.for_batch(batch)) {
-            client.with_store(|store, connection| store.clean_up_for_client(connection))?;
+            client
+                .with_store(|store, connection| store.session(connection).endings().clean_up_for_client())?;
         }
         Ok(deleted)
     }

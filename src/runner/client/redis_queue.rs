@@ -91,8 +91,11 @@ impl RedisQueue {
             let began = Instant::now();
             // A task that this one replaces may have a result that only the runners know of.
             let served = if task.limits().coalesces() { self.served_store(connection) } else { None };
-            let added =
-                served.as_ref().unwrap_or(store).dispatch(connection, self.shared.replicas, task, tasks);
+            let added = served.as_ref().unwrap_or(store).session(connection).dispatch().send(
+                self.shared.replicas,
+                task,
+                tasks,
+            );
 
             if added.iter().any(Result::is_ok) {
                 // A single dispatch shares its call limit with the registration of its queue.
@@ -139,29 +142,30 @@ impl RedisQueue {
             if is_single && drafts.peek().is_some() {
                 connection.set_deadline(Instant::now() + time_left);
             }
-            Ok(store.dispatch_delayed(connection, self.shared.replicas, task, set, due, drafts))
+            Ok(store.session(connection).delayed().dispatch(self.shared.replicas, task, set, due, drafts))
         })
     }
 
     pub(super) fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
-        self.with_store(|store, connection| store.cancel(connection, id))
+        self.with_store(|store, connection| store.session(connection).cancellations().cancel(id))
     }
 
     pub(super) fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
-        self.with_store(|store, connection| store.cancel_entry(connection, entry))
+        self.with_store(|store, connection| store.session(connection).cancellations().cancel_entry(entry))
     }
 
     pub(super) fn result(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
-        self.with_store(|store, connection| store.read_result(connection, id))
+        self.with_store(|store, connection| store.session(connection).records().read_result(id))
     }
 
     pub(super) fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
-        self.with_store(|store, connection| store.read_batch(connection, id))
+        self.with_store(|store, connection| store.session(connection).batches().read(id))
     }
 
     pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
         self.with_store(|store, connection| {
-            let was_unfinished = store.change_batch(connection, self.shared.replicas, id, change)?;
+            let was_unfinished =
+                store.session(connection).batches().change(self.shared.replicas, id, change)?;
             if matches!(change, BatchChange::Open(_)) {
                 // If this fails, a runner that serves the queue registers it.
                 self.registry(connection, connection.call_limit()).ok();
@@ -171,11 +175,11 @@ impl RedisQueue {
     }
 
     pub(super) fn coalesce_members(&self, batch: &str, ids: &[String]) -> Result<(), Error> {
-        self.with_store(|store, connection| store.coalesce_members(connection, batch, ids))
+        self.with_store(|store, connection| store.session(connection).coalescing().seal_members(batch, ids))
     }
 
     pub(super) fn release_locks(&self, locks: &[UniqueLock]) -> Result<(), Error> {
-        self.with_store(|store, connection| store.release_requested(connection, locks))
+        self.with_store(|store, connection| store.session(connection).locks().release_requested(locks))
     }
 
     /// The store, unless the client has been stopped.
@@ -206,7 +210,7 @@ impl RedisQueue {
     fn registry(&self, connection: &mut BoundedConnection, limit: Duration) -> Result<Arc<Registry>, Error> {
         let is_due = locked(&self.registered).is_none_or(|at| at.elapsed() >= REGISTER_EVERY);
         if is_due {
-            let registry = self.store.register(connection, limit)?;
+            let registry = self.store.session(connection).registry().register(limit)?;
             if !registry.is_empty() {
                 *locked(&self.shared.registry) = Arc::new(registry);
             }

@@ -41,7 +41,8 @@ impl Client {
         };
         let id = self.add_prepared(&task, iter::once(prepared)).swap_remove(0)?;
         // The task is in the queue even if this fails.
-        self.with_store(|store, connection| store.set_last_run(connection, name, &id)).ok();
+        self.with_store(|store, connection| store.session(connection).schedules().set_last_run(name, &id))
+            .ok();
         Ok(id)
     }
 
@@ -65,7 +66,9 @@ impl Client {
     }
 
     fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        let exists = self.with_store(|store, connection| store.set_paused(connection, name, is_paused))?;
+        let exists = self.with_store(|store, connection| {
+            store.session(connection).schedules().set_paused(name, is_paused)
+        })?;
         if exists { Ok(()) } else { Err(self.no_schedule(name)) }
     }
 
@@ -78,6 +81,6 @@ impl Client {
     }
 
     fn read_schedules(&self) -> Result<Vec<StoredSchedule>, Error> {
-        self.with_store(|store, connection| store.scan_schedules(connection))
+        self.with_store(|store, connection| store.session(connection).schedules().scan())
     }
 }

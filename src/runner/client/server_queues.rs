@@ -40,13 +40,13 @@ impl ServerQueues {
         leader: Option<&Leader>,
     ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
         self.read_each(group, |queue, connection, registry| {
-            queue.read_stats(connection, registry, leader.cloned())
+            queue.session(connection).stats().read_with(registry, leader.cloned())
         })
     }
 
     pub(crate) fn snapshots(&self, group: &str, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
         self.read_each(group, |queue, connection, registry| {
-            queue.read_snapshot(connection, registry, leader.cloned())
+            queue.session(connection).inspection().read_snapshot(registry, leader.cloned())
         })
     }
 
@@ -58,7 +58,7 @@ impl ServerQueues {
     ) -> Result<BTreeMap<String, Result<T, Error>>, Error> {
         self.client(group)?.with_store(|store, connection| {
             connection.set_deadline(Instant::now() + QUEUES_LIMIT);
-            let registry = store.read_registry(connection)?;
+            let registry = store.session(connection).registry().read()?;
             let read = |queue| read(&store.sibling(&queue)?, connection, &registry);
             Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
         })

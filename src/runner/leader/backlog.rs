@@ -44,12 +44,16 @@ impl BacklogReader {
         counted: CountedQueues,
     ) -> Result<GroupBacklog, Error> {
         let (main, mut queues) = (&chores.store, HashMap::new());
-        let instances = main.count_instances(connection)?;
+        let instances = main.session(connection).instances().count()?;
         let mut total =
             GroupBacklog { instances: instances.count, workers: instances.workers, ..Default::default() };
         // Another chore reports a registry that cannot be read.
-        let registry =
-            main.read_registry(connection).inspect_err(|_| total.is_estimate = true).unwrap_or_default();
+        let registry = main
+            .session(connection)
+            .registry()
+            .read()
+            .inspect_err(|_| total.is_estimate = true)
+            .unwrap_or_default();
         // The options of whoever serves a queue come last, and win.
         let (served, unserved): (Vec<_>, _) =
             chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
@@ -64,15 +68,18 @@ impl BacklogReader {
         for (name, queue) in &queues {
             let began = Instant::now();
             let read = main.sibling(queue).and_then(|store| {
-                let mut backlog = store.read_backlog(connection)?;
+                let mut backlog = store.session(connection).stats().read_backlog()?;
                 if counted == CountedQueues::Runnable
                     && backlog.length > 0
-                    && store.is_queue_paused(connection)?
+                    && store.session(connection).consumer_group().is_paused()?
                 {
                     backlog.length = 0;
                 }
                 let is_needed = store.name != main.name && backlog.length > 0;
-                Ok((backlog, if is_needed { store.count_instances(connection)? } else { instances }))
+                Ok((
+                    backlog,
+                    if is_needed { store.session(connection).instances().count()? } else { instances },
+                ))
             });
             match read {
                 Ok((backlog, instances)) => {

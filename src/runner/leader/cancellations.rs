@@ -53,7 +53,9 @@ impl Cancellations {
     ) -> Result<Instant, Error> {
         let (store, began) = (term.store(), Instant::now());
         let (batches, tasks) = store
-            .read_cancellations(connection)?
+            .session(connection)
+            .cancellations()
+            .read_times()?
             .into_iter()
             .partition(|(id, _)| queue_of_batch(id).is_some());
         self.batches.begin_if_due(batches, true, began);
@@ -68,12 +70,14 @@ impl Cancellations {
             has_more = true;
         }
         // A batch that finishes leaves messages in its queue's outbox.
-        if self.needs_clean_up || !term.is_served() && store.has_outbox(connection)? {
+        if self.needs_clean_up || !term.is_served() && store.session(connection).outbox().has_messages()? {
             let report = |error| term.chores.callbacks.report(error);
-            let has_locks = store.release_ended_locks(connection, CLEAN_UP_FOR).map_err(report);
-            has_more |= store.forward(connection, &mut self.forwarder, CLEAN_UP_FOR, report)?
-                || has_locks == Ok(true);
-            self.needs_clean_up = has_locks != Ok(false) || store.has_outbox(connection)?;
+            let has_locks = store.session(connection).locks().release_ended(CLEAN_UP_FOR).map_err(report);
+            has_more |=
+                store.session(connection).outbox().forward(&mut self.forwarder, CLEAN_UP_FOR, report)?
+                    || has_locks == Ok(true);
+            self.needs_clean_up =
+                has_locks != Ok(false) || store.session(connection).outbox().has_messages()?;
         }
         if has_more {
             // This leaves the server half its time.
@@ -102,13 +106,13 @@ impl Search {
     fn step(&mut self, store: &QueueStore, connection: &mut BoundedConnection) -> Result<bool, Error> {
         let Some((pass, since)) = &mut self.pass else { return Ok(false) };
         if !pass.is_finished() {
-            return Ok(store.end_cancelled(connection, pass)? > 0);
+            return Ok(store.session(connection).cancellations().end_cancelled(pass)? > 0);
         }
         let is_unseen = |id: &&String| queue_of_batch(id).is_some() && !pass.seen.contains(*id);
         let unseen = HashSet::from_iter(self.cancelled.keys().filter(is_unseen).cloned());
         // One pass can miss a member that moves. The report is repeated, since release 9215a0f drops it when forwarding.
         let swept = Vec::from_iter(unseen.intersection(&self.unseen));
-        store.report_swept(connection, &swept)?;
+        store.session(connection).cancellations().report_swept(&swept)?;
         let has_reported = !swept.is_empty();
         self.pause = if pass.seen.is_empty() {
             (self.pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)

@@ -45,7 +45,7 @@ pub(super) fn measure(
     let chores = term.chores;
     let number = collected.next;
     collected.next += 1;
-    let collections = term.fenced.collect_timings(connection, number)?;
+    let collections = term.store().session(connection).timings().collect(&term.fence, number)?;
     let timings = sum_unused(term, &collections, collected);
     let sum = timings.values().fold(TaskTiming::default(), TaskTiming::add);
     if sum.count > 0 {
@@ -68,13 +68,13 @@ pub(super) fn measure(
     }
     // From here on the timings are used, even if they cannot be deleted.
     for TimingCollection { token, number, .. } in &collections {
-        if *token == term.fenced.token {
+        if *token == term.fence.token {
             collected.last_used = Some(*number);
         } else {
             collected.used_tokens.insert(token.clone());
         }
     }
-    term.fenced.delete_timings(connection, &collections, sum)?;
+    term.store().session(connection).timings().delete(&term.fence, &collections, sum)?;
     collected.used_tokens.clear();
     Ok(())
 }
@@ -88,7 +88,7 @@ fn sum_unused(
     let keys = &term.chores.store.keys;
     let mut timings = BTreeMap::<String, TaskTiming>::new();
     for TimingCollection { token, number, fields } in collections {
-        let is_used = match *token == term.fenced.token {
+        let is_used = match *token == term.fence.token {
             true => collected.last_used == Some(*number),
             false => collected.used_tokens.contains(token),
         };
@@ -185,7 +185,8 @@ fn publish(
     }
     // Each attempt has its own number, since one without a reply may still be carried out.
     published.sequence += 1;
-    let is_published = term.fenced.publish_capacity(connection, published.sequence, workers)?;
+    let is_published =
+        term.store().session(connection).capacity().publish(&term.fence, published.sequence, workers)?;
     // If the number was too low, the next attempt has a higher one.
     published.last = is_published.then_some(workers);
     Ok(())

@@ -98,7 +98,8 @@ impl RefusedKind {
             return Ok(moves.len());
         }
         let began = Instant::now();
-        let (left, error) = match term.fenced.move_entries(connection, moves) {
+        let (left, error) = match term.store().session(connection).delayed().move_entries(&term.fence, moves)
+        {
             Ok(report) => {
                 report_moves(term, moves, &report.results);
                 (report.left(), report.error)
@@ -236,7 +237,7 @@ impl DelayedScheduler {
                 planned.is_unreadable() == is_unreadable
                     && planned.other_queue.iter().all(|it| it.name == queue.name)
             });
-            let term = LeaderTerm { chores: term.chores, fenced: term.fenced.for_queue(&queue) };
+            let term = LeaderTerm { chores: term.chores, store: &queue, fence: term.fence.for_queue(&queue) };
             for chunk in chunks(alike, max_bytes) {
                 left += self
                     .others
@@ -302,7 +303,7 @@ impl DelayedScheduler {
             return Ok(skipped);
         }
         let began = Instant::now();
-        let report = term.fenced.move_entries(connection, &moves)?;
+        let report = term.store().session(connection).delayed().move_entries(&term.fence, &moves)?;
         report_moves(term, &moves, &report.results);
         let left = skipped + report.left();
         match report.error {
@@ -328,8 +329,8 @@ impl DelayedScheduler {
              put its name into the payload"
         );
         let too_often = self.postponed_too_often();
-        let postponed = term.fenced.postpone(
-            connection,
+        let postponed = term.store().session(connection).delayed().postpone(
+            &term.fence,
             (self.set, self.skipped),
             self.max_bytes(),
             pause,

@@ -85,7 +85,12 @@ impl Migrator {
         let survey =
             migration.survey(connection).inspect_err(|error| self.is_relevant &= !is_denied(error))?;
         self.is_relevant = survey.has_group || survey.left.is_some();
-        if migration.migrate_owned(connection, &term.fenced, &survey, &mut self.unlogged)? {
+        if migration.migrate_owned(
+            &mut term.store().session(connection),
+            &term.fence,
+            &survey,
+            &mut self.unlogged,
+        )? {
             return Ok(Duration::ZERO);
         }
         if !self.has_recent_progress() {

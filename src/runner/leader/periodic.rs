@@ -80,14 +80,16 @@ impl PeriodicScheduler {
             // The end of an instance may have prompted this look, so the check is only put off.
             reconcile_at.saturating_duration_since(began)
         } else {
-            self.applied_at = term.fenced.reconcile_schedules(connection, self.is_overwritten)?;
+            self.applied_at =
+                term.store().session(connection).schedules().reconcile(&term.fence, self.is_overwritten)?;
             self.is_overwritten = false;
             self.reconciled_at = Some(Instant::now());
             Duration::MAX
         };
         let now = term
             .store()
-            .server_millis(connection)
+            .session(connection)
+            .server_millis()
             .map_err(|error| Error::call("read the server's time", error))?;
         let schedules = self.read_due(term, connection, now)?;
         let is_newer = |schedule: &StoredSchedule| {
@@ -147,13 +149,15 @@ impl PeriodicScheduler {
         let store = term.store();
         let as_of = self.applied_at.map(|at| (at, store.interruptions()));
         if as_of.is_none() || as_of != self.read_as_of {
-            let all = store.read_schedules(connection, None)?;
+            let all = store.session(connection).schedules().read(None)?;
             self.timetable = all.iter().map(|schedule| (schedule.name.clone(), 0)).collect();
             (self.paused, self.read_as_of) = (HashSet::new(), as_of);
             return Ok(all);
         }
-        let paused =
-            store.paused_schedules(connection, &Vec::from_iter(self.paused.iter().map(String::as_str)))?;
+        let paused = store
+            .session(connection)
+            .schedules()
+            .paused_among(&Vec::from_iter(self.paused.iter().map(String::as_str)))?;
         self.timetable.extend(self.paused.extract_if(|name| !paused.contains(name)).map(|name| (name, 0)));
 
         self.checked = if self.checked < self.timetable.len() { self.checked } else { 0 };
@@ -162,7 +166,7 @@ impl PeriodicScheduler {
         let due = Vec::from_iter(
             self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str()),
         );
-        let schedules = store.read_schedules(connection, Some(&due))?;
+        let schedules = store.session(connection).schedules().read(Some(&due))?;
         // Those that no longer exist are forgotten.
         self.timetable.retain(|_, at| *at > now);
         self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), 0)));
@@ -190,7 +194,7 @@ impl PeriodicScheduler {
         if done_until != schedule.done_until {
             if !due.is_empty() {
                 // The leader's scripts would add them to a full server too.
-                if let Err(error) = term.store().check_memory(connection) {
+                if let Err(error) = term.store().session(connection).check_memory() {
                     if error.is_out_of_memory() {
                         self.leads_since = Some(now);
                     }
@@ -201,7 +205,7 @@ impl PeriodicScheduler {
             let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;
             let step = ScheduleStep { due, done_until, waits_for_lock };
             let fresh = CatchUp { missed_until, backoff: BACKOFF };
-            match term.fenced.run_schedule(connection, schedule, &mut task, step)? {
+            match term.store().session(connection).schedules().run(&term.fence, schedule, &mut task, step)? {
                 ScheduleRun::Changed => return Ok(Some(now)),
                 ScheduleRun::Locked if waits_for_lock => {
                     let catch_up = self.catching_up.entry(name.clone()).or_insert(fresh);
@@ -232,7 +236,7 @@ fn remove(
     schedule: &StoredSchedule,
 ) -> Result<(), ChoreError> {
     let (group, name) = (&term.store().keys.group, &schedule.name);
-    if term.fenced.remove_schedule(connection, schedule)? {
+    if term.store().session(connection).schedules().remove(&term.fence, schedule)? {
         log::warn!(
             "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"
         );

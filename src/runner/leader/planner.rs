@@ -93,7 +93,7 @@ impl Router {
     ) -> Result<Self, Error> {
         let (store, mut router) = (term.store(), Self::of(term.chores, term.store(), set));
         if set == DelayedSet::Shared {
-            router.default = store.queue_of_older_producers(connection)?;
+            router.default = store.session(connection).registry().queue_of_older_producers()?;
         }
         Ok(router)
     }

@@ -50,8 +50,11 @@ impl Pruner {
         if self.retention == Retention::unlimited() {
             return Ok(Instant::NEVER);
         }
-        let (has_more, tasks) =
-            term.fenced.prune_dead_letters(connection, self.retention, &mut self.cursor)?;
+        let (has_more, tasks) = term.store().session(connection).dead_letters().prune(
+            &term.fence,
+            self.retention,
+            &mut self.cursor,
+        )?;
         for task in tasks.iter().map(String::as_str) {
             let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(task);
             *self.deleted.entry(if is_named { task } else { "" }.to_owned()).or_default() += 1;

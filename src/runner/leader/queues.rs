@@ -92,18 +92,23 @@ impl<'a> QueueChores<'a> {
             })
             .woken_by(Topic::SchedulesChanged),
             chore(now + CLEAN_UP_EVERY, |state| {
-                state.as_mut().term.fenced.delete_idle_consumers(state.as_mut().connection, CONSUMER_IDLE)?;
+                let Self { term, connection, .. } = state.as_mut();
+                term.store()
+                    .session(connection)
+                    .consumer_group()
+                    .delete_idle_consumers(&term.fence, CONSUMER_IDLE)?;
                 Ok(Instant::now() + CONSUMER_IDLE)
             }),
             chore(now, |state| state.as_mut().prune()),
             chore(now + SAMPLE_DELAY, |state| {
                 let Self { term, connection, delete_on_ack, .. } = state.as_mut();
-                let until_next_minute = term.fenced.sample_depth(connection, *delete_on_ack)?;
+                let until_next_minute =
+                    term.store().session(connection).history().sample_depth(&term.fence, *delete_on_ack)?;
                 Ok(Instant::now() + until_next_minute + SAMPLE_DELAY)
             }),
             chore(now, |state| {
                 let Self { term, connection, sweeper, .. } = state.as_mut();
-                sweeper.run(&term.fenced, connection)
+                sweeper.run(term, connection)
             }),
             chore(now, |state| {
                 let Self { term, connection, cancellations, .. } = state.as_mut();
@@ -121,7 +126,7 @@ impl<'a> QueueChores<'a> {
     fn prune(&mut self) -> Result<Instant, ChoreError> {
         let store = self.term.store();
         if !self.term.is_served() {
-            let registry = store.read_registry(self.connection)?;
+            let registry = store.session(self.connection).registry().read()?;
             self.delete_on_ack = registry.served(&store.name).map(|queue| queue.delete_on_ack);
             self.pruner.set_retention(registry.retention(&store.name).unwrap_or(Retention::unlimited()));
         } else {
@@ -133,19 +138,21 @@ impl<'a> QueueChores<'a> {
     /// Restores the queue's entry in the registry if it was lost, and removes it once the queue is empty and unused.
     fn keep_registered(&mut self) -> Result<Instant, ChoreError> {
         let (store, connection) = (self.term.store(), &mut *self.connection);
-        let registry = store.read_registry(connection)?;
+        let registry = store.session(connection).registry().read()?;
         let Some(unused_for) = registry.unused_for(&store.name) else {
             // Set first, so that an operator can also remove a queue that the leader cannot read.
             let is_configured = |queue: &Queue| queue.name_in(&store.keys.group) == *store.name;
             self.is_forgotten = !self.term.chores.settings.queues().any(is_configured);
-            if !store.is_unused(connection)? {
-                store.register(connection, connection.call_limit())?;
+            if !store.session(connection).registry().is_queue_unused()? {
+                let limit = connection.call_limit();
+                store.session(connection).registry().register(limit)?;
                 self.is_forgotten = false;
             }
             return Ok(Instant::now() + CLEAN_UP_EVERY);
         };
-        if unused_for > FORGET_AFTER && store.is_unused(connection)? {
-            self.is_forgotten = self.term.fenced.forget_queue(connection, &registry)?;
+        if unused_for > FORGET_AFTER && store.session(connection).registry().is_queue_unused()? {
+            self.is_forgotten =
+                self.term.store().session(connection).registry().forget_queue(&self.term.fence, &registry)?;
         }
         Ok(Instant::now() + CLEAN_UP_EVERY)
     }
@@ -186,7 +193,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
         // These do not depend on the registry.
         settings.queues().try_for_each(|queue| self.start(queue))?;
         let began = Instant::now();
-        let registry = match store.read_registry(connection) {
+        let registry = match store.session(connection).registry().read() {
             Ok(registry) => registry,
             // A cluster node that hangs must not take most of this thread's time.
             Err(error) if began.elapsed() >= connection.call_limit() => {
@@ -266,7 +273,8 @@ pub(super) fn move_retries(
     connection: &mut BoundedConnection,
 ) -> Result<Instant, ChoreError> {
     let began = Instant::now();
-    let next = term.fenced.move_retries(connection, LOOK_FOR_RETRIES_EVERY)?;
+    let next =
+        term.store().session(connection).retries().move_due_as_leader(&term.fence, LOOK_FOR_RETRIES_EVERY)?;
     // Counted from before the call, so that no task is late for the time that it took.
     Ok(began + next.unwrap_or(term.unless_polled(LOOK_FOR_RETRIES_EVERY)))
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use super::term::LeaderTerm;
 use crate::base::Instant;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, SweepCursor};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, SweepCursor};
 
 const BETWEEN_PASSES: Duration = Duration::from_secs(5 * 60);
 /// The pause after a batch without stale entries, which keeps the cost of a large, healthy index low.
@@ -17,10 +18,10 @@ impl Sweeper {
     /// Checks one batch. Returns when to run again.
     pub(super) fn run(
         &mut self,
-        fenced: &FencedStore<'_>,
+        term: &LeaderTerm<'_>,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, ChoreError> {
-        let pause = match fenced.sweep_indexes(connection, &mut self.0)? {
+        let pause = match term.store().session(connection).indexes().sweep(&term.fence, &mut self.0)? {
             _ if self.0.is_finished() => BETWEEN_PASSES,
             0 => BETWEEN_BATCHES,
             _ => Duration::ZERO,

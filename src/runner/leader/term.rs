@@ -9,7 +9,7 @@ use crate::runner::model::{AnyTask, Load, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::wakeups::Wakeups;
-use crate::runner::store::{FencedStore, QueueStore};
+use crate::runner::store::{ChoreFence, QueueStore};
 use crate::runner::threads::StopSignal;
 
 /// What the leader's chores need, in every term.
@@ -39,17 +39,18 @@ pub(crate) type CapacityPolicy = dyn Fn(&Load) -> u32 + Send + Sync;
 /// One term of this leader, for one queue.
 pub(super) struct LeaderTerm<'a> {
     pub(super) chores: &'a Chores,
-    pub(super) fenced: FencedStore<'a>,
+    pub(super) store: &'a QueueStore,
+    pub(super) fence: ChoreFence<'a>,
 }
 
 impl<'a> LeaderTerm<'a> {
     pub(super) fn new(chores: &'a Chores, store: &'a QueueStore, leadership: &'a Leadership) -> Self {
         let (group, id) = chores.identity.wait();
-        Self { chores, fenced: FencedStore::new(store, leadership, group, id) }
+        Self { chores, store, fence: ChoreFence::new(store, leadership, group, id) }
     }
 
     pub(super) fn store(&self) -> &'a QueueStore {
-        self.fenced.store
+        self.store
     }
 
     /// Whether this instance serves the queue.

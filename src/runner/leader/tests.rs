@@ -39,7 +39,7 @@ use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{
-    ADD_MOVED, BoundedConnection, ChoreError, DELETE_TIMINGS, DelayedSet, FencedStore, MAX_ENTRIES,
+    ADD_MOVED, BoundedConnection, ChoreError, ChoreFence, DELETE_TIMINGS, DelayedSet, MAX_ENTRIES,
     MoveReport, MoveResult, PlannedMove, QueueStore,
 };
 use crate::runner::task_runner::TaskRunner;
@@ -144,8 +144,8 @@ impl Leader {
     ) -> T {
         let (group, id) = self.elector.identity();
         self.chores.store = Arc::new(self.chores.store.with_cluster_rules(is_cluster));
-        let fenced = FencedStore::new(&self.chores.store, &self.leadership, group, id);
-        let term = LeaderTerm { chores: &self.chores, fenced };
+        let fenced = ChoreFence::new(&self.chores.store, &self.leadership, group, id);
+        let term = LeaderTerm { chores: &self.chores, store: &self.chores.store, fence: fenced };
         chore(&term, &mut self.connection)
     }
 
@@ -176,12 +176,14 @@ impl Leader {
             let due = term
                 .chores
                 .store
-                .read_due(connection, (DelayedSet::Shared, 0), 1 << 20)
+                .session(connection)
+                .delayed()
+                .read_due((DelayedSet::Shared, 0), 1 << 20)
                 .expect("an answer")
                 .entries;
             let moves: Vec<_> = due.into_iter().map(|due| plan(term.chores, due)).collect();
             between();
-            term.fenced.move_entries(connection, &moves)
+            term.store().session(connection).delayed().move_entries(&term.fence, &moves)
         });
         answered(report).expect("an answer").map(|report| report.results)
     }

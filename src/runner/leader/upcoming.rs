@@ -70,14 +70,17 @@ impl UpcomingTasks {
         max_bytes: usize,
     ) -> Result<DueReading, Error> {
         let moves = self.take_due(term);
-        let ahead = match term.fenced.moves_ahead(set) {
+        let ahead = match term.store().session(connection).delayed().moves_ahead(set) {
             true => AHEAD + self.round_trip * ROUND_TRIPS_AHEAD,
             false => Duration::ZERO,
         };
         // Times count from before the call, so that the next one arrives when the task is due.
         let sent = Instant::now();
-        let DueEntries { entries, next, upcoming } =
-            term.fenced.move_and_read(connection, &moves, (set, skipped), (max_bytes, ahead))?;
+        let DueEntries { entries, next, upcoming } = term
+            .store()
+            .session(connection)
+            .delayed()
+            .move_and_read(&term.fence, &moves, (set, skipped), (max_bytes, ahead))?;
         let took = sent.elapsed().min(LONGEST_ROUND_TRIP);
         self.round_trip = took.min(self.last_call.replace(took).unwrap_or(took));
         let margin = self.margin();

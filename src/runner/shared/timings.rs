@@ -96,7 +96,7 @@ impl TimingReporter {
                 return Ok(());
             }
             let (positions, error) =
-                store.report_timings(connection, &self.id, self.number, &self.unconfirmed)?;
+                store.session(connection).timings().report(&self.id, self.number, &self.unconfirmed)?;
             self.confirm(&positions, timings.clone());
             if let Some(error) = error {
                 return Err(error);

@@ -34,7 +34,7 @@
 pub(super) mod refusals;
 
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
 pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");
@@ -43,19 +43,20 @@ const SEAL: Script = script!("coalesce/seal");
 /// How many members one script looks at.
 const MAX_MEMBERS: usize = 100;
 
-impl QueueStore {
+/// The coalescing keys of a queue.
+pub(crate) struct CoalescingStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl CoalescingStore<'_> {
     /// Lets these members of a sealed batch replace the older tasks of their keys.
-    pub(crate) fn coalesce_members(
-        &self,
-        connection: &mut BoundedConnection,
-        batch: &str,
-        mut ids: &[String],
-    ) -> Result<(), Error> {
-        let store = self.with_registered_options(connection)?;
+    pub(crate) fn seal_members(&mut self, batch: &str, mut ids: &[String]) -> Result<(), Error> {
+        let store = self.session.registry().with_registered_options()?;
         while !ids.is_empty() {
             let part = &ids[..ids.len().min(MAX_MEMBERS)];
-            let count: usize = connection
-                .query(&self.keys.stream, store.eval_ending(SEAL, &[]).arg(batch).arg(part))
+            let count: usize = self
+                .session
+                .query(&self.session.keys.stream, store.eval_ending(SEAL, &[]).arg(batch).arg(part))
                 .map_err(|error| Error::call(format!("coalesce the members of batch {batch}"), error))?;
             ids = &ids[count.clamp(1, part.len())..];
         }

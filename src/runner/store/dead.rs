@@ -27,7 +27,7 @@ use super::connection::USAGE;
 use super::keys::unique_lock;
 use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -40,21 +40,21 @@ const NEWEST_DEAD_LETTER: Script = script!("dead/newest");
 
 /// How many dead letters one call reads, moves or deletes at most.
 const MAX_ENTRIES: usize = 100;
-impl QueueStore {
+/// The tasks of a queue that were given up.
+pub(crate) struct DeadLetterStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl DeadLetterStore<'_> {
     /// Lists at most `limit` dead letters, the newest at the beginning.
-    pub(crate) fn dead_letters(
-        &self,
-        connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-        limit: u32,
-    ) -> Result<Vec<DeadLetter>, Error> {
-        let keys = &self.keys;
+    pub(crate) fn list(&mut self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
+        let keys = self.session.keys;
         let limit = limit as usize;
         let mut found = Vec::new();
-        let mut parts = DeadLetterParts::begin(connection, keys, filter, true)?;
+        let mut parts = DeadLetterParts::begin(self.session.connection, keys, filter, true)?;
         parts.next_size = limit.min(MAX_ENTRIES);
         while found.len() < limit
-            && let Some(entries) = parts.next(connection)?
+            && let Some(entries) = parts.next(self.session.connection)?
         {
             found.extend(entries.iter().take(limit - found.len()).map(DeadLetter::new));
         }
@@ -62,15 +62,11 @@ impl QueueStore {
     }
 
     /// Counts dead letters by their tasks. Those whose message cannot be read are under the empty name.
-    pub(crate) fn count_dead_letters(
-        &self,
-        connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-    ) -> Result<BTreeMap<String, u64>, Error> {
-        let keys = &self.keys;
+    pub(crate) fn count(&mut self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
+        let keys = self.session.keys;
         let mut counts = BTreeMap::new();
-        let mut parts = DeadLetterParts::begin(connection, keys, filter, false)?;
-        while let Some(entries) = parts.next(connection)? {
+        let mut parts = DeadLetterParts::begin(self.session.connection, keys, filter, false)?;
+        while let Some(entries) = parts.next(self.session.connection)? {
             entries
                 .iter()
                 .for_each(|entry| *counts.entry(task_name(entry).unwrap_or_default()).or_insert(0) += 1);
@@ -81,17 +77,16 @@ impl QueueStore {
     /// Counts the dead letters that a requeue would run by their tasks, and those that it would skip as superseded.
     #[cfg(feature = "cli")]
     pub(crate) fn preview_requeue(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         filter: &DeadLetterFilter,
     ) -> Result<(BTreeMap<String, u64>, u64), Error> {
         let mut counts = BTreeMap::new();
         let mut superseded = 0;
-        let mut parts = DeadLetterParts::begin(connection, &self.keys, filter, false)?;
-        while let Some(mut entries) = parts.next(connection)? {
+        let mut parts = DeadLetterParts::begin(self.session.connection, self.session.keys, filter, false)?;
+        while let Some(mut entries) = parts.next(self.session.connection)? {
             let selected = entries.len();
             if filter.skips_superseded() {
-                let skipped = self.superseded_among(connection, &entries)?;
+                let skipped = self.superseded_among(&entries)?;
                 entries.retain(|entry| !skipped.iter().any(|id| **id == *entry.id));
             }
             superseded += (selected - entries.len()) as u64;
@@ -103,19 +98,15 @@ impl QueueStore {
     }
 
     /// Deletes dead letters. Returns how many.
-    pub(crate) fn delete_dead_letters(
-        &self,
-        connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-    ) -> Result<u64, Error> {
-        let keys = &self.keys;
+    pub(crate) fn delete(&mut self, filter: &DeadLetterFilter) -> Result<u64, Error> {
+        let keys = self.session.keys;
         let key = &keys.dead_letters;
         let mut deleted = 0;
-        let mut parts = DeadLetterParts::begin(connection, keys, filter, false)?;
+        let mut parts = DeadLetterParts::begin(self.session.connection, keys, filter, false)?;
         let mut delete_all = || {
-            while let Some(entries) = parts.next(connection)? {
+            while let Some(entries) = parts.next(self.session.connection)? {
                 if !entries.is_empty() {
-                    let reply = delete_letters(connection, self, &entries);
+                    let reply = delete_letters(self.session.connection, self.session.store, &entries);
                     let reply = reply
                         .map_err(|error| Error::call(format!("delete dead letters in {key:?}"), error))?;
                     deleted += unsigned(&reply).unwrap_or(0);
@@ -128,32 +119,33 @@ impl QueueStore {
     }
 
     /// Puts tasks back into the queue, the oldest at the beginning. They start afresh.
-    pub(crate) fn requeue(
-        &self,
-        connection: &mut BoundedConnection,
-        filter: &DeadLetterFilter,
-    ) -> Result<Requeued, Error> {
-        let keys = &self.keys;
+    pub(crate) fn requeue(&mut self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
+        let keys = self.session.keys;
         let mut done = Requeued::default();
-        let mut parts = DeadLetterParts::begin(connection, keys, filter, false)?;
+        let mut parts = DeadLetterParts::begin(self.session.connection, keys, filter, false)?;
         let mut requeue_all = || {
-            while let Some(entries) = parts.next(connection)? {
-                let failures =
-                    self.stored_failures(connection, entries.iter().map(|entry| (entry, task_id(entry))))?;
+            while let Some(entries) = parts.next(self.session.connection)? {
+                let failures = self.stored_failures(entries.iter().map(|entry| (entry, task_id(entry))))?;
                 let (duplicates, superseded) = (done.duplicates.len(), done.superseded.len());
-                let is_movable = |entry: &Entry| !self.keys.is_cluster && fits_script(entry);
+                let is_movable = |entry: &Entry| !self.session.keys.is_cluster && fits_script(entry);
                 let (moved, copied): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_movable);
-                requeue_by_script(connection, keys, filter, &moved, &mut done)
+                requeue_by_script(self.session.connection, keys, filter, &moved, &mut done)
                     .and_then(|()| {
-                        copied
-                            .iter()
-                            .try_for_each(|entry| requeue_by_copy(connection, self, filter, entry, &mut done))
+                        copied.iter().try_for_each(|entry| {
+                            requeue_by_copy(
+                                self.session.connection,
+                                self.session.store,
+                                filter,
+                                entry,
+                                &mut done,
+                            )
+                        })
                     })
                     .map_err(|error| {
                         Error::call(format!("requeue dead letters in {:?}", keys.dead_letters), error)
                     })?;
                 let kept = [&done.duplicates[duplicates..], &done.superseded[superseded..]].concat();
-                self.forget_failures(connection, &failures, &kept)?;
+                self.forget_failures(&failures, &kept)?;
             }
             Ok(())
         };

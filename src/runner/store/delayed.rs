@@ -17,7 +17,7 @@ use super::dispatch::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::dispatch::{MAX_TASKS_IN_SCRIPT, dispatching};
 use super::registry::Registry;
 use super::reply::decode;
-use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use super::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
 use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedDraft, DelayedMessage};
@@ -31,6 +31,55 @@ pub(crate) enum DueTime {
     /// Since the Unix epoch.
     At(Duration),
     After(Duration),
+}
+
+/// The tasks of a queue that wait for their time.
+pub(crate) struct DelayedStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl DelayedStore<'_> {
+    /// Whether the queue has delayed tasks that an older leader does not move.
+    pub(crate) fn has_own(&mut self) -> Result<bool, Error> {
+        self.session.is_nonzero("EXISTS", &[self.session.keys.own_delayed()])
+    }
+
+    /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added.
+    pub(crate) fn dispatch(
+        &mut self,
+        replicas: u32,
+        task: &AnyTask,
+        set: DelayedSet,
+        due: DueTime,
+        drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
+    ) -> Vec<Result<(String, DelayedDraft), Error>> {
+        let (key, channel) = (self.session.keys.delayed_set(set), self.session.keys.delayed_channel(set));
+        let (mode, micros) = match due {
+            DueTime::At(time) => ("at", micros_of(time)),
+            DueTime::After(delay) => ("after", micros_of(delay)),
+        };
+        let command = |drafts: &[&DelayedDraft]| {
+            let (sent, window) =
+                self.session.keys.idempotency_keys(drafts.iter().map(|draft| draft.fingerprint));
+            let keys = Vec::from_iter([&key].into_iter().chain(&sent).map(String::as_str));
+            let mut eval = DISPATCH_DELAYED.eval_with(&keys, &[mode, &micros, &channel]);
+            eval.arg(set != DelayedSet::Shared).arg(window);
+            for draft in drafts {
+                eval.arg(&draft.before_time).arg(&draft.after_time);
+            }
+            eval
+        };
+        let read = |draft: DelayedDraft, reply: Reply| {
+            let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;
+            Ok((id, draft))
+        };
+        let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
+            sender.send_repeating(drafts, MAX_TASKS_IN_SCRIPT, |draft| draft.fingerprint.is_some(), command)
+        };
+
+        let parts = PartSplitter::new(drafts, MAX_TASKS_IN_PART, |draft| draft.after_time.len());
+        PartSender::new(self.session.connection, replicas, &key).send_in_parts(task, parts, send_part, read)
+    }
 }
 
 impl QueueStore {
@@ -71,48 +120,6 @@ impl QueueStore {
     /// Whether a member of the group's shared set names another queue.
     pub(crate) fn is_for_other_queue(&self, member: &[u8]) -> bool {
         DelayedMessage::parse(member).is_ok_and(|message| !message.belongs_to(&self.name))
-    }
-
-    /// Whether the queue has delayed tasks that an older leader does not move.
-    pub(crate) fn has_own_delayed(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        self.is_nonzero(connection, "EXISTS", &[self.keys.own_delayed()])
-    }
-
-    /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added.
-    pub(crate) fn dispatch_delayed(
-        &self,
-        connection: &mut BoundedConnection,
-        replicas: u32,
-        task: &AnyTask,
-        set: DelayedSet,
-        due: DueTime,
-        drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
-    ) -> Vec<Result<(String, DelayedDraft), Error>> {
-        let (key, channel) = (self.keys.delayed_set(set), self.keys.delayed_channel(set));
-        let (mode, micros) = match due {
-            DueTime::At(time) => ("at", micros_of(time)),
-            DueTime::After(delay) => ("after", micros_of(delay)),
-        };
-        let command = |drafts: &[&DelayedDraft]| {
-            let (sent, window) = self.keys.idempotency_keys(drafts.iter().map(|draft| draft.fingerprint));
-            let keys = Vec::from_iter([&key].into_iter().chain(&sent).map(String::as_str));
-            let mut eval = DISPATCH_DELAYED.eval_with(&keys, &[mode, &micros, &channel]);
-            eval.arg(set != DelayedSet::Shared).arg(window);
-            for draft in drafts {
-                eval.arg(&draft.before_time).arg(&draft.after_time);
-            }
-            eval
-        };
-        let read = |draft: DelayedDraft, reply: Reply| {
-            let id = reply.and_then(decode).map_err(|error| Error::call(dispatching(task), error))?;
-            Ok((id, draft))
-        };
-        let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
-            sender.send_repeating(drafts, MAX_TASKS_IN_SCRIPT, |draft| draft.fingerprint.is_some(), command)
-        };
-
-        let parts = PartSplitter::new(drafts, MAX_TASKS_IN_PART, |draft| draft.after_time.len());
-        PartSender::new(connection, replicas, &key).send_in_parts(task, parts, send_part, read)
     }
 }
 

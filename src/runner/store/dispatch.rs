@@ -14,7 +14,7 @@ use self::ids::ID_STEP;
 use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
-use super::{BoundedConnection, QueueStore, Script, script};
+use super::{BoundedConnection, QueueStore, Script, Session, script};
 use crate::base::{Instant, locked, log, millis};
 use crate::redis::{ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
@@ -31,18 +31,22 @@ pub(super) const MAX_TASKS_IN_SCRIPT: usize = 50;
 /// in the order.
 const MAX_LIMITED_TASKS: usize = 100;
 
-impl QueueStore {
+/// The way into a queue for tasks that may run at once.
+pub(crate) struct DispatchStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl DispatchStore<'_> {
     /// Adds tasks of one name and with the same headers, and returns for each its id or why it was not added. A task
     /// counts as added once this many `replicas` have it.
-    pub(crate) fn dispatch(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn send(
+        &mut self,
         replicas: u32,
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
-        if self.keys.is_cluster && task.is_unique() {
-            return self.dispatch_unique_on_cluster(connection, replicas, task, tasks);
+        if self.session.keys.is_cluster && task.is_unique() {
+            return self.send_unique_on_cluster(replicas, task, tasks);
         }
 
         let is_limited = !task.limits().is_empty();
@@ -52,17 +56,19 @@ impl QueueStore {
 
         let send_part = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| {
             if tasks.iter().all(|task| task.is_plain()) {
-                self.send_plain(sender, tasks)
+                self.session.store.send_plain(sender, tasks)
             } else {
-                self.send_by_rules(sender, tasks, per_script)
+                self.session.store.send_by_rules(sender, tasks, per_script)
             }
         };
         let read_reply = |prepared, reply| entry_id(task, &prepared, reply);
 
-        let sender = PartSender::new(connection, replicas, &self.keys.stream);
+        let sender = PartSender::new(self.session.connection, replicas, &self.session.keys.stream);
         sender.send_in_parts(task, parts, send_part, read_reply)
     }
+}
 
+impl QueueStore {
     /// Adds plain tasks with `XADD` if this producer can choose their ids, and otherwise by a script.
     fn send_plain(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
         let first_id = locked(&self.ids).choose(id_seed(), Instant::now());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value};
 
+use super::Session;
 use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
@@ -29,9 +30,9 @@ impl From<Error> for ChoreError {
     }
 }
 
-/// The leader's operations on a queue, for one term.
-pub(crate) struct FencedStore<'a> {
-    pub(crate) store: &'a QueueStore,
+/// Lets the leader write to one queue, for as long as its term lasts.
+pub(crate) struct ChoreFence<'a> {
+    keys: &'a QueueKeys,
     leadership: &'a Leadership,
     group: &'a Group,
     pub(super) id: &'a InstanceId,
@@ -42,7 +43,7 @@ pub(crate) struct FencedStore<'a> {
     pub(super) read_records_at: Cell<Instant>,
 }
 
-impl<'a> FencedStore<'a> {
+impl<'a> ChoreFence<'a> {
     pub(crate) fn new(
         store: &'a QueueStore,
         leadership: &'a Leadership,
@@ -51,7 +52,7 @@ impl<'a> FencedStore<'a> {
     ) -> Self {
         let token = leadership.token().to_string();
         Self {
-            store,
+            keys: &store.keys,
             leadership,
             group,
             id,
@@ -62,12 +63,8 @@ impl<'a> FencedStore<'a> {
     }
 
     /// The same term, for another queue of the group.
-    pub(crate) fn for_queue<'b>(&'b self, store: &'b QueueStore) -> FencedStore<'b> {
-        FencedStore::new(store, self.leadership, self.group, self.id)
-    }
-
-    pub(super) fn keys(&self) -> &'a QueueKeys {
-        &self.store.keys
+    pub(crate) fn for_queue<'b>(&'b self, store: &'b QueueStore) -> ChoreFence<'b> {
+        ChoreFence::new(store, self.leadership, self.group, self.id)
     }
 
     /// How long the term lasts without another renewal. Zero if it has ended.
@@ -76,8 +73,8 @@ impl<'a> FencedStore<'a> {
     }
 
     /// The time limit for a call that has no fence, and therefore has to end within the term.
-    pub(super) fn unfenced_limit(&self, connection: &BoundedConnection) -> Result<Duration, ChoreError> {
-        Some(connection.call_limit().min(self.remaining()))
+    pub(super) fn unfenced_limit(&self, session: &Session<'_>) -> Result<Duration, ChoreError> {
+        Some(session.call_limit().min(self.remaining()))
             .filter(|limit| !limit.is_zero())
             .ok_or(ChoreError::NotLeader)
     }
@@ -87,7 +84,7 @@ impl<'a> FencedStore<'a> {
     pub(crate) fn eval(&self, script: Script, keys: &[&str]) -> Cmd {
         let highest_token = self.token_key(keys[0]);
         let (lease, term, token) = (self.group.lease(), self.group.term(), self.token.as_str());
-        let fence = match self.keys().is_cluster {
+        let fence = match self.keys.is_cluster {
             true => FenceCheck::Token { key: &highest_token, token },
             false => FenceCheck::Lease { lease, term, id: self.id.as_str(), token },
         };
@@ -97,7 +94,7 @@ impl<'a> FencedStore<'a> {
     /// Sends such a command. `action` is for the error, see [`Error::call`].
     pub(crate) fn send(
         &self,
-        connection: &mut BoundedConnection,
+        session: &mut Session<'_>,
         key: &str,
         eval: &Cmd,
         action: impl FnOnce() -> String,
@@ -107,7 +104,7 @@ impl<'a> FencedStore<'a> {
         if !self.leadership.is_valid() {
             return Err(ChoreError::NotLeader);
         }
-        match connection.send(key, eval) {
+        match session.send(key, eval) {
             Ok(Value::SimpleString(text)) if text == "NOTLEADER" => match self.is_refused_wrongly() {
                 true => Err(self.refused_wrongly(key, &action()).into()),
                 false => Err(ChoreError::NotLeader),
@@ -120,20 +117,19 @@ impl<'a> FencedStore<'a> {
     /// Like [`send`](Self::send), and decodes the reply.
     pub(crate) fn query<T: FromRedisValue>(
         &self,
-        connection: &mut BoundedConnection,
+        session: &mut Session<'_>,
         key: &str,
         eval: &Cmd,
         action: impl Fn() -> String,
     ) -> Result<T, ChoreError> {
-        Ok(decode(self.send(connection, key, eval, &action)?)
-            .map_err(|error| Error::call(action(), error))?)
+        Ok(decode(self.send(session, key, eval, &action)?).map_err(|error| Error::call(action(), error))?)
     }
 
     /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead
     /// letters, but their tokens are unrelated, so only the group that the stream is named after uses the key that
     /// older releases check.
     fn token_key(&self, key: &str) -> String {
-        let QueueKeys { stream, dead_letters, group, .. } = self.keys();
+        let QueueKeys { stream, dead_letters, group, .. } = self.keys;
         let has_own_prefix = stream.rsplit_once(':').is_some_and(|(prefix, _)| prefix == group);
         if !has_own_prefix && (key == stream || key == dead_letters) {
             beside(key, format!("token:{group}"))
@@ -148,7 +144,7 @@ impl<'a> FencedStore<'a> {
         let (now, remaining) = (Instant::now(), self.remaining());
         let until = self.refused_until.get().unwrap_or(now + remaining);
         self.refused_until.set(Some(until));
-        self.keys().is_cluster && now > until && !remaining.is_zero()
+        self.keys.is_cluster && now > until && !remaining.is_zero()
     }
 
     fn refused_wrongly(&self, key: &str, action: &str) -> Error {

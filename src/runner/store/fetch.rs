@@ -9,7 +9,7 @@ pub(super) mod sizer;
 use std::time::Duration;
 
 use super::reply::unsigned;
-use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use super::{BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script};
 use crate::base::millis;
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::error::Error;
@@ -19,11 +19,16 @@ const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
 
-impl QueueStore {
+/// The consumer group of a queue's stream.
+pub(crate) struct ConsumerGroupStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl ConsumerGroupStore<'_> {
     /// Creates the consumer group. Returns `false` if it already exists.
-    pub(crate) fn create_group(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let QueueKeys { stream, group, .. } = &self.keys;
-        match connection.send(stream, &CREATE_GROUP.eval_with(&[stream], &[group])) {
+    pub(crate) fn create(&mut self) -> Result<bool, Error> {
+        let QueueKeys { stream, group, .. } = self.session.keys;
+        match self.session.send(stream, &CREATE_GROUP.eval_with(&[stream], &[group])) {
             Ok(_) => Ok(true),
             Err(error) if error.code() == Some(ErrorCode::BusyGroup) => Ok(false),
             Err(error) => {
@@ -33,29 +38,23 @@ impl QueueStore {
     }
 
     /// Deletes a consumer, unless it has pending entries.
-    pub(crate) fn delete_consumer(
-        &self,
-        connection: &mut BoundedConnection,
-        consumer: &str,
-    ) -> Result<(), CallError> {
-        let keys = &self.keys;
+    pub(crate) fn delete_consumer(&mut self, consumer: &str) -> Result<(), CallError> {
+        let keys = self.session.keys;
         let delete = DELETE_CONSUMER.eval_with(&[&keys.stream], &[keys.group.as_str(), consumer]);
-        connection.send(&keys.stream, &delete).map(drop)
+        self.session.send(&keys.stream, &delete).map(drop)
     }
-}
 
-impl FencedStore<'_> {
     /// Deletes consumers that have no pending entries and have been idle for this long. Returns how many.
     pub(crate) fn delete_idle_consumers(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         idle: Duration,
     ) -> Result<u64, ChoreError> {
-        let keys = self.keys();
-        let mut eval = self.eval(DELETE_IDLE_CONSUMERS, &[&keys.stream]);
+        let keys = self.session.keys;
+        let mut eval = fence.eval(DELETE_IDLE_CONSUMERS, &[&keys.stream]);
         eval.arg(&keys.group).arg(millis(idle));
         let action = || format!("delete idle consumers of the stream {:?}", keys.stream);
-        let deleted = self.send(connection, &keys.stream, &eval, action)?;
+        let deleted = fence.send(&mut self.session, &keys.stream, &eval, action)?;
         Ok(unsigned(&deleted).unwrap_or(0))
     }
 }

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use super::reply::{bytes, lossy, malformed};
 use super::workflow::records::READ;
-use super::{BoundedConnection, QueueKeys, QueueStore};
+use super::{BoundedConnection, QueueKeys, QueueStore, Session};
 use crate::base::{from_unix_ms, millis};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
@@ -25,21 +25,24 @@ impl QueueKeys {
     }
 }
 
-impl QueueStore {
-    pub(crate) fn read_finished(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-    ) -> Result<Option<FinishedTask>, Error> {
-        let [hash, expiries] = &self.keys.finished();
-        connection
+/// The tasks that a queue keeps after they have finished.
+pub(crate) struct FinishedStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl FinishedStore<'_> {
+    pub(crate) fn read(&mut self, id: &str) -> Result<Option<FinishedTask>, Error> {
+        let [hash, expiries] = &self.session.keys.finished();
+        self.session
             .send(hash, READ.eval(&[hash, expiries]).arg(id))
             .and_then(|reply| {
                 bytes(reply).map(|it| parse_record(id, &lossy(&it)).ok_or_else(malformed)).transpose()
             })
             .map_err(|error| Error::call(format!("look up task {id:?} in {hash:?}"), error))
     }
+}
 
+impl QueueStore {
     /// For scripts: the ms for which finished tasks are kept, a space, and any limit on their number. Empty if none are.
     pub(super) fn finished_retention(&self) -> String {
         let Some(retention) = self.options.finished else { return String::new() };

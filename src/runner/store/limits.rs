@@ -52,7 +52,12 @@ pub(super) mod inspect;
 use redis::Cmd;
 
 use super::script::id_seed;
-use super::{QueueKeys, Script};
+use super::{QueueKeys, Script, Session};
+
+/// The limits of a queue, and the tasks that they hold back.
+pub(crate) struct LimitStore<'a> {
+    pub(super) session: Session<'a>,
+}
 
 impl QueueKeys {
     /// It exists while any limit is in use.

@@ -12,7 +12,7 @@ use redis::{Cmd, Value, cmd};
 use super::connection::USAGE;
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
-use super::{BoundedConnection, QueueStore, Script, script};
+use super::{BoundedConnection, QueueStore, Script, Session, script};
 use crate::base::{Instant, millis};
 use crate::redis::{CallError, ErrorCode, Reply};
 use crate::runner::error::Error;
@@ -68,58 +68,48 @@ impl LockRequest<'_> {
     }
 }
 
-impl QueueStore {
-    /// The request for the lock of a task that Redis already has, which even a full server grants.
-    pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
-        let keys = self.keys.lock_keys(&lock.name, lock.scope());
-        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
-    }
+/// The locks of a queue's unique tasks.
+pub(crate) struct LockStore<'a> {
+    pub(super) session: Session<'a>,
+}
 
+impl LockStore<'_> {
     /// Whether a failover may have lost this entry and kept its lock, which on a cluster can be on another node.
     ///
     /// The caller no longer holds the entry. If the stream still has it, the lock is its next holder's to release.
-    pub(crate) fn may_have_stray_lock(
-        &self,
-        connection: &mut BoundedConnection,
-        entry: &Entry,
-    ) -> Result<bool, CallError> {
-        if !self.keys.is_cluster {
+    pub(crate) fn may_be_stray(&mut self, entry: &Entry) -> Result<bool, CallError> {
+        if !self.session.keys.is_cluster {
             return Ok(false);
         }
-        let (stream, id) = (&self.keys.stream, &*entry.id);
+        let (stream, id) = (&self.session.keys.stream, &*entry.id);
         let found: Vec<(Value, Vec<Vec<u8>>)> =
-            connection.query(stream, cmd("XRANGE").arg(stream).arg(id).arg(id))?;
+            self.session.query(stream, cmd("XRANGE").arg(stream).arg(id).arg(id))?;
         // A new primary may have given its id to another task.
         Ok(!found.iter().flat_map(|(_, fields)| fields).any(|field| Some(&field[..]) == entry.message()))
     }
 
-    /// How many locks one call of [`Self::release_locks`] can release.
-    pub(crate) fn locks_per_call(&self) -> usize {
-        if self.keys.is_cluster { 1 } else { MAX_LOCKS }
-    }
-
     /// Releases some of the locks that `end.lua` has listed, for about this long. Returns whether there may be more.
-    pub(crate) fn release_ended_locks(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: Duration,
-    ) -> Result<bool, Error> {
-        let (key, end) = (self.keys.ended_locks(), Instant::now() + limit);
+    pub(crate) fn release_ended(&mut self, limit: Duration) -> Result<bool, Error> {
+        let (key, end) = (self.session.keys.ended_locks(), Instant::now() + limit);
         let failed = |error| {
             Error::call(
-                format!("release the locks of unique tasks that have ended in queue {:?}", self.name),
+                format!(
+                    "release the locks of unique tasks that have ended in queue {:?}",
+                    self.session.store.name
+                ),
                 error,
             )
         };
         let listed: Vec<Vec<u8>> =
-            connection.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1)).map_err(failed)?;
+            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1)).map_err(failed)?;
         let (mut done, mut result) = (Vec::new(), Ok(()));
         // It goes on after a failure, since other cluster nodes may work.
-        for members in listed.chunks(self.locks_per_call()).take_while(|_| Instant::now() < end) {
+        for members in listed.chunks(self.session.store.locks_per_call()).take_while(|_| Instant::now() < end)
+        {
             let parse = |member: &Vec<u8>| serde_json::from_slice(member).unwrap_or_default();
             let locks =
                 Vec::from_iter(members.iter().map(parse).map(|(name, value)| UniqueLock { name, value }));
-            for (member, released) in members.iter().zip(self.release_locks(connection, &locks)) {
+            for (member, released) in members.iter().zip(self.release(&locks)) {
                 match released {
                     // With a key of another type, there is no lock to release.
                     Err(error) if error.code() != Some(ErrorCode::WrongType) => {
@@ -130,38 +120,45 @@ impl QueueStore {
             }
         }
         if !done.is_empty() {
-            connection.send(&key, cmd("ZREM").arg(&key).arg(&done)).map_err(failed)?;
+            self.session.send(&key, cmd("ZREM").arg(&key).arg(&done)).map_err(failed)?;
         }
         result.map_err(failed).map(|()| listed.len() == MAX_LOCKS || done.len() < listed.len())
     }
 
     /// Releases the locks that dispatches have asked for, whichever key each has taken. Stops at the first failure.
-    pub(crate) fn release_requested(
-        &self,
-        connection: &mut BoundedConnection,
-        locks: &[UniqueLock],
-    ) -> Result<(), Error> {
-        for locks in locks.chunks(self.locks_per_call()) {
-            let keys = Vec::from_iter(locks.iter().map(|lock| self.keys.lock_keys(&lock.name, lock.scope())));
+    pub(crate) fn release_requested(&mut self, locks: &[UniqueLock]) -> Result<(), Error> {
+        for locks in locks.chunks(self.session.store.locks_per_call()) {
+            let keys = Vec::from_iter(
+                locks.iter().map(|lock| self.session.keys.lock_keys(&lock.name, lock.scope())),
+            );
             let commands = keys
                 .iter()
                 .zip(locks)
                 .map(|([shared, scoped], lock)| UNLOCK.eval_with(&[shared, scoped], &[&lock.value]));
             let released: Result<(), _> =
-                confirmations(connection.send_in_any_order(&keys[0][0], commands)).collect();
+                confirmations(self.session.connection.send_in_any_order(&keys[0][0], commands)).collect();
             released.map_err(|error| Error::call("release the locks of unique tasks", error))?;
         }
         Ok(())
     }
 
     /// Releases the locks of unique tasks. `locks` must not be empty.
-    pub(crate) fn release_locks(
-        &self,
-        connection: &mut BoundedConnection,
-        locks: &[UniqueLock],
-    ) -> Confirmations {
+    pub(crate) fn release(&mut self, locks: &[UniqueLock]) -> Confirmations {
         let commands = locks.iter().map(release_command);
-        confirmations(connection.send_in_any_order(&unique_lock(&locks[0].name), commands))
+        confirmations(self.session.connection.send_in_any_order(&unique_lock(&locks[0].name), commands))
+    }
+}
+
+impl QueueStore {
+    /// The request for the lock of a task that Redis already has, which even a full server grants.
+    pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
+        let keys = self.keys.lock_keys(&lock.name, lock.scope());
+        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
+    }
+
+    /// How many locks one call of [`Self::release_locks`] can release.
+    pub(crate) fn locks_per_call(&self) -> usize {
+        if self.keys.is_cluster { 1 } else { MAX_LOCKS }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The store of one queue. The other files add its operations.
+//! One queue's names, options and connections.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -151,21 +151,6 @@ impl QueueStore {
         self.pool.close_idle(Duration::ZERO, 0);
     }
 
-    /// The time of the stream's server, in Unix ms.
-    pub(crate) fn server_millis(&self, connection: &mut BoundedConnection) -> Result<u64, CallError> {
-        let (seconds, micros): (u64, u64) = connection.query(&self.keys.stream, &cmd("TIME"))?;
-        Ok(seconds * 1000 + micros / 1000)
-    }
-
-    /// Fails if the stream's server is out of memory. It writes nothing.
-    pub(crate) fn check_memory(&self, connection: &mut BoundedConnection) -> Result<(), CallError> {
-        let key = self.keys.cancelled();
-        match connection.send(&key, cmd("ZADD").arg(&key).arg("XX").arg(0).arg("")) {
-            Err(error) if error.is_out_of_memory() || error.outcome() != Outcome::Refused => Err(error),
-            _ => Ok(()),
-        }
-    }
-
     pub(crate) fn redis(&self) -> &RedisStore {
         &self.redis
     }
@@ -193,9 +178,4 @@ impl QueueStore {
             pool: Arc::new(ConnectionPool::new(self.redis.endpoint())),
         }
     }
-}
-
-pub(super) fn key_exists(connection: &mut BoundedConnection, key: &str) -> Result<bool, Error> {
-    let reply = connection.send(key, cmd("EXISTS").arg(key));
-    Ok(reply.map_err(|error| Error::call(format!("read {key:?}"), error))? == Value::Int(1))
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::reply::{array, int, malformed, pairs, text};
-use super::{BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script};
+use super::{BoundedConnection, ChoreError, ChoreFence, DelayedSet, QueueStore, Script, Session, script};
 use crate::base::{from_unix_ms, millis};
 use crate::redis::{Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
@@ -130,40 +130,124 @@ impl Queue {
     }
 }
 
-impl QueueStore {
-    pub(crate) fn read_registry(&self, connection: &mut BoundedConnection) -> Result<Registry, Error> {
-        let key = self.keys.registry();
-        self.parse_registry(connection.send(&key, &READ_REGISTRY.eval(&[&key])), "read")
+/// The registry of the group's queues.
+pub(crate) struct RegistryStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl RegistryStore<'_> {
+    pub(crate) fn read(&mut self) -> Result<Registry, Error> {
+        let key = self.session.keys.registry();
+        self.session.store.parse_registry(self.session.send(&key, &READ_REGISTRY.eval(&[&key])), "read")
     }
 
     /// This queue with the options that its runners have registered, or with its own if those are unknown.
-    pub(crate) fn with_registered_options(&self, connection: &mut BoundedConnection) -> Result<Self, Error> {
+    pub(crate) fn with_registered_options(&mut self) -> Result<QueueStore, Error> {
         // A registration without queues only reads, and respects a producer's ACL.
-        let reply = self.send_registration(connection, connection.call_limit() / 4, "[]");
-        let registry = self.parse_registry(reply, "read").unwrap_or_default();
-        self.sibling(registry.served(&self.name).as_ref().unwrap_or(&self.options))
+        let reply = self.send_registration(self.session.call_limit() / 4, "[]");
+        let registry = self.session.store.parse_registry(reply, "read").unwrap_or_default();
+        self.session.store.sibling(
+            registry.served(&self.session.store.name).as_ref().unwrap_or(&self.session.store.options),
+        )
     }
 
     /// Registers this queue by name, within `limit`. Returns an empty registry after a failure that need not affect the
     /// queue itself: a refusal, or the outage of another cluster node.
-    pub(crate) fn register(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: Duration,
-    ) -> Result<Registry, Error> {
-        let limit = if self.keys.is_cluster { limit / 4 } else { limit };
-        match self.send_registration(connection, limit, &json!([[&*self.name, false, ""]]).to_string()) {
-            Err(error) if self.keys.is_cluster || error.outcome() == Outcome::Refused => {
-                crate::base::log::debug!("could not register queue {:?}: {error}", self.name);
+    pub(crate) fn register(&mut self, limit: Duration) -> Result<Registry, Error> {
+        let limit = if self.session.keys.is_cluster { limit / 4 } else { limit };
+        match self.send_registration(limit, &json!([[&*self.session.store.name, false, ""]]).to_string()) {
+            Err(error) if self.session.keys.is_cluster || error.outcome() == Outcome::Refused => {
+                crate::base::log::debug!("could not register queue {:?}: {error}", self.session.store.name);
                 Ok(Registry::default())
             }
             // No task was sent, whatever became of this call.
-            reply => {
-                self.parse_registry(reply.map_err(|error| error.with_outcome(Outcome::NotSent)), "register")
-            }
+            reply => self
+                .session
+                .store
+                .parse_registry(reply.map_err(|error| error.with_outcome(Outcome::NotSent)), "register"),
         }
     }
 
+    /// Writes a runner's [`registration`](Self::registration) in a call of its own.
+    pub(crate) fn register_runner(&mut self, queues: &str) -> Result<Registry, Error> {
+        let reply = self.send_registration(self.session.call_limit(), queues);
+        self.session.store.parse_registry(reply, "register")
+    }
+
+    /// The queue for delayed tasks that name none, if this is the leader's main queue. They come from older producers,
+    /// which cannot have meant a queue that was added for a specialized instance.
+    pub(crate) fn queue_of_older_producers(&mut self) -> Result<Arc<str>, Error> {
+        let (own, may_be_theirs) = (
+            Arc::clone(&self.session.store.name),
+            self.session.store.options.may_have_older_leader(&self.session.keys.group),
+        );
+        if may_be_theirs && self.session.store.options.weight > 0 {
+            return Ok(own);
+        }
+        let registered = self.read()?.queues.into_iter().filter(|(_, queue)| queue.main_ms > 0);
+        if let Some((name, _)) = registered.max_by_key(|(name, queue)| (**name == *own, queue.main_ms)) {
+            return Ok(name.into());
+        }
+        if may_be_theirs {
+            return Ok(own);
+        }
+        let default = self.session.store.sibling(&Queue::default())?;
+        match self
+            .session
+            .for_queue(&default)
+            .is_nonzero("EXISTS", std::slice::from_ref(&default.keys.stream))
+        {
+            Ok(true) => Ok(default.name),
+            Err(error) if error.kind() != ErrorKind::Permanent => Err(error),
+            _ => Ok(own),
+        }
+    }
+
+    /// Whether the queue has no task in any state, no schedule and no pause.
+    pub(crate) fn is_queue_unused(&mut self) -> Result<bool, Error> {
+        let keys = self.session.keys;
+        let beside = [
+            keys.retries(),
+            keys.own_delayed(),
+            keys.delayed_set(DelayedSet::Workflow),
+            keys.limit_held(),
+            keys.outbox(),
+            keys.schedules(),
+            keys.paused(),
+        ];
+        let mut any = |command, keys: &[String]| self.session.is_nonzero(command, keys);
+        Ok(!any("EXISTS", &beside)?
+            && !any("XLEN", std::slice::from_ref(&keys.stream))?
+            && !any("XLEN", std::slice::from_ref(&keys.dead_letters))?)
+    }
+
+    fn send_registration(&mut self, limit: Duration, queues: &str) -> Reply {
+        let key = self.session.keys.registry();
+        self.session.connection.send_within(
+            limit,
+            &key,
+            &REGISTER.eval_with(&[&key], &[queues, &self.session.keys.registry_channel()]),
+        )
+    }
+
+    /// Removes this queue from the registry, unless it was used since `registry` was read. Returns whether it did.
+    pub(crate) fn forget_queue(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        registry: &Registry,
+    ) -> Result<bool, ChoreError> {
+        let (key, name) = (self.session.keys.registry(), &*self.session.store.name);
+        let mut eval = fence.eval(FORGET_QUEUE, &[&key]);
+        eval.arg(name).arg(registry.queues.get(name).map_or(0, |queue| queue.used_ms));
+        Ok(
+            int(&fence
+                .send(&mut self.session, &key, &eval, || format!("remove queue {name:?} from {key:?}"))?)
+                == Some(1),
+        )
+    }
+}
+
+impl QueueStore {
     /// What a runner registers: its configured queues, and the `others` in which it has schedules.
     pub(crate) fn registration<'a>(
         &self,
@@ -193,100 +277,10 @@ impl QueueStore {
             .to_string()
     }
 
-    /// Writes a runner's [`registration`](Self::registration) in a call of its own.
-    pub(crate) fn register_runner(
-        &self,
-        connection: &mut BoundedConnection,
-        queues: &str,
-    ) -> Result<Registry, Error> {
-        let reply = self.send_registration(connection, connection.call_limit(), queues);
-        self.parse_registry(reply, "register")
-    }
-
-    /// The queue for delayed tasks that name none, if this is the leader's main queue. They come from older producers,
-    /// which cannot have meant a queue that was added for a specialized instance.
-    pub(crate) fn queue_of_older_producers(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<Arc<str>, Error> {
-        let (own, may_be_theirs) =
-            (Arc::clone(&self.name), self.options.may_have_older_leader(&self.keys.group));
-        if may_be_theirs && self.options.weight > 0 {
-            return Ok(own);
-        }
-        let registered =
-            self.read_registry(connection)?.queues.into_iter().filter(|(_, queue)| queue.main_ms > 0);
-        if let Some((name, _)) = registered.max_by_key(|(name, queue)| (**name == *own, queue.main_ms)) {
-            return Ok(name.into());
-        }
-        if may_be_theirs {
-            return Ok(own);
-        }
-        let default = self.sibling(&Queue::default())?;
-        match default.is_nonzero(connection, "EXISTS", std::slice::from_ref(&default.keys.stream)) {
-            Ok(true) => Ok(default.name),
-            Err(error) if error.kind() != ErrorKind::Permanent => Err(error),
-            _ => Ok(own),
-        }
-    }
-
-    /// Whether the queue has no task in any state, no schedule and no pause.
-    pub(crate) fn is_unused(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let keys = &self.keys;
-        let beside = [
-            keys.retries(),
-            keys.own_delayed(),
-            keys.delayed_set(DelayedSet::Workflow),
-            keys.limit_held(),
-            keys.outbox(),
-            keys.schedules(),
-            keys.paused(),
-        ];
-        let mut any = |command, keys: &[String]| self.is_nonzero(connection, command, keys);
-        Ok(!any("EXISTS", &beside)?
-            && !any("XLEN", std::slice::from_ref(&keys.stream))?
-            && !any("XLEN", std::slice::from_ref(&keys.dead_letters))?)
-    }
-
-    /// Runs a command that counts, on keys of one slot.
-    pub(crate) fn is_nonzero(
-        &self,
-        connection: &mut BoundedConnection,
-        command: &str,
-        keys: &[String],
-    ) -> Result<bool, Error> {
-        let count = connection.send(&keys[0], cmd(command).arg(keys));
-        Ok(int(&count.map_err(|error| Error::call(format!("read queue {:?}", self.name), error))?) != Some(0))
-    }
-
-    fn send_registration(&self, connection: &mut BoundedConnection, limit: Duration, queues: &str) -> Reply {
-        let key = self.keys.registry();
-        connection.send_within(
-            limit,
-            &key,
-            &REGISTER.eval_with(&[&key], &[queues, &self.keys.registry_channel()]),
-        )
-    }
-
     fn parse_registry(&self, reply: Reply, verb: &str) -> Result<Registry, Error> {
         reply
             .and_then(|reply| parse_registry_reply(reply).ok_or_else(malformed))
             .map_err(|error| Error::call(format!("{verb} the queues in {:?}", self.keys.registry()), error))
-    }
-}
-
-impl FencedStore<'_> {
-    /// Removes this queue from the registry, unless it was used since `registry` was read. Returns whether it did.
-    pub(crate) fn forget_queue(
-        &self,
-        connection: &mut BoundedConnection,
-        registry: &Registry,
-    ) -> Result<bool, ChoreError> {
-        let (key, name) = (self.keys().registry(), &*self.store.name);
-        let mut eval = self.eval(FORGET_QUEUE, &[&key]);
-        eval.arg(name).arg(registry.queues.get(name).map_or(0, |queue| queue.used_ms));
-        Ok(int(&self.send(connection, &key, &eval, || format!("remove queue {name:?} from {key:?}"))?)
-            == Some(1))
     }
 }
 

@@ -11,10 +11,9 @@ use redis::Value;
 use self::cluster::extend_locks;
 use super::keys::unique_lock;
 use super::pack::Packer;
-use super::queue::key_exists;
 use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
-use super::{BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script};
+use super::{BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script};
 use crate::base::millis;
 use crate::base::text::counted;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
@@ -72,30 +71,35 @@ pub(crate) fn retries_per_call<'a>(entries: impl Iterator<Item = &'a Entry>) -> 
     entries.take(MAX_RETRIES).take_while(fits).count().max(1)
 }
 
-impl QueueStore {
+/// The failed tasks of a queue that wait for their next attempt.
+pub(crate) struct RetryStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl RetryStore<'_> {
     /// Whether any failed task waits for its next attempt.
-    pub(crate) fn has_retries(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        key_exists(connection, &self.keys.retries())
+    pub(crate) fn exist(&mut self) -> Result<bool, Error> {
+        self.session.key_exists(&self.session.keys.retries())
     }
 
     /// Acknowledges failed tasks and stores them for their next attempt. Returns the ids of the entries that somebody had
     /// deleted from the stream. A lock that cannot be extended is passed to `report`, and fails nothing.
-    pub(crate) fn schedule_retries<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn schedule<'a>(
+        &mut self,
         retries: impl ExactSizeIterator<Item = RetryRequest<'a>> + Clone,
         report: impl Fn(Error),
     ) -> Result<Vec<String>, Error> {
-        let keys = &self.keys;
-        let is_cluster = self.keys.is_cluster;
+        let keys = self.session.keys;
+        let is_cluster = self.session.keys.is_cluster;
         if is_cluster {
-            extend_locks(connection, retries.clone().filter_map(|retry| retry.lock), report);
+            extend_locks(self.session.connection, retries.clone().filter_map(|retry| retry.lock), report);
         }
         // On a cluster the locks can be on other nodes.
         let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
         let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
         let own = Vec::from_iter(locks);
-        let mut eval = self.eval_ending(SCHEDULE_RETRIES, &Vec::from_iter(own.iter().map(String::as_str)));
+        let mut eval =
+            self.session.store.eval_ending(SCHEDULE_RETRIES, &Vec::from_iter(own.iter().map(String::as_str)));
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         let channel = if is_soon { keys.retries_channel() } else { String::new() };
         eval.arg(channel);
@@ -122,37 +126,32 @@ impl QueueStore {
             let tasks = counted(retries.len(), "failed task");
             format!("keep {tasks} of the stream {:?} for the next attempt", keys.stream)
         };
-        let reply = connection.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+        let reply = self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
         Ok(texts(reply))
     }
 
     /// Moves a batch of due retries to the stream without a fence, which is safe because the move is atomic. Returns
     /// the time until the next one, if it is due `within` this time.
-    pub(crate) fn move_retries(
-        &self,
-        connection: &mut BoundedConnection,
-        within: Duration,
-    ) -> Result<Option<Duration>, Error> {
-        move_due(&self.keys, |keys, action| {
+    pub(crate) fn move_due(&mut self, within: Duration) -> Result<Option<Duration>, Error> {
+        move_due(self.session.keys, |keys, action| {
             let mut eval = MOVE_RETRIES.eval_behind(FenceCheck::None, keys);
-            connection
-                .send(&self.keys.stream, eval.arg(id_seed()).arg(millis(within)))
+            self.session
+                .send(&self.session.keys.stream, eval.arg(id_seed()).arg(millis(within)))
                 .map_err(|error| Error::call(action(), error))
         })
     }
-}
 
-impl FencedStore<'_> {
     /// Moves a batch of due retries to the stream. Returns the time until the next one, if it is due `within` this
     /// time.
-    pub(crate) fn move_retries(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn move_due_as_leader(
+        &mut self,
+        fence: &ChoreFence<'_>,
         within: Duration,
     ) -> Result<Option<Duration>, ChoreError> {
-        move_due(self.keys(), |keys, action| {
-            let mut eval = self.eval(MOVE_RETRIES, keys);
-            self.send(connection, &self.keys().stream, eval.arg(id_seed()).arg(millis(within)), action)
+        move_due(self.session.keys, |keys, action| {
+            let mut eval = fence.eval(MOVE_RETRIES, keys);
+            let stream = &self.session.keys.stream;
+            fence.send(&mut self.session, stream, eval.arg(id_seed()).arg(millis(within)), action)
         })
     }
 }

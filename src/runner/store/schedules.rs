@@ -19,7 +19,7 @@ use sha1::{Digest, Sha1};
 
 use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
-use super::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use super::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
 use crate::base::millis;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
@@ -54,18 +54,19 @@ pub(crate) enum ScheduleRun {
     Changed,
 }
 
-impl QueueStore {
+/// The schedules of a queue's periodic tasks.
+pub(crate) struct ScheduleStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl ScheduleStore<'_> {
     /// Reads the schedules by name: all of them, or those with these names.
-    pub(crate) fn read_schedules(
-        &self,
-        connection: &mut BoundedConnection,
-        names: Option<&[&str]>,
-    ) -> Result<Vec<StoredSchedule>, Error> {
-        let key = &self.keys.schedules();
+    pub(crate) fn read(&mut self, names: Option<&[&str]>) -> Result<Vec<StoredSchedule>, Error> {
+        let key = &self.session.keys.schedules();
         let mut read = || {
             let fields = match names {
-                Some(names) => self.read_fields(connection, names, &FIELDS)?,
-                None => text_pairs(connection.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?,
+                Some(names) => self.read_fields(names, &FIELDS)?,
+                None => text_pairs(self.session.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?,
             };
             Ok(parse_schedules(fields))
         };
@@ -73,18 +74,15 @@ impl QueueStore {
     }
 
     /// Reads all schedules in short steps, and so not as of one moment. A user who may not scan reads them at once.
-    pub(crate) fn scan_schedules(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<Vec<StoredSchedule>, Error> {
-        let (key, mut cursor, mut fields) = (&self.keys.schedules(), "0".to_owned(), Vec::new());
+    pub(crate) fn scan(&mut self) -> Result<Vec<StoredSchedule>, Error> {
+        let (key, mut cursor, mut fields) = (&self.session.keys.schedules(), "0".to_owned(), Vec::new());
         let failed = |error| Error::call(format!("read the schedules in {key:?}"), error);
         loop {
             let scan = cmd("HSCAN").arg(key).arg(&cursor).arg("COUNT").arg(MAX_FIELDS).take();
             let step;
-            (cursor, step) = match connection.query(key, &scan) {
+            (cursor, step) = match self.session.query(key, &scan) {
                 Err(error) if error.outcome() == Outcome::Refused => {
-                    return self.read_schedules(connection, None);
+                    return self.read(None);
                 }
                 reply => reply.map_err(failed)?,
             };
@@ -96,31 +94,22 @@ impl QueueStore {
     }
 
     /// Which of these schedules are paused.
-    pub(crate) fn paused_schedules(
-        &self,
-        connection: &mut BoundedConnection,
-        names: &[&str],
-    ) -> Result<HashSet<String>, Error> {
-        let found = self.read_fields(connection, names, &["paused"]);
+    pub(crate) fn paused_among(&mut self, names: &[&str]) -> Result<HashSet<String>, Error> {
+        let found = self.read_fields(names, &["paused"]);
         let found = found.map_err(|error| {
-            Error::call(format!("read the schedules in {:?}", self.keys.schedules()), error)
+            Error::call(format!("read the schedules in {:?}", self.session.keys.schedules()), error)
         })?;
         Ok(found.into_iter().map(|(field, _)| field["paused:".len()..].to_owned()).collect())
     }
 
     /// Returns those of the fields that exist. One command has all fields of a schedule.
-    fn read_fields(
-        &self,
-        connection: &mut BoundedConnection,
-        names: &[&str],
-        kinds: &[&str],
-    ) -> Result<Vec<(String, String)>, CallError> {
-        let (key, mut found) = (&self.keys.schedules(), Vec::new());
+    fn read_fields(&mut self, names: &[&str], kinds: &[&str]) -> Result<Vec<(String, String)>, CallError> {
+        let (key, mut found) = (&self.session.keys.schedules(), Vec::new());
         for names in names.chunks(MAX_FIELDS / kinds.len()) {
             let fields = Vec::from_iter(
                 names.iter().flat_map(|name| kinds.iter().map(move |kind| format!("{kind}:{name}"))),
             );
-            let values: Vec<Value> = connection.query(key, cmd("HMGET").arg(key).arg(&fields))?;
+            let values: Vec<Value> = self.session.query(key, cmd("HMGET").arg(key).arg(&fields))?;
             found.extend(
                 fields
                     .into_iter()
@@ -132,43 +121,31 @@ impl QueueStore {
     }
 
     /// Pauses or resumes a schedule. Returns whether it exists.
-    pub(crate) fn set_paused(
-        &self,
-        connection: &mut BoundedConnection,
-        name: &str,
-        is_paused: bool,
-    ) -> Result<bool, Error> {
+    pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> Result<bool, Error> {
         let (key, action) =
-            (self.keys.schedules(), if is_paused { "pause a schedule" } else { "resume a schedule" });
-        let arguments = [name, if is_paused { "1" } else { "0" }, &self.keys.schedules_channel()];
-        let reply = connection.send(&key, &PAUSE_SCHEDULE.eval_with(&[&key], &arguments));
+            (self.session.keys.schedules(), if is_paused { "pause a schedule" } else { "resume a schedule" });
+        let arguments = [name, if is_paused { "1" } else { "0" }, &self.session.keys.schedules_channel()];
+        let reply = self.session.send(&key, &PAUSE_SCHEDULE.eval_with(&[&key], &arguments));
         Ok(int(&reply.map_err(|error| Error::call(action, error))?) == Some(1))
     }
 
     /// Records the id of a schedule's latest task.
-    pub(crate) fn set_last_run(
-        &self,
-        connection: &mut BoundedConnection,
-        name: &str,
-        id: &str,
-    ) -> Result<(), Error> {
-        let key = self.keys.schedules();
-        let reply = connection.send(&key, cmd("HSET").arg(&key).arg(format!("last:{name}")).arg(id));
+    pub(crate) fn set_last_run(&mut self, name: &str, id: &str) -> Result<(), Error> {
+        let key = self.session.keys.schedules();
+        let reply = self.session.send(&key, cmd("HSET").arg(&key).arg(format!("last:{name}")).arg(id));
         reply.map(drop).map_err(|error| Error::call("record the last run of a schedule", error))
     }
-}
 
-impl FencedStore<'_> {
     /// Adds the schedule's `task` once for each time in `due`, and advances the schedule to `done_until`.
-    pub(crate) fn run_schedule(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn run(
+        &mut self,
+        fence: &ChoreFence<'_>,
         schedule: &StoredSchedule,
         task: &mut TaskMessage<'_>,
         ScheduleStep { mut due, done_until, waits_for_lock }: ScheduleStep,
     ) -> Result<ScheduleRun, ChoreError> {
         let StoredSchedule { name, done_until: was_done_until, .. } = schedule;
-        let keys = self.keys();
+        let keys = self.session.keys;
         let schedules = keys.schedules();
         let action = || format!("run the schedule {name:?} in {schedules:?}");
         let lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
@@ -178,10 +155,13 @@ impl FencedStore<'_> {
             let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
             let lock = UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest);
             task.unique_lock_value = lock.value.clone().into();
-            let request = self.store.lock_request(&lock, lasts);
+            let request = self.session.store.lock_request(&lock, lasts);
             if keys.is_cluster {
-                let limit = self.unfenced_limit(connection)?;
-                match request.take(connection, limit).map_err(|error| Error::call(action(), error))? {
+                let limit = fence.unfenced_limit(&self.session)?;
+                match request
+                    .take(self.session.connection, limit)
+                    .map_err(|error| Error::call(action(), error))?
+                {
                     Some(taken) => task.unique_key = taken.lock.name.into(),
                     None if waits_for_lock => return Ok(ScheduleRun::Locked),
                     None => (due, is_held) = (Vec::new(), true),
@@ -191,11 +171,11 @@ impl FencedStore<'_> {
             }
         }
         let all = [&schedules, &keys.stream].into_iter().chain(lock_keys.iter().flatten());
-        let mut eval = self.eval(RUN_SCHEDULE, &all.map(String::as_str).collect::<Vec<_>>());
+        let mut eval = fence.eval(RUN_SCHEDULE, &all.map(String::as_str).collect::<Vec<_>>());
         eval.arg(id_seed()).arg(name).arg(was_done_until).arg(done_until);
         eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
         eval.arg(&*task.unique_lock_value).arg(millis(lasts)).arg(u8::from(waits_for_lock)).arg(due);
-        Ok(match text(&self.send(connection, &schedules, &eval, action)?) {
+        Ok(match text(&fence.send(&mut self.session, &schedules, &eval, action)?) {
             Some("changed") => ScheduleRun::Changed,
             Some("done") if !is_held => ScheduleRun::Done,
             _ => ScheduleRun::Locked,
@@ -203,16 +183,16 @@ impl FencedStore<'_> {
     }
 
     /// Removes a schedule, unless it was declared again since it was read. Returns whether it was removed.
-    pub(crate) fn remove_schedule(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn remove(
+        &mut self,
+        fence: &ChoreFence<'_>,
         schedule: &StoredSchedule,
     ) -> Result<bool, ChoreError> {
-        let (keys, name) = (self.keys(), &schedule.name);
+        let (keys, name) = (self.session.keys, &schedule.name);
         let schedules = keys.schedules();
-        let mut eval = self.eval(REMOVE_SCHEDULE, &[&schedules]);
+        let mut eval = fence.eval(REMOVE_SCHEDULE, &[&schedules]);
         eval.arg(name).arg(schedule.declared_at);
-        let removed = self.send(connection, &schedules, &eval, || {
+        let removed = fence.send(&mut self.session, &schedules, &eval, || {
             format!("remove the schedule {name:?} from {schedules:?}")
         })?;
         Ok(int(&removed) == Some(1))

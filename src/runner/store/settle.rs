@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::script::id_seed;
 use super::workflow::outbox::Forwarder;
-use super::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use super::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
 use crate::base::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
@@ -24,6 +24,66 @@ const END_DELAYED: Script = script!("settle/end_delayed");
 
 /// For how many call limits a client keeps releasing locks despite failures.
 const RELEASE_CALL_LIMITS: u32 = 10;
+
+/// The way out of a queue for its tasks.
+pub(crate) struct EndingStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl EndingStore<'_> {
+    /// Ends delayed tasks that are in `set`, or that were removed from theirs. Returns how many.
+    pub(crate) fn end_delayed(
+        &mut self,
+        set: Option<&str>,
+        members: &[&[u8]],
+        ending: Ending,
+        error: &str,
+    ) -> Result<u64, CallError> {
+        let mut eval = self.session.store.eval_ending(END_DELAYED, set.as_slice());
+        self.session.query(&self.session.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
+    }
+
+    /// Cancels a member of a set of delayed tasks. Returns whether it was there.
+    pub(crate) fn cancel_member(&mut self, set: &str, member: &[u8]) -> Result<bool, CallError> {
+        let is_awaited = self.session.store.is_awaited(member);
+        if is_awaited && set != self.session.keys.delayed {
+            return Ok(self.end_delayed(Some(set), &[member], Ending::Cancelled, "")? == 1);
+        }
+
+        // A producer's ACL allows this much, and the shared set can be in another slot.
+        let was_there = self.session.query(set, cmd("ZREM").arg(set).arg(member))?;
+        if was_there
+            && is_awaited
+            && let Err(error) = self.end_delayed(None, &[member], Ending::Cancelled, "")
+        {
+            log::warn!("a delayed task was cancelled, but its result could not be stored: {error}");
+        }
+        Ok(was_there)
+    }
+
+    /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
+    pub(crate) fn clean_up_for_client(&mut self) -> Result<(), Error> {
+        let limit = self.session.call_limit();
+        let mut has_more_locks = Ok(true);
+        while matches!(has_more_locks, Ok(true)) {
+            has_more_locks = self.session.locks().release_ended(limit * RELEASE_CALL_LIMITS);
+        }
+
+        let warn = |error| {
+            log::warn!("{error}; an instance that serves queue {:?} will try again", self.session.store.name)
+        };
+        if self.session.outbox().has_messages().unwrap_or(false)
+            && let Err(error) =
+                self.session.outbox().forward_and_leave(&mut Forwarder::default(), limit, warn)
+        {
+            warn(error);
+        }
+
+        has_more_locks
+            .map(drop)
+            .map_err(|error| error.and("; an instance that serves the queue will try again"))
+    }
+}
 
 impl QueueStore {
     /// The command that runs a script which includes `end.lua`. The caller appends the script's own arguments.
@@ -65,19 +125,6 @@ impl QueueStore {
         command
     }
 
-    /// Ends delayed tasks that are in `set`, or that were removed from theirs. Returns how many.
-    pub(crate) fn end_delayed(
-        &self,
-        connection: &mut BoundedConnection,
-        set: Option<&str>,
-        members: &[&[u8]],
-        ending: Ending,
-        error: &str,
-    ) -> Result<u64, CallError> {
-        let mut eval = self.eval_ending(END_DELAYED, set.as_slice());
-        connection.query(&self.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
-    }
-
     /// Whether the end of this delayed task has to be recorded, for example as a result, in its batch or as a finished task.
     pub(crate) fn is_awaited(&self, member: &[u8]) -> bool {
         if self.options.finished.is_some() {
@@ -87,49 +134,5 @@ impl QueueStore {
         let Ok(message) = DelayedMessage::parse(member) else { return false };
         let has_result = self.options.results.contains_key(&*message.task);
         message.headers.contains_key(Tag::HEADER) || message.target.is_some() || has_result
-    }
-
-    /// Cancels a member of a set of delayed tasks. Returns whether it was there.
-    pub(crate) fn cancel_member(
-        &self,
-        connection: &mut BoundedConnection,
-        set: &str,
-        member: &[u8],
-    ) -> Result<bool, CallError> {
-        let is_awaited = self.is_awaited(member);
-        if is_awaited && set != self.keys.delayed {
-            return Ok(self.end_delayed(connection, Some(set), &[member], Ending::Cancelled, "")? == 1);
-        }
-
-        // A producer's ACL allows this much, and the shared set can be in another slot.
-        let was_there = connection.query(set, cmd("ZREM").arg(set).arg(member))?;
-        if was_there
-            && is_awaited
-            && let Err(error) = self.end_delayed(connection, None, &[member], Ending::Cancelled, "")
-        {
-            log::warn!("a delayed task was cancelled, but its result could not be stored: {error}");
-        }
-        Ok(was_there)
-    }
-
-    /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
-    pub(crate) fn clean_up_for_client(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let limit = connection.call_limit();
-        let mut has_more_locks = Ok(true);
-        while matches!(has_more_locks, Ok(true)) {
-            has_more_locks = self.release_ended_locks(connection, limit * RELEASE_CALL_LIMITS);
-        }
-
-        let warn =
-            |error| log::warn!("{error}; an instance that serves queue {:?} will try again", self.name);
-        if self.has_outbox(connection).unwrap_or(false)
-            && let Err(error) = self.forward_and_leave(connection, &mut Forwarder::default(), limit, warn)
-        {
-            warn(error);
-        }
-
-        has_more_locks
-            .map(drop)
-            .map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 }

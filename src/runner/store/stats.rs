@@ -15,7 +15,7 @@ use super::limits::inspect::parse_limits;
 use super::registry::Registry;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
 use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, coalesce, script};
+use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, coalesce, script};
 use crate::base::from_unix_ms;
 use crate::election::Leader;
 use crate::redis::CallError;
@@ -28,33 +28,31 @@ const PAUSED_SINCE: Script = script!("stats/paused_since");
 const QUEUE_AVERAGE: Script = script!("stats/queue_average");
 const BACKLOG: Script = script!("stats/read_backlog");
 const NEXT_DUE: Script = script!("stats/next_due");
-impl QueueStore {
+/// The statistics of a queue.
+pub(crate) struct StatsStore<'a> {
+    pub(super) session: Session<'a>,
+}
+
+impl StatsStore<'_> {
     /// Reads everything except the leader, within one call limit.
-    pub(crate) fn stats(
-        &self,
-        connection: &mut BoundedConnection,
-        leader: Option<Leader>,
-    ) -> Result<Stats, Error> {
-        connection.as_one_call(|connection| {
-            let registry = self.read_registry(connection)?;
-            self.read_stats(connection, &registry, leader)
+    pub(crate) fn read(&mut self, leader: Option<Leader>) -> Result<Stats, Error> {
+        let store = self.session.store;
+        self.session.connection.as_one_call(|connection| {
+            let mut session = store.session(connection);
+            let registry = session.registry().read()?;
+            session.stats().read_with(&registry, leader)
         })
     }
 
     /// Like [`stats`](Self::stats), for a caller that has read the registry and set a deadline.
-    pub(crate) fn read_stats(
-        &self,
-        connection: &mut BoundedConnection,
-        registry: &Registry,
-        leader: Option<Leader>,
-    ) -> Result<Stats, Error> {
-        let keys = &self.keys;
+    pub(crate) fn read_with(&mut self, registry: &Registry, leader: Option<Leader>) -> Result<Stats, Error> {
+        let keys = self.session.keys;
         // The caller may only know the queue's name.
-        let delete_on_ack =
-            self.options.delete_on_ack && registry.get(&self.name).is_none_or(|queue| queue.delete_on_ack);
+        let delete_on_ack = self.session.store.options.delete_on_ack
+            && registry.get(&self.session.store.name).is_none_or(|queue| queue.delete_on_ack);
         let retries = keys.retries();
         let last_average = beside(&keys.metrics, "last");
-        let (paused, delayed_sets) = (keys.paused(), self.delayed_sets(registry));
+        let (paused, delayed_sets) = (keys.paused(), self.session.store.delayed_sets(registry));
         let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
         // With one queue, the group's average is better: it includes Go instances and older releases.
         if registry.names().count() > 1 {
@@ -93,7 +91,7 @@ impl QueueStore {
         let mut replies = Vec::new();
         for batch in commands.chunks(if keys.is_cluster { 1 } else { commands.len() }) {
             let reads = batch.iter().flat_map(|(_, commands)| commands);
-            let mut all = connection.send_in_any_order(batch[0].0, reads).into_iter();
+            let mut all = self.session.connection.send_in_any_order(batch[0].0, reads).into_iter();
             for (key, commands) in batch {
                 let reply = all.by_ref().take(commands.len()).collect::<Result<_, _>>();
                 replies.push(match reply.map_err(|error| Error::call(format!("read {key:?}"), error)) {
@@ -103,33 +101,37 @@ impl QueueStore {
                 });
             }
         }
-        let backlog = self.complete_backlog(connection, std::mem::take(&mut replies[0][0]))?;
-        parse(self, &backlog, replies, leader)
+        let backlog = self.complete_backlog(std::mem::take(&mut replies[0][0]))?;
+        parse(self.session.store, &backlog, replies, leader)
             .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
     }
 
-    pub(crate) fn read_backlog(&self, connection: &mut BoundedConnection) -> Result<Backlog, Error> {
-        let keys = &self.keys;
-        let reply = connection.send(&keys.stream, &backlog_command(keys, self.options.delete_on_ack));
-        self.complete_backlog(connection, reply.map_err(|error| self.not_measured(error))?)
+    pub(crate) fn read_backlog(&mut self) -> Result<Backlog, Error> {
+        let keys = self.session.keys;
+        let reply =
+            self.session.send(&keys.stream, &backlog_command(keys, self.session.store.options.delete_on_ack));
+        self.complete_backlog(reply.map_err(|error| self.session.store.not_measured(error))?)
     }
 
     /// Reads the reply of the backlog's script, and adds the wait of a busy coalescing key. That takes another call, since
     /// a cluster refuses a script with two keys while their slot moves.
-    fn complete_backlog(&self, connection: &mut BoundedConnection, reply: Value) -> Result<Backlog, Error> {
-        let mut backlog = parse_backlog(reply).ok_or_else(|| self.not_measured(malformed()))?;
+    fn complete_backlog(&mut self, reply: Value) -> Result<Backlog, Error> {
+        let mut backlog = parse_backlog(reply).ok_or_else(|| self.session.store.not_measured(malformed()))?;
         let Some(arguments) = &backlog.lane_and_delivered else { return Ok(backlog) };
-        let lanes = self.keys.limit_lanes();
-        let waited = match connection.send(&lanes, &coalesce::READ_WAIT.eval_with(&[&lanes], arguments)) {
+        let lanes = self.session.keys.limit_lanes();
+        let waited = match self.session.send(&lanes, &coalesce::READ_WAIT.eval_with(&[&lanes], arguments)) {
             Err(error) if is_denied(&error) => None,
-            reply => unsigned(&reply.map_err(|error| self.not_measured(error))?).map(Duration::from_millis),
+            reply => unsigned(&reply.map_err(|error| self.session.store.not_measured(error))?)
+                .map(Duration::from_millis),
         };
         for age in [&mut backlog.oldest, &mut backlog.longest_wait, &mut backlog.oldest_new] {
             *age = waited.max(*age);
         }
         Ok(backlog)
     }
+}
 
+impl QueueStore {
     fn not_measured(&self, error: CallError) -> Error {
         Error::call(format!("measure the stream {:?}", self.keys.stream), error)
     }

@@ -48,14 +48,18 @@ impl TaskRunner {
         };
         let mut queues = monitored.clone();
         let report = |error: &Error| self.instance.report_unless(exiting, error.clone());
-        let read = match store.read_registry(&mut connect()).inspect_err(report) {
+        let read = match store.session(&mut connect()).registry().read().inspect_err(report) {
             Ok(registry) => {
                 let registered = registry.queues().filter_map(|queue| store.sibling(&queue).ok());
                 let others =
                     registered.filter(|queue| monitored.iter().all(|known| known.name != queue.name));
                 queues.extend(others.take(MAX_OTHER_QUEUES).map(Arc::new));
                 self.instance.call_each(&queues, &|queue| {
-                    queue.read_snapshot(&mut connect(), &registry, None).inspect_err(report)
+                    queue
+                        .session(&mut connect())
+                        .inspection()
+                        .read_snapshot(&registry, None)
+                        .inspect_err(report)
                 })
             }
             Err(error) => vec![Err(error); queues.len()],

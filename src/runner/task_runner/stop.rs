@@ -218,14 +218,14 @@ impl TaskRunner {
             Result::<(), _>::from_iter(instance.call_each(&instance.queues, &leave_queue))
                 .and(if is_parallel { Ok(()) } else { all_of(&instance.queues, clean_up) })
         };
-        let withdraw = |(store, _): &QueueSchedules| store.withdraw_schedules(&mut connect(), &instance.id);
+        let withdraw =
+            |(store, _): &QueueSchedules| store.session(&mut connect()).schedules().withdraw(&instance.id);
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
             &leave_queues,
             &|| keeper::report_timings(instance, &mut connect()),
             &|| {
-                instance.store.record_instance(
-                    &mut connect(),
+                instance.store.session(&mut connect()).instances().record(
                     &instance.id,
                     &instance.host,
                     0,
@@ -258,8 +258,8 @@ impl TaskRunner {
     fn report_stranded_outboxes(&self, connection: &mut BoundedConnection) {
         for QueueState { store, has_records, .. } in &self.instance.queues {
             if has_records.load(Ordering::Relaxed)
-                && store.has_outbox(connection).unwrap_or(false)
-                && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
+                && store.session(connection).outbox().has_messages().unwrap_or(false)
+                && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
             {
                 let what = format!(
                     "the last instance has stopped while follow-ups or batch counts are in the outbox of queue {:?}; they wait \
@@ -275,12 +275,9 @@ impl TaskRunner {
     fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
         let store = &self.instance.store;
         // The stop has succeeded even if these calls fail.
-        if self
-            .instance
-            .stores()
-            .iter()
-            .any(|store| store.options.has_prefix() && store.has_retries(connection).unwrap_or(false))
-            && store.count_instances(connection).is_ok_and(|instances| instances.count == 0)
+        if self.instance.stores().iter().any(|store| {
+            store.options.has_prefix() && store.session(connection).retries().exist().unwrap_or(false)
+        }) && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
         {
             log::warn!(
                 "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \

@@ -115,7 +115,7 @@ fn try_charge_later(task: &HeldTask<'_>) -> bool {
 fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     let HeldTask { instance, queue, fetched, .. } = task;
     let mut connection = instance.worker_connection(queue);
-    let (admission, timer) = match queue.store.admit(&mut connection, request) {
+    let (admission, timer) = match queue.store.session(&mut connection).limits().admit(request) {
         Ok(reply) => reply,
         Err(error) => {
             hand_back_unchecked(task, error);

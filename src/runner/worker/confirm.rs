@@ -81,7 +81,8 @@ fn send_heartbeats(
                 has_started: batch.has_started(index),
                 could_expire: batch.could_expire(index),
             });
-        let (holdings, cancelled) = queue.store.heartbeat(connection, consumer, requests)?;
+        let (holdings, cancelled) =
+            queue.store.session(connection).pending().heartbeat(consumer, requests)?;
         queue.fetched.cancel(&cancelled);
 
         for (holding, &UnconfirmedEntry { batch, index, .. }) in holdings.iter().zip(remaining) {

@@ -32,7 +32,12 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
         return limits;
     }
 
-    let is_spared = match queue.store.read_crashes(&mut instance.worker_connection(queue), entry.task_id()) {
+    let is_spared = match queue
+        .store
+        .session(&mut instance.worker_connection(queue))
+        .runs()
+        .read_crashes(entry.task_id())
+    {
         Ok(record) => record.spares(&counts, limits),
         Err(error) => {
             let is_transient = error.kind() != ErrorKind::Permanent;
@@ -47,7 +52,11 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
 pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> CrashCheck {
     let entry = fetched.entry();
     let mut connection = instance.worker_connection(queue);
-    match queue.store.count_delivery(&mut connection, &fetched.batch.consumer, &entry.id, entry.deliveries) {
+    match queue.store.session(&mut connection).pending().count_delivery(
+        &fetched.batch.consumer,
+        &entry.id,
+        entry.deliveries,
+    ) {
         Ok(Holding::Held) => CrashCheck::Passed,
         Ok(Holding::Deleted) => {
             if fetched.batch.set_deleted(fetched.index) {
@@ -97,7 +106,11 @@ fn start_suspect(
     limits: RetryLimits,
 ) -> CrashCheck {
     let counts = fetched.entry().counts();
-    let stored = queue.store.read_crashes(&mut instance.worker_connection(queue), fetched.entry().task_id());
+    let stored = queue
+        .store
+        .session(&mut instance.worker_connection(queue))
+        .runs()
+        .read_crashes(fetched.entry().task_id());
     let stored = stored.unwrap_or_else(|error| {
         instance.report_unless(&instance.exiting, error);
         // It starts as a new suspect, which only delays its end.
@@ -143,8 +156,11 @@ fn start_suspect(
 /// Only people read this, so a failure changes nothing for the task.
 fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
     let connection = &mut instance.worker_connection(queue);
-    let saved =
-        queue.store.save_suspect_host(connection, fetched.entry(), &fetched.batch.consumer, &instance.host);
+    let saved = queue.store.session(connection).runs().save_suspect_host(
+        fetched.entry(),
+        &fetched.batch.consumer,
+        &instance.host,
+    );
     instance.note_records(queue);
     if let Err(error) = saved {
         log::warn!("{error}");
@@ -153,7 +169,7 @@ fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
 
 /// Whether another suspect may have caused the crashes so far.
 fn has_other_suspect(instance: &Instance, queue: &QueueState) -> bool {
-    let pending = queue.store.pending_suspects(&mut instance.worker_connection(queue));
+    let pending = queue.store.session(&mut instance.worker_connection(queue)).inspection().pending_suspects();
     // In this order: one that has ended here before the server was asked had been noted by then.
     !pending.is_ok_and(|all| all.len() <= 1) || instance.suspects.has_met_one_lately()
 }
@@ -182,7 +198,8 @@ fn save_crashes(
     record: CrashRecord,
 ) -> bool {
     let connection = &mut instance.worker_connection(queue);
-    let saved = queue.store.save_crashes(connection, fetched.entry(), &fetched.batch.consumer, record);
+    let saved =
+        queue.store.session(connection).runs().save_crashes(fetched.entry(), &fetched.batch.consumer, record);
     instance.note_records(queue);
     saved.map_err(|error| instance.report_unless(&instance.exiting, error)).is_ok()
 }

@@ -34,13 +34,15 @@ pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
     let store = &task.queue.store;
     let connection = &mut task.instance.worker_connection(task.queue);
     let server_now = store
-        .server_millis(connection)
+        .session(connection)
+        .server_millis()
         .map_err(|error| Error::call(format!("check whether task {} has expired", entry.task_id()), error))?;
     if server_now <= deadline {
         return Ok(Expiry::MayRun);
     }
 
-    let has_started = task.fetched.may_have_run() && store.has_run_record(connection, entry.task_id())?;
+    let has_started =
+        task.fetched.may_have_run() && store.session(connection).runs().has_record(entry.task_id())?;
     if has_started {
         Ok(Expiry::MayRun)
     } else if entry.counts().crashes == 0 {
@@ -62,7 +64,7 @@ pub(super) fn uncount_expiring(
     };
     let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
 
-    if let Err(error) = queue.store.uncount_deliveries(connection, consumer, &ids) {
+    if let Err(error) = queue.store.session(connection).pending().uncount_deliveries(consumer, &ids) {
         // This matters only after a crash, which then leaves them in doubt.
         log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
     }
@@ -74,7 +76,11 @@ pub(super) fn uncount_expiring(
 pub(super) fn record_start(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
     let connection = &mut instance.worker_connection(queue);
-    match queue.store.save_run(connection, fetched.entry(), &fetched.batch.consumer, RunUpdate::Start) {
+    match queue.store.session(connection).runs().save(
+        fetched.entry(),
+        &fetched.batch.consumer,
+        RunUpdate::Start,
+    ) {
         // If the entry is lost, its next heartbeat tells the task.
         Ok(_) => instance.note_records(queue),
         Err(error) => instance.report_unless(&instance.exiting, error),

@@ -418,5 +418,5 @@ fn read_cancelled_ids(
         return HashSet::new();
     }
     // If this read fails, the first heartbeat repeats it.
-    queue.store.read_cancelled(connection).unwrap_or_default()
+    queue.store.session(connection).cancellations().read_ids().unwrap_or_default()
 }

@@ -29,7 +29,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         chore(now, |(instance, queue, connection, _)| Ok(send_heartbeats(instance, queue, connection)?))
             .with_longest_pause(heartbeat_pause(queue)),
         chore(now, |(_, queue, connection, _)| {
-            queue.set_paused(queue.store.is_queue_paused(connection)?);
+            queue.set_paused(queue.store.session(connection).consumer_group().is_paused()?);
             // The poll misses a pause that begins and ends between two of its looks.
             Ok(Instant::now()
                 + if queue.is_paused() {
@@ -41,7 +41,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
         .woken_by(Topic::PauseChanged),
         // If the notification is lost, the next heartbeat finds the cancelled tasks.
         chore(now, |(_, queue, connection, _)| {
-            queue.fetched.cancel(&queue.store.read_cancelled(connection)?);
+            queue.fetched.cancel(&queue.store.session(connection).cancellations().read_ids()?);
             Ok(Instant::NEVER)
         })
         .woken_by(Topic::TaskCancelled),

@@ -221,7 +221,7 @@ impl Instance {
 
         // Read first: another thread can see the new group before this one has the reply.
         let had_group = queue.has_group.load(Ordering::Acquire);
-        if queue.store.create_group(connection)? {
+        if queue.store.session(connection).consumer_group().create()? {
             if had_group {
                 let what = format!(
                     "the group {group:?} of the stream {stream:?} was deleted or lost in a restart, and was created again: all entries left in the \

@@ -135,7 +135,7 @@ impl KeeperState<'_> {
         // After a failover or a restart, the server may lack them.
         if declared.is_none_or(|(at, before)| at + DECLARE_EVERY <= now || before != interruptions) {
             all_of(&instance.schedules, |(store, schedules)| {
-                store.declare_schedules(connection, &instance.id, schedules, declared.is_none())
+                store.session(connection).schedules().declare(&instance.id, schedules, declared.is_none())
             })?;
             *declared = Some((now, interruptions));
         }
@@ -146,7 +146,7 @@ impl KeeperState<'_> {
     /// the configured number applies.
     fn apply_capacity(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, applied, .. } = self;
-        let decision = instance.store.read_capacity(connection)?;
+        let decision = instance.store.session(connection).capacity().read()?;
         let next = Instant::now() + instance.store.unless_polled(READ_CAPACITY_EVERY);
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
         let Some(decision) = decision.filter(is_new) else { return Ok(next) };

@@ -39,8 +39,11 @@ impl LeaderCheck {
             return Ok(now + CHECK_EVERY);
         }
         // A Go leader has no token and no record.
-        let knows_queues =
-            if leader.token.is_none() { Some(false) } else { store.knows_queues(connection, &self.id)? };
+        let knows_queues = if leader.token.is_none() {
+            Some(false)
+        } else {
+            store.session(connection).schedules().knows_queues(&self.id)?
+        };
         if knows_queues == Some(true) {
             self.skip_until = Some(Instant::NEVER);
         } else if knows_queues == Some(false) {
@@ -82,7 +85,7 @@ fn waiting_queue<'a>(
         return Ok(Some(&queue.name));
     }
     for queue in instance.stores() {
-        if queue.has_own_delayed(connection)? {
+        if queue.session(connection).delayed().has_own()? {
             return Ok(Some(&queue.name));
         }
     }

@@ -32,7 +32,8 @@ pub(super) fn charge_starts<'a>(
 ) -> Result<(), Error> {
     let uncharged = Vec::from_iter(tasks.filter(|task| task.is_uncharged()));
     for part in uncharged.chunks(CHARGES_PER_CALL) {
-        let timer = queue.store.charge_starts(connection, part.iter().map(|task| task.entry()))?;
+        let timer =
+            queue.store.session(connection).limits().charge_starts(part.iter().map(|task| task.entry()))?;
 
         for task in part {
             task.set_uncharged(false);
@@ -46,7 +47,7 @@ pub(super) fn charge_starts<'a>(
 
 /// Admits the tasks whose time has come. Returns when to call again.
 pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
-    let (was_due, next) = queue.store.run_limit_timers(connection, &[])?;
+    let (was_due, next) = queue.store.session(connection).limits().run_timers(&[])?;
     match next {
         Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(timer_at(next)),
         // There is no timer, or another instance was faster and keeps it.
@@ -84,19 +85,20 @@ impl LimitUpkeep {
         let limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
 
         let has_own_limits = limits.clone().any(|(_, limits)| !limits.is_empty());
-        if has_own_limits && !store.has_limit_records(connection)? {
+        if has_own_limits && !store.session(connection).limits().has_records()? {
             return Ok(now + DECLARE_EVERY);
         }
-        if !has_own_limits && !store.has_limits(connection)? {
+        if !has_own_limits && !store.session(connection).limits().exist()? {
             return Ok(now + store.unless_polled(LOOK_EVERY));
         }
 
         let is_repair_due = self.repair_at.is_none_or(|at| at <= now);
-        let repaired = is_repair_due.then(|| store.repair_permits(connection, &mut self.cursor));
+        let repaired =
+            is_repair_due.then(|| store.session(connection).limits().repair_permits(&mut self.cursor));
 
         // The limits are declared even after a failed repair, or they would lapse.
         let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
-        if let (_, Some(next)) = store.run_limit_timers(connection, &declared)? {
+        if let (_, Some(next)) = store.session(connection).limits().run_timers(&declared)? {
             set_timer(queue, next);
         }
 

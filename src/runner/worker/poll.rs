@@ -45,19 +45,16 @@ impl PollState {
         let (id, host, workers) = (&*instance.id, &*instance.host, instance.pool.target());
         let queues =
             &store.registration(&instance.settings, instance.schedules.iter().map(|(queue, _)| &*queue.name));
-        let reply = store.poll(
-            connection,
-            &PollRequest {
-                id,
-                host,
-                workers,
-                stalled: instance.stalled_for(),
-                served: &instance.stores(),
-                queues,
-                is_leader,
-                with_schedules,
-            },
-        );
+        let reply = store.session(connection).instances().poll(&PollRequest {
+            id,
+            host,
+            workers,
+            stalled: instance.stalled_for(),
+            served: &instance.stores(),
+            queues,
+            is_leader,
+            with_schedules,
+        });
         // If the poll fails, each chore has to check for itself.
         let reply = reply.inspect_err(|_| Topic::ALL.into_iter().for_each(|topic| instance.wake(topic)))?;
         self.polled_at = Some(now);
@@ -104,7 +101,9 @@ impl PollState {
         self.registry = match lost.is_empty() {
             true => registry,
             false => store
-                .register_runner(connection, &store.registration(&instance.settings, lost.into_iter()))?,
+                .session(connection)
+                .registry()
+                .register_runner(&store.registration(&instance.settings, lost.into_iter()))?,
         };
         Ok(())
     }

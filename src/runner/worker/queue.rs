@@ -151,7 +151,11 @@ impl QueueState {
     /// since they would all run twice. The first call also reads whether the queue is paused.
     pub(crate) fn prepare(&self, shared: &mut BoundedConnection) -> Result<(), Error> {
         if !self.can_acknowledge.load(Ordering::Relaxed) {
-            self.store.check_acknowledge(shared).map_err(|error| self.fetch_error(error))?;
+            self.store
+                .session(shared)
+                .endings()
+                .check_acknowledge()
+                .map_err(|error| self.fetch_error(error))?;
             self.can_acknowledge.store(true, Ordering::Relaxed);
         }
 
@@ -162,7 +166,7 @@ impl QueueState {
     }
 
     fn read_first_pause(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let is_paused = match self.store.is_queue_paused(connection) {
+        let is_paused = match self.store.session(connection).consumer_group().is_paused() {
             // The user may not read the key, which the heartbeat thread reports.
             Err(error) if error.kind() == ErrorKind::Permanent => false,
             result => result?,

@@ -165,7 +165,13 @@ impl<'a> Reclaimer<'a> {
         let consumer = Arc::clone(&self.consumer);
         let Taken { count, has_more, pause, last_batch } = self.take(connection, |connection| {
             let claimant = Claimant { consumer: &consumer, running_for: queue.custody.since.elapsed() };
-            queue.store.claim(connection, claimant, room, longest_pause, last_attempt, known.clone())
+            queue.store.session(connection).pending().claim(
+                claimant,
+                room,
+                longest_pause,
+                last_attempt,
+                known.clone(),
+            )
         })?;
         if let Some(batch) = last_batch
             && room.takes_extra
@@ -189,7 +195,7 @@ impl<'a> Reclaimer<'a> {
 
         let consumer = Arc::clone(&self.consumer);
         self.take(connection, |connection| {
-            let claimed = queue.store.take_refused(connection, &consumer, &tasks)?;
+            let claimed = queue.store.session(connection).retries().take_refused(&consumer, &tasks)?;
             Ok(Claim { claimed, deleted: Vec::new(), has_more: false, pause: None })
         })?;
         Ok(())
@@ -243,19 +249,23 @@ impl<'a> Reclaimer<'a> {
             }
 
             let asked = claimed.len().min(self.sizes.next() as usize);
-            let (entries, cancelled) =
-                match queue.store.read_claimed(connection, &self.consumer, &claimed[..asked]) {
-                    Ok(reply) => reply,
-                    // The reply may have been too large to arrive in time. The read is repeated with fewer entries.
-                    Err(error) if error.outcome() == Outcome::Unknown => {
-                        self.sizes.failed(u32::try_from(asked).unwrap_or(u32::MAX));
-                        if asked <= 1 {
-                            self.skip_unread(connection, &claimed.remove(0), error);
-                        }
-                        continue;
+            let (entries, cancelled) = match queue
+                .store
+                .session(connection)
+                .pending()
+                .read_claimed(&self.consumer, &claimed[..asked])
+            {
+                Ok(reply) => reply,
+                // The reply may have been too large to arrive in time. The read is repeated with fewer entries.
+                Err(error) if error.outcome() == Outcome::Unknown => {
+                    self.sizes.failed(u32::try_from(asked).unwrap_or(u32::MAX));
+                    if asked <= 1 {
+                        self.skip_unread(connection, &claimed.remove(0), error);
                     }
-                    Err(error) => return Err(error),
-                };
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             claimed.drain(..entries.len());
             self.sizes.record(entries.len(), entries.iter().flatten().map(Entry::size).sum());
 
@@ -279,8 +289,8 @@ impl<'a> Reclaimer<'a> {
         let ClaimedEntry { ref id, deliveries, .. } = *entry;
         queue.leave_pending(id);
 
-        let is_counted =
-            deliveries <= 1 || queue.store.count_delivery(connection, consumer, id, deliveries).is_ok();
+        let is_counted = deliveries <= 1
+            || queue.store.session(connection).pending().count_delivery(consumer, id, deliveries).is_ok();
         if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
             give_up_unread(instance, queue, connection, consumer, id, deliveries);
         } else {
@@ -382,7 +392,7 @@ fn return_stalled(
 /// or a Go instance does not. Returns whether others are due so soon that they may be refused tasks.
 fn move_retries(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) -> bool {
     while !instance.stopping.is_set() {
-        match queue.store.move_retries(connection, Duration::from_millis(LONGEST_OFFER_MS)) {
+        match queue.store.session(connection).retries().move_due(Duration::from_millis(LONGEST_OFFER_MS)) {
             Ok(Some(Duration::ZERO)) => {}
             Ok(next) => return next.is_some(),
             Err(error) => {
@@ -415,7 +425,7 @@ fn give_up_unread(
         connection.call_limit(),
     );
 
-    match queue.store.move_unread(connection, id, attempts, consumer, &why) {
+    match queue.store.session(connection).dead_letters().add_unread(id, attempts, consumer, &why) {
         // The entry stays pending.
         Ok(None) => instance.report_unless(&instance.stopping, Error::new(ErrorKind::Transient, why)),
         Ok(Some(Moved::To(id))) => instance.report_dead_letter(queue, None, &id, &why),

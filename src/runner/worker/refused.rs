@@ -39,7 +39,7 @@ impl RefusedSearch {
         room: u32,
     ) -> Result<Vec<StoredRetry>, CallError> {
         if room > 0 && self.found.is_empty() {
-            let refused = queue.store.find_refused(connection, &mut self.cursor)?;
+            let refused = queue.store.session(connection).retries().find_refused(&mut self.cursor)?;
             let readable = refused.into_iter().filter(|task| can_read(instance, &task.entry));
             self.found.extend(readable.map(|task| task.stored));
         }

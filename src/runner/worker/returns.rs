@@ -29,7 +29,7 @@ pub(super) fn hand_back(
 
     // The first consumer is the one that reclaims.
     let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
-    match queue.store.return_entries(connection, consumer, to, entries) {
+    match queue.store.session(connection).pending().return_entries(consumer, to, entries) {
         Ok(deleted) => {
             for id in &deleted {
                 instance.report_deleted(queue, id);
@@ -107,7 +107,7 @@ fn return_unheld(
     };
 
     let known_before = known_ids();
-    let mut unheld = queue.store.list_pending(connection, consumer, queue.custody.since)?;
+    let mut unheld = queue.store.session(connection).pending().list(consumer, queue.custody.since)?;
     unheld.retain(|(id, _)| !known_before.contains(id));
     if unheld.is_empty() {
         return Ok(());
@@ -191,7 +191,7 @@ pub(crate) fn return_all(
         let recovered = recover(instance, queue, connection);
         outcome = outcome.and(consumer_error(queue, "return entries to", consumer, recovered));
 
-        let ended = queue.store.end_search(connection, consumer);
+        let ended = queue.store.session(connection).pending().end_search(consumer);
         outcome = outcome.and(consumer_error(queue, "leave", consumer, ended));
     }
     outcome
@@ -205,7 +205,7 @@ pub(crate) fn delete_consumers(
 ) -> Result<(), Error> {
     let mut outcome = Ok(());
     for consumer in consumers {
-        let deleted = queue.store.delete_consumer(connection, consumer);
+        let deleted = queue.store.session(connection).consumer_group().delete_consumer(consumer);
         outcome = outcome.and(consumer_error(queue, "leave", consumer, deleted));
     }
     outcome

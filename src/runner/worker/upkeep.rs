@@ -31,8 +31,10 @@ pub(super) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection
     let report = |error| instance.report_unless(&instance.exiting, error);
     if queue.has_records.load(Ordering::Relaxed)
         && let Err(error) = store
-            .forward_and_leave(connection, &mut locked(&queue.forwarder), limit, report)
-            .and_then(|()| store.release_ended_locks(connection, limit))
+            .session(connection)
+            .outbox()
+            .forward_and_leave(&mut locked(&queue.forwarder), limit, report)
+            .and_then(|()| store.session(connection).locks().release_ended(limit))
     {
         report(error);
     }
@@ -43,12 +45,12 @@ fn keep_up_queue(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<Duration, Error> {
-    let has_records = queue.store.needs_upkeep(connection)?;
+    let has_records = queue.store.session(connection).records().needs_upkeep()?;
     queue.has_records.store(has_records, Ordering::Relaxed);
     if !has_records {
         return Ok(IDLE_CHECK_EVERY);
     }
-    let (expired, has_more) = queue.store.prune_records(connection)?;
+    let (expired, has_more) = queue.store.session(connection).records().prune()?;
     for id in expired {
         let what = format!(
             "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
@@ -57,9 +59,13 @@ fn keep_up_queue(
         instance.callbacks.report_of(Some(&"expired batches".into()), Error::new(ErrorKind::Lost, what));
     }
     // First, so that a unique follow-up finds its lock free.
-    let has_locks = queue.store.release_ended_locks(connection, FORWARD_FOR);
+    let has_locks = queue.store.session(connection).locks().release_ended(FORWARD_FOR);
     let report = |error| instance.report_unless(&instance.exiting, error);
-    let has_messages = queue.store.forward(connection, &mut locked(&queue.forwarder), FORWARD_FOR, report)?;
-    let has_more = queue.store.prune_finished(connection)? || has_more;
+    let has_messages = queue.store.session(connection).outbox().forward(
+        &mut locked(&queue.forwarder),
+        FORWARD_FOR,
+        report,
+    )?;
+    let has_more = queue.store.session(connection).records().prune_finished()? || has_more;
     Ok(if has_locks? || has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
 }

@@ -331,7 +331,9 @@ impl Client {
     ///
     /// Those of [`batch_info`](Self::batch_info). It needs a server, and the command `ZSCAN`.
     pub fn unfinished_batches(&self, limit: u32) -> Result<Vec<BatchInfo>, Error> {
-        self.with_store(|store, connection| store.unfinished_batches(connection, limit as usize))
+        self.with_store(|store, connection| {
+            store.session(connection).batches().list_unfinished(limit as usize)
+        })
     }
 
     /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout.

@@ -56,7 +56,7 @@ impl Context {
             None => self
                 .client()
                 .for_queue(self.queue())?
-                .with_store(|store, connection| store.read_run(connection, self.id()))?,
+                .with_store(|store, connection| store.session(connection).runs().read(self.id()))?,
         };
         let Some(json) = saved.checkpoint else { return Ok(None) };
         self.workflow().effects.has_saved = true;
@@ -88,7 +88,7 @@ impl Context {
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
         if !fetched.is_foreign()
             && client.with_store(|store, connection| {
-                store.save_run(connection, fetched.entry(), &fetched.batch.consumer, update)
+                store.session(connection).runs().save(fetched.entry(), &fetched.batch.consumer, update)
             })?
         {
             return Ok(());

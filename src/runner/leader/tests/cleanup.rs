@@ -9,7 +9,9 @@ fn consumers_that_are_gone_are_deleted_unless_they_have_something_pending() {
     let mut leader = Leader::new(&server).holds(&server);
     let mut delete_idle = |after| {
         leader
-            .with(|term, connection| term.fenced.delete_idle_consumers(connection, after))
+            .with(|term, connection| {
+                term.store().session(connection).consumer_group().delete_idle_consumers(&term.fence, after)
+            })
             .expect("it leads")
     };
     assert_eq!(delete_idle(Duration::ZERO), 0, "there is no stream");

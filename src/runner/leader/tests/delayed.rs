@@ -40,22 +40,36 @@ fn in_a_cluster_whose_term_has_ended_takes_no_lock_and_releases_none() {
     let key = "taskrunner:unique:unique:a";
     leader.with_term(true, |term, connection| {
         let moves = [plan(term.chores, entry.clone().into_bytes())];
-        let mut take = || term.fenced.take_locks(connection, &moves).expect("it leads").taken.len();
+        let mut take = || {
+            term.store()
+                .session(connection)
+                .delayed()
+                .take_locks(&term.fence, &moves)
+                .expect("it leads")
+                .taken
+                .len()
+        };
         assert_eq!(take(), 1);
         assert_eq!(server.command(&["GET", key]).text(), of_entry(&entry));
         assert_eq!(take(), 0, "it is there already");
         let locks = [&moves[0].lock().expect("it needs one").0];
-        term.fenced.release_locks(connection, &locks);
+        term.store().session(connection).delayed().release_locks(&term.fence, &locks);
         assert_eq!(server.command(&["EXISTS", key]).int(), 0);
     });
     leader.elector.stop().expect("it stops");
     leader.with_term(true, |term, connection| {
         let moves = [plan(term.chores, entry.clone().into_bytes())];
-        assert!(matches!(term.fenced.take_locks(connection, &moves), Err(ChoreError::NotLeader)));
+        assert!(matches!(
+            term.store().session(connection).delayed().take_locks(&term.fence, &moves),
+            Err(ChoreError::NotLeader)
+        ));
         assert_eq!(server.command(&["EXISTS", key]).int(), 0);
         // As its successor has taken it.
         server.command(&["SET", key, &of_entry(&entry)]);
-        term.fenced.release_locks(connection, &[&moves[0].lock().expect("it needs one").0]);
+        term.store()
+            .session(connection)
+            .delayed()
+            .release_locks(&term.fence, &[&moves[0].lock().expect("it needs one").0]);
         assert_eq!(server.command(&["EXISTS", key]).int(), 1);
     });
 }
@@ -156,13 +170,20 @@ fn two_schedulers_of_one_term_move_each_entry_once() {
         let both = [(); 2].map(|()| {
             term.chores
                 .store
-                .read_due(connection, (DelayedSet::Shared, 0), 1 << 20)
+                .session(connection)
+                .delayed()
+                .read_due((DelayedSet::Shared, 0), 1 << 20)
                 .expect("an answer")
                 .entries
         });
         both.map(|entries| {
             let moves: Vec<_> = entries.into_iter().map(|due| plan(term.chores, due)).collect();
-            term.fenced.move_entries(connection, &moves).expect("it leads").results
+            term.store()
+                .session(connection)
+                .delayed()
+                .move_entries(&term.fence, &moves)
+                .expect("it leads")
+                .results
         })
     });
     assert_eq!(moved, [[MoveResult::Moved], [MoveResult::Gone]]);
@@ -196,7 +217,9 @@ fn what_is_due_to_the_microsecond_is_moved_in_order_and_the_rest_is_waited_for()
     leader.run().expect("an answer");
     assert_eq!(payloads(&server), ["1", "2"]);
     let due = leader
-        .with(|term, connection| term.chores.store.read_due(connection, (DelayedSet::Shared, 0), 1 << 20))
+        .with(|term, connection| {
+            term.chores.store.session(connection).delayed().read_due((DelayedSet::Shared, 0), 1 << 20)
+        })
         .expect("an answer");
     assert!(due.entries.is_empty());
     let next = due.next.expect("there is one");
@@ -593,14 +616,21 @@ fn in_a_cluster_what_was_added_and_is_surely_not_removed_is_taken_back() {
                 let moves = [plan(term.chores, entry.clone().into_bytes())];
                 let mut results = vec![MoveResult::Moved];
                 let added = term
-                    .fenced
-                    .add_moved(connection, &moves, &BTreeMap::new(), &mut results)
+                    .store()
+                    .session(connection)
+                    .delayed()
+                    .add_moved(&term.fence, &moves, &BTreeMap::new(), &mut results)
                     .expect("an answer");
                 let (ids, None) = added else { panic!("{added:?}") };
                 assert_eq!(entries(&server, stream).len(), 1);
                 server.command(between);
                 let report = MoveReport { results, error: None, is_error_isolated: true };
-                let removed = term.fenced.remove_moved(connection, &moves, report, &ids);
+                let removed = term.store().session(connection).delayed().remove_moved(
+                    &term.fence,
+                    &moves,
+                    report,
+                    &ids,
+                );
                 answered(removed).map(|removed| removed.is_some())
             })
         };
@@ -627,8 +657,12 @@ fn in_a_cluster_what_was_added_stays_where_nobody_knows_whether_it_was_removed()
     leader.with_term(true, |term, connection| {
         let moves = [plan(term.chores, entry.into_bytes())];
         let mut results = vec![MoveResult::Moved];
-        let added =
-            term.fenced.add_moved(connection, &moves, &BTreeMap::new(), &mut results).expect("an answer");
+        let added = term
+            .store()
+            .session(connection)
+            .delayed()
+            .add_moved(&term.fence, &moves, &BTreeMap::new(), &mut results)
+            .expect("an answer");
         let (ids, None) = added else { panic!("{added:?}") };
         // It waits, and its connection is cut before there is an answer.
         server.command(&["CLIENT", "PAUSE", "100000", "WRITE"]);
@@ -641,7 +675,7 @@ fn in_a_cluster_what_was_added_stays_where_nobody_knows_whether_it_was_removed()
                 server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
                 server.command(&["CLIENT", "UNPAUSE"]);
             });
-            term.fenced.remove_moved(connection, &moves, report, &ids)
+            term.store().session(connection).delayed().remove_moved(&term.fence, &moves, report, &ids)
         });
         assert_eq!(answered(removed).expect_err("no answer").kind(), ErrorKind::Unknown);
     });

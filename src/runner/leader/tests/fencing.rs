@@ -30,10 +30,16 @@ fn what_a_leader_without_the_lease_or_with_an_old_token_sends_changes_nothing() 
         let outcomes = leader.with(|term, connection| {
             let mut published = PublishedCapacity::default();
             let decided = capacity::decide(term, connection, Duration::ZERO, &mut published);
-            let deleted = term.fenced.delete_idle_consumers(connection, Duration::ZERO);
+            let deleted = term
+                .store()
+                .session(connection)
+                .consumer_group()
+                .delete_idle_consumers(&term.fence, Duration::ZERO);
             let moved = move_retries(term, connection);
-            let dropped = term.fenced.eval(DELETE_TIMINGS, &[METRICS, METRICS]);
-            let dropped = term.fenced.send(connection, METRICS, &dropped, || "drop".to_owned());
+            let dropped = term.fence.eval(DELETE_TIMINGS, &[METRICS, METRICS]);
+            let dropped = term
+                .fence
+                .send(&mut term.store().session(connection), METRICS, &dropped, || "drop".to_owned());
             [decided.map(drop), deleted.map(drop), moved.map(drop), dropped.map(drop)]
                 .map(|outcome| answered(outcome).expect("an answer"))
         });
@@ -59,9 +65,12 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let mark = format!("{{{STREAM}}}:token:group");
     let mut add = |number: u32| {
         leader.with_term(true, |term, connection| {
-            let mut add = term.fenced.eval(ADD_MOVED, &[STREAM]);
+            let mut add = term.fence.eval(ADD_MOVED, &[STREAM]);
             add.arg(0).arg(4).arg(("payload", number, "retry", ""));
-            answered(term.fenced.send(connection, STREAM, &add, || "add".to_owned())).expect("an answer")
+            answered(
+                term.fence.send(&mut term.store().session(connection), STREAM, &add, || "add".to_owned()),
+            )
+            .expect("an answer")
         })
     };
     assert!(matches!(add(1), Some(Value::Array(ids)) if ids.len() == 1));
@@ -85,8 +94,10 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     let error = leader.with_term(true, |term, connection| {
         let from = Instant::now();
         while from.elapsed() < CAP {
-            let add = term.fenced.eval(ADD_MOVED, &[STREAM]);
-            match answered(term.fenced.send(connection, STREAM, &add, || "add".to_owned())) {
+            let add = term.fence.eval(ADD_MOVED, &[STREAM]);
+            match answered(
+                term.fence.send(&mut term.store().session(connection), STREAM, &add, || "add".to_owned()),
+            ) {
                 Ok(answer) => assert_eq!(answer, None),
                 Err(error) => return error,
             }

@@ -32,7 +32,7 @@ fn declare_in(server: &Server, is_cluster: bool, timing: &str, task: &str, is_st
     record(server, task, server_ms(server));
     // Starts are ordered by the millisecond.
     thread::sleep(Duration::from_millis(2));
-    store.declare_schedules(&mut connection, task, &[schedule], is_start).expect("an answer");
+    store.session(&mut connection).schedules().declare(task, &[schedule], is_start).expect("an answer");
 }
 
 fn record(server: &Server, id: &str, at: u64) {
@@ -55,9 +55,12 @@ fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_l
     let mut leader = Leader::new(&server).holds(&server);
     let mut timing = || {
         leader
-            .with(|term, connection| term.fenced.reconcile_schedules(connection, false))
+            .with(|term, connection| {
+                term.store().session(connection).schedules().reconcile(&term.fence, false)
+            })
             .expect("an answer");
-        let schedules = leader.chores.store.read_schedules(&mut leader.connection, None).expect("an answer");
+        let schedules =
+            leader.chores.store.session(&mut leader.connection).schedules().read(None).expect("an answer");
         assert!(!schedules[0].is_retired);
         schedules[0].timing.clone()
     };
@@ -132,7 +135,8 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     declare(&server, "every 10s", "plain", true);
     let done = server_ms(&server) - 20_000;
     server.command(&["HSET", SCHEDULES, "done:name", &done.to_string()]);
-    let schedules = leader.chores.store.read_schedules(&mut leader.connection, None).expect("an answer");
+    let schedules =
+        leader.chores.store.session(&mut leader.connection).schedules().read(None).expect("an answer");
     for _ in 0..2 {
         // The same, with what was read before the first call.
         let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
@@ -249,7 +253,9 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
             leader
                 .chores
                 .store
-                .declare_schedules(&mut leader.connection, "one", &schedules, is_first)
+                .session(&mut leader.connection)
+                .schedules()
+                .declare("one", &schedules, is_first)
                 .expect("an answer");
             scheduler.reconciled_at = None;
             leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
@@ -289,9 +295,9 @@ fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads(
         warning: None,
     }));
     for declared in [&schedules[..], &schedules[600..]] {
-        chores.store.declare_schedules(&mut connection, "one", declared, true).expect("an answer");
+        chores.store.session(&mut connection).schedules().declare("one", declared, true).expect("an answer");
         record(&server, "one", server_ms(&server));
-        let stored = chores.store.read_schedules(&mut connection, None).expect("an answer");
+        let stored = chores.store.session(&mut connection).schedules().read(None).expect("an answer");
         let active = stored.iter().filter(|it| !it.is_retired).map(|it| (&it.name, &it.message));
         assert!(active.eq(declared.iter().map(|it| (&it.name, &it.message))));
     }

@@ -48,7 +48,11 @@ fn neither_a_lost_reply_of_the_taking_nor_one_of_the_deletion_loses_or_doubles_a
     let expected = |sum, count| BTreeMap::from([("a".to_owned(), (sum, count))]);
     server.command(&["HSET", METRICS, "a_sum", "30", "a_count", "3"]);
     leader.with(|term, connection| {
-        term.fenced.collect_timings(connection, collected.next).expect("an answer, that nobody reads");
+        term.store()
+            .session(connection)
+            .timings()
+            .collect(&term.fence, collected.next)
+            .expect("an answer, that nobody reads");
         collected.next += 1;
     });
     server.command(&["HSET", METRICS, "a_sum", "5", "a_count", "1"]);
@@ -69,13 +73,23 @@ fn a_deletion_that_comes_late_takes_nothing_with_it_that_was_taken_since() {
     let server = Server::start();
     let (mut leader, mut collected) = (Leader::new(&server).holds(&server), CollectedTimings::default());
     server.command(&["HSET", METRICS, "a_sum", "30", "a_count", "3"]);
-    let used = leader.with(|term, connection| term.fenced.collect_timings(connection, 0)).expect("it leads");
+    let used = leader
+        .with(|term, connection| term.store().session(connection).timings().collect(&term.fence, 0))
+        .expect("it leads");
     assert_eq!(leader.measure(&mut collected), Some(BTreeMap::from([("a".to_owned(), (30, 3))])));
     server.command(&["HSET", METRICS, "a_sum", "5", "a_count", "1"]);
     leader.with(|term, connection| {
-        term.fenced.collect_timings(connection, collected.next).expect("an answer, that nobody reads");
+        term.store()
+            .session(connection)
+            .timings()
+            .collect(&term.fence, collected.next)
+            .expect("an answer, that nobody reads");
         collected.next += 1;
-        term.fenced.delete_timings(connection, &used, TaskTiming::default()).expect("an answer");
+        term.store()
+            .session(connection)
+            .timings()
+            .delete(&term.fence, &used, TaskTiming::default())
+            .expect("an answer");
     });
     assert_eq!(leader.measure(&mut collected), Some(BTreeMap::from([("a".to_owned(), (5, 1))])));
 }
@@ -180,14 +194,9 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
         runner
             .instance
             .store
-            .record_instance(
-                &mut connection,
-                &runner.instance.id,
-                "host",
-                1,
-                &runner.instance.stores(),
-                Duration::ZERO,
-            )
+            .session(&mut connection)
+            .instances()
+            .record(&runner.instance.id, "host", 1, &runner.instance.stores(), Duration::ZERO)
             .expect("an answer");
     }
     // The leader looks for schedules in the same way, but not a hundred times.

@@ -17,7 +17,12 @@ fn the_server_leaves_a_task_whose_move_arrives_early() {
     }
     let due = leader.with(|term, connection| {
         let moves = members.clone().map(|member| plan(term.chores, member.into_bytes()));
-        term.fenced.move_and_read(connection, &moves, FROM, (1 << 20, Duration::from_secs(1000)))
+        term.store().session(connection).delayed().move_and_read(
+            &term.fence,
+            &moves,
+            FROM,
+            (1 << 20, Duration::from_secs(1000)),
+        )
     });
     assert_eq!(payloads(&server), ["1"]);
     let upcoming = Vec::from_iter(due.expect("a reply").upcoming.into_iter().map(|(_, entry)| entry));

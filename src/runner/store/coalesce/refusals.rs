@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use redis::cmd;
 
+use super::CoalescingStore;
 use crate::base::between;
 use crate::base::{from_unix_ms, millis};
 use crate::runner::error::Error;
@@ -19,31 +20,22 @@ const NOTE_REFUSAL: Script = script!("coalesce/note_refusal");
 /// What follows a task's name in the name of its coalescing limit.
 pub(in crate::runner::store) const LIMIT_SUFFIX: &str = "\t1";
 
-impl QueueStore {
+impl CoalescingStore<'_> {
     /// Does nothing unless the task coalesces. `is_known` says whether the instance has a handler for it.
-    pub(crate) fn note_refusal(
-        &self,
-        connection: &mut BoundedConnection,
-        task: &str,
-        id: &str,
-        is_known: bool,
-    ) -> Result<(), Error> {
-        let key = self.keys.limits();
+    pub(crate) fn note_refusal(&mut self, task: &str, id: &str, is_known: bool) -> Result<(), Error> {
+        let key = self.session.keys.limits();
         let why = if is_known { "unreadable" } else { "unknown" };
         let limit = format!("{task}{LIMIT_SUFFIX}");
         let mut eval = NOTE_REFUSAL.eval_with(&[&key], &[limit.as_str(), why, id]);
-        let reply = connection.send(&key, eval.arg(longest_pause_ms()));
+        let reply = self.session.send(&key, eval.arg(longest_pause_ms()));
         reply.map(drop).map_err(|error| Error::call(format!("note a refused task in {key:?}"), error))
     }
 
     /// Adds a wait for each name that is still being refused. It needs the runs in `details`.
-    pub(in crate::runner::store) fn add_refusals(
-        &self,
-        connection: &mut BoundedConnection,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
-        let key = self.keys.limits();
-        let limits: BTreeMap<String, String> = connection
+    pub(in crate::runner::store) fn add_refusals(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
+        let key = self.session.keys.limits();
+        let limits: BTreeMap<String, String> = self
+            .session
             .query(&key, cmd("HGETALL").arg(&key))
             .map_err(|error| Error::call(format!("read {key:?}"), error))?;
 

@@ -107,6 +107,6 @@ pub(super) fn delete_letters<'a>(
     let deleted = connection.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(&ids))?;
     // If these fail, the leader sweeps up.
     connection.send(&keys.dead_letters, cmd("ZREM").arg(keys.dead_index()).arg(members)).ok();
-    store.forget_letters(connection, &ids).ok();
+    store.session(connection).dead_letters().forget_letters(&ids).ok();
     Ok(deleted)
 }

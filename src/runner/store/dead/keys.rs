@@ -4,102 +4,83 @@
 
 use redis::cmd;
 
+use super::DeadLetterStore;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::Entry;
 use crate::runner::store::script::FenceCheck;
 use crate::runner::store::{
-    BoundedConnection, ChoreError, FencedStore, MAX_IDS, QueueStore, Script, is_denied, script,
+    BoundedConnection, ChoreError, ChoreFence, MAX_IDS, QueueStore, Script, is_denied, script,
 };
 
 const FIND_MISSING: Script = script!("dead/find_missing");
 const SUPERSEDED: Script = script!("dead/superseded");
 const FORGET_LETTERS: Script = script!("dead/forget_letters");
 
-impl QueueStore {
+impl DeadLetterStore<'_> {
     /// The ids of the letters that a requeue would skip. Empty if the user may not read which those are.
-    pub(super) fn superseded_among(
-        &self,
-        connection: &mut BoundedConnection,
-        letters: &[Entry],
-    ) -> Result<Vec<String>, Error> {
+    pub(super) fn superseded_among(&mut self, letters: &[Entry]) -> Result<Vec<String>, Error> {
         if letters.is_empty() {
             return Ok(Vec::new());
         }
-        let key = self.keys.dead_keys();
+        let key = self.session.keys.dead_keys();
         let ids = Vec::from_iter(letters.iter().map(|letter| &*letter.id));
-        match connection.query(&key, &SUPERSEDED.eval_with(&[&key], &ids)) {
+        match self.session.query(&key, &SUPERSEDED.eval_with(&[&key], &ids)) {
             Err(error) if is_denied(&error) => Ok(Vec::new()),
             reply => reply.map_err(|error| Error::call(format!("read {key:?}"), error)),
         }
     }
 
-    pub(super) fn forget_letters(
-        &self,
-        connection: &mut BoundedConnection,
-        ids: &[String],
-    ) -> Result<(), CallError> {
-        let (stream, dead_keys) = (&self.keys.stream, &self.keys.dead_keys());
+    pub(super) fn forget_letters(&mut self, ids: &[String]) -> Result<(), CallError> {
+        let (stream, dead_keys) = (&self.session.keys.stream, &self.session.keys.dead_keys());
         // Most queues have none, and a cluster refuses a script with a missing key while its slot migrates.
-        if connection.query(dead_keys, cmd("EXISTS").arg(dead_keys))? {
-            connection
+        if self.session.query(dead_keys, cmd("EXISTS").arg(dead_keys))? {
+            self.session
                 .send(stream, FORGET_LETTERS.eval_behind(FenceCheck::None, &[stream, dead_keys]).arg(ids))?;
         }
         Ok(())
     }
 
-    pub(in crate::runner::store) fn forget_missing_letters(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<(), CallError> {
+    pub(in crate::runner::store) fn forget_missing_letters(&mut self) -> Result<(), CallError> {
         let mut cursor = Some(Vec::new());
         while cursor.is_some() {
-            let missing = self.next_missing_letters(connection, &mut cursor)?;
-            self.forget_letters(connection, &missing)?;
+            let missing = self.next_missing_letters(&mut cursor)?;
+            self.forget_letters(&missing)?;
         }
         Ok(())
     }
 
     /// Checks the next remembered letters. The cursor is the last id: empty at first, and `None` at the end.
-    fn next_missing_letters(
-        &self,
-        connection: &mut BoundedConnection,
-        cursor: &mut Option<Vec<u8>>,
-    ) -> Result<Vec<String>, CallError> {
+    fn next_missing_letters(&mut self, cursor: &mut Option<Vec<u8>>) -> Result<Vec<String>, CallError> {
         let Some(last) = cursor.take() else { return Ok(Vec::new()) };
-        let (dead, dead_keys) = (&self.keys.dead_letters, self.keys.dead_keys());
+        let (dead, dead_keys) = (&self.session.keys.dead_letters, self.session.keys.dead_keys());
         let mut range = cmd("ZRANGE");
         range.arg(&dead_keys).arg([b"(letter ", &last[..], b" ~"].concat()).arg("(letter ~");
         let members: Vec<String> =
-            connection.query(&dead_keys, range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS))?;
+            self.session.query(&dead_keys, range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS))?;
         let ids = Vec::from_iter(members.iter().filter_map(|member| member.split(' ').nth(1)));
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let (last, missing) = connection.query(dead, &FIND_MISSING.eval_with(&[dead], &ids))?;
+        let (last, missing) = self.session.query(dead, &FIND_MISSING.eval_with(&[dead], &ids))?;
         *cursor = Some(last);
         Ok(missing)
     }
-}
 
-impl FencedStore<'_> {
     /// Does one step of forgetting the letters that the retention or an older release has deleted. Returns how many.
-    pub(in crate::runner::store) fn sweep_dead_keys(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(in crate::runner::store) fn sweep_keys(
+        &mut self,
+        fence: &ChoreFence<'_>,
         cursor: &mut Option<Vec<u8>>,
     ) -> Result<u64, ChoreError> {
-        let (stream, dead_keys) = (&self.keys().stream, &self.keys().dead_keys());
+        let (stream, dead_keys) = (&self.session.keys.stream, &self.session.keys.dead_keys());
         let action = || format!("clean up {dead_keys:?}");
-        let missing = self
-            .store
-            .next_missing_letters(connection, cursor)
-            .map_err(|error| Error::call(action(), error))?;
+        let missing = self.next_missing_letters(cursor).map_err(|error| Error::call(action(), error))?;
         if !missing.is_empty() {
-            self.send(
-                connection,
+            fence.send(
+                &mut self.session,
                 stream,
-                self.eval(FORGET_LETTERS, &[stream, dead_keys]).arg(&missing),
+                fence.eval(FORGET_LETTERS, &[stream, dead_keys]).arg(&missing),
                 action,
             )?;
         }

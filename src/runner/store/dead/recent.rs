@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use super::letter::{cause, died_at, is_own, task_name};
-use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
+use super::{DeadLetterParts, DeadLetterStore, MAX_ENTRIES, read_letters};
 use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -22,16 +22,15 @@ const MAX_NAMES: usize = 10;
 /// How many reads the search for the start of an outage takes. Each can go back by an hour.
 const MAX_READS: u32 = 30;
 
-impl QueueStore {
+impl DeadLetterStore<'_> {
     /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
-    pub(in crate::runner::store) fn new_dead_letters(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(in crate::runner::store) fn list_new(
+        &mut self,
         streaks: &BTreeMap<String, TaskStreaks>,
     ) -> Result<Vec<NewDeadLetters>, Error> {
-        let mut names = self.names_of_new_letters(connection)?;
+        let mut names = self.names_of_new_letters()?;
         // The command line cannot select the letters of one group.
-        if names.is_empty() || self.is_shared(connection)? {
+        if names.is_empty() || self.is_shared()? {
             return Ok(names);
         }
 
@@ -39,40 +38,42 @@ impl QueueStore {
             let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
-            let mut search = LetterSearch { connection, keys: &self.keys, task, reads_left: MAX_READS };
+            let mut search = LetterSearch {
+                connection: self.session.connection,
+                keys: self.session.keys,
+                task,
+                reads_left: MAX_READS,
+            };
             let pattern = error_pattern(latest.error.as_deref().unwrap_or_default());
             *outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
         }
         Ok(names)
     }
 
-    fn names_of_new_letters(&self, connection: &mut BoundedConnection) -> Result<Vec<NewDeadLetters>, Error> {
+    fn names_of_new_letters(&mut self) -> Result<Vec<NewDeadLetters>, Error> {
         let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
         let mut names = Vec::new();
-        let mut newest = DeadLetterParts::begin(connection, &self.keys, &own, true)?.without_payloads();
+        let mut newest = DeadLetterParts::begin(self.session.connection, self.session.keys, &own, true)?
+            .without_payloads();
         for _ in 0..NEWEST_READS {
-            let Some(letters) = newest.next(connection)? else { return Ok(names) };
-            self.add_to_names(connection, &letters, &mut names)?;
+            let Some(letters) = newest.next(self.session.connection)? else { return Ok(names) };
+            self.add_to_names(&letters, &mut names)?;
         }
 
-        let mut oldest = DeadLetterParts::begin(connection, &self.keys, &own, false)?.without_payloads();
-        let mut letters = oldest.next(connection)?.unwrap_or_default();
+        let mut oldest = DeadLetterParts::begin(self.session.connection, self.session.keys, &own, false)?
+            .without_payloads();
+        let mut letters = oldest.next(self.session.connection)?.unwrap_or_default();
         letters.reverse();
-        self.add_to_names(connection, &letters, &mut names)?;
+        self.add_to_names(&letters, &mut names)?;
         Ok(names)
     }
 
     /// The letters are in order, the newest first. A name's first one that is not superseded stands for it.
-    fn add_to_names(
-        &self,
-        connection: &mut BoundedConnection,
-        letters: &[Entry],
-        names: &mut Vec<NewDeadLetters>,
-    ) -> Result<(), Error> {
+    fn add_to_names(&mut self, letters: &[Entry], names: &mut Vec<NewDeadLetters>) -> Result<(), Error> {
         let tasks = Vec::from_iter(letters.iter().map(task_name));
         let has_new_name = tasks.iter().any(|task| names.iter().all(|known| known.latest.task != *task));
         let superseded = match has_new_name && names.len() < MAX_NAMES {
-            true => self.superseded_among(connection, letters)?,
+            true => self.superseded_among(letters)?,
             false => Vec::new(),
         };
 
@@ -89,11 +90,12 @@ impl QueueStore {
     }
 
     /// Whether another group reads the stream.
-    fn is_shared(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let QueueKeys { stream, group, .. } = &self.keys;
-        let others: Vec<Vec<u8>> = connection
-            .query(stream, &OTHER_GROUPS.eval_with(&[stream], &[group]))
-            .map_err(|error| Error::call(format!("list the groups of {stream:?}"), error))?;
+    fn is_shared(&mut self) -> Result<bool, Error> {
+        let QueueKeys { stream, group, .. } = self.session.keys;
+        let others: Vec<Vec<u8>> =
+            self.session
+                .query(stream, &OTHER_GROUPS.eval_with(&[stream], &[group]))
+                .map_err(|error| Error::call(format!("list the groups of {stream:?}"), error))?;
         Ok(!others.is_empty())
     }
 }

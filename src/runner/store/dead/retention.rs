@@ -2,10 +2,11 @@
 
 use redis::Value;
 
+use super::DeadLetterStore;
 use crate::base::millis;
 use crate::runner::model::Retention;
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Script, script};
 
 const DROP_DEAD_LETTERS: Script = script!("dead/prune");
 
@@ -24,23 +25,24 @@ impl Default for PruneCursor {
     }
 }
 
-impl FencedStore<'_> {
+impl DeadLetterStore<'_> {
     /// Deletes one batch. Returns whether there is more to do, and the task name of each deleted letter (empty if
     /// unknown).
-    pub(crate) fn prune_dead_letters(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn prune(
+        &mut self,
+        fence: &ChoreFence<'_>,
         retention: Retention,
         cursor: &mut PruneCursor,
     ) -> Result<(bool, Vec<String>), ChoreError> {
-        let (key, Retention { max_age, max_count, spares_format_1 }) = (&self.keys().dead_letters, retention);
-        let mut eval = self.eval(DROP_DEAD_LETTERS, &[key, &self.keys().dead_index()]);
+        let (key, Retention { max_age, max_count, spares_format_1 }) =
+            (&self.session.keys.dead_letters, retention);
+        let mut eval = fence.eval(DROP_DEAD_LETTERS, &[key, &self.session.keys.dead_index()]);
         eval.arg(max_age.map_or(u64::MAX, millis)).arg(max_count.unwrap_or(u64::MAX));
         eval.arg(u8::from(spares_format_1)).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
         let action = || format!("delete old dead letters in {key:?}");
         let (has_more, tasks): (bool, Vec<Value>);
         (has_more, tasks, cursor.skip_to, cursor.counted_to, cursor.spared) =
-            self.query(connection, key, &eval, action)?;
+            fence.query(&mut self.session, key, &eval, action)?;
         Ok((has_more, tasks.iter().map(|task| text(task).unwrap_or_default().to_owned()).collect()))
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
+use super::DelayedStore;
 use super::due::{MoveReport, MoveResult, MoveTarget, PlannedMove, moving, source_key, target_key};
 use crate::base::Instant;
 use crate::redis::Outcome;
@@ -14,7 +15,7 @@ use crate::runner::store::connection::USAGE;
 use crate::runner::store::dispatch::ADD_MOVED;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Script, script};
 
 const ADD_DEAD_LETTERS: Script = script!("delayed/add_dead_letters");
 const REMOVE_DELAYED: Script = script!("delayed/remove");
@@ -34,40 +35,40 @@ pub(crate) struct LockReport<'a> {
 /// The ids of the entries that were added, and why the first of the others was refused.
 pub(crate) type AddReport = (Vec<Vec<u8>>, Option<Error>);
 
-impl FencedStore<'_> {
+impl DelayedStore<'_> {
     /// Moves entries on a cluster, where the keys can be on different nodes: adds each task and then removes its entry,
     /// so that a task can be there twice, but is never lost.
     pub(super) fn move_on_cluster(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
-        let keys = self.keys();
+        let keys = self.session.keys;
         let source = source_key(keys, moves);
         // Entries that cannot be removed would be added again and again.
-        let check = self.eval(REMOVE_DELAYED, &[&source]);
-        self.send(connection, &source, &check, || moving(keys, moves))?;
-        let LockReport { mut results, taken, named, error } = self.take_locks(connection, moves)?;
-        let (ids, add_error) = match self.add_moved(connection, moves, &named, &mut results) {
+        let check = fence.eval(REMOVE_DELAYED, &[&source]);
+        fence.send(&mut self.session, &source, &check, || moving(keys, moves))?;
+        let LockReport { mut results, taken, named, error } = self.take_locks(fence, moves)?;
+        let (ids, add_error) = match self.add_moved(fence, moves, &named, &mut results) {
             Ok(added) => added,
             Err(error) => {
                 // If the tasks may have been added, or the next leader may have added them by now, the locks stay: the
                 // next attempt recognises them.
                 if matches!(&error, ChoreError::Failed(error) if error.kind() != ErrorKind::Unknown) {
-                    self.release_locks(connection, &taken);
+                    self.release_locks(fence, &taken);
                 }
                 return Err(error);
             }
         };
         let report = MoveReport { results, error: error.or(add_error), is_error_isolated: true };
-        self.remove_moved(connection, moves, report, &ids)
+        self.remove_moved(fence, moves, report, &ids)
     }
 
     /// Takes the locks that entries need, on a cluster. An entry whose lock is refused stays. If a node does not
     /// answer, all later entries that need a lock stay, too, since each call might take as long.
     pub(crate) fn take_locks<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &'a [PlannedMove],
     ) -> Result<LockReport<'a>, ChoreError> {
         let mut report = LockReport {
@@ -82,8 +83,8 @@ impl FencedStore<'_> {
                 None => MoveResult::Moved,
                 Some(_) if is_unanswered => MoveResult::Refused,
                 Some((lock, lasts)) => {
-                    let limit = self.unfenced_limit(connection)?;
-                    match self.store.lock_request(lock, *lasts).take(connection, limit) {
+                    let limit = fence.unfenced_limit(&self.session)?;
+                    match self.session.store.lock_request(lock, *lasts).take(self.session.connection, limit) {
                         // If it was not free, it is from an earlier attempt, which may not have added the task.
                         Ok(Some(taken)) => {
                             report.taken.extend(taken.was_free.then_some(lock));
@@ -109,31 +110,35 @@ impl FencedStore<'_> {
 
     /// Releases locks whose tasks were not added, within one call limit and the term: the next leader takes the same
     /// locks. It recognises those that are not released, or they expire.
-    pub(crate) fn release_locks(&self, connection: &mut BoundedConnection, locks: &[&UniqueLock]) {
-        let end = Instant::now() + connection.call_limit();
+    pub(crate) fn release_locks(&mut self, fence: &ChoreFence<'_>, locks: &[&UniqueLock]) {
+        let end = Instant::now() + self.session.call_limit();
         for lock in locks {
-            let limit = end.saturating_duration_since(Instant::now()).min(self.remaining());
+            let limit = end.saturating_duration_since(Instant::now()).min(fence.remaining());
             if limit.is_zero() {
                 return;
             }
-            self.store.lock_request(lock, Duration::ZERO).release(connection, limit).ok();
+            self.session
+                .store
+                .lock_request(lock, Duration::ZERO)
+                .release(self.session.connection, limit)
+                .ok();
         }
     }
 
     /// Adds the entries whose result is `Moved`, on a cluster. Changes it to `Refused` for those that the server
     /// refuses.
     pub(crate) fn add_moved(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
         named: &BTreeMap<usize, UniqueLock>,
         results: &mut [MoveResult],
     ) -> Result<AddReport, ChoreError> {
-        let keys = self.keys();
+        let keys = self.session.keys;
         let target = target_key(keys, moves);
         let mut add = match *target == keys.dead_letters {
-            true => self.eval(ADD_DEAD_LETTERS, &[target]),
-            false => self.eval(ADD_MOVED, &[target, &keys.stream_index()]).arg(id_seed()).take(),
+            true => fence.eval(ADD_DEAD_LETTERS, &[target]),
+            false => fence.eval(ADD_MOVED, &[target, &keys.stream_index()]).arg(id_seed()).take(),
         };
         let mut added = Vec::with_capacity(moves.len());
         for ((position, planned), result) in
@@ -154,7 +159,7 @@ impl FencedStore<'_> {
             return Ok((ids, error));
         }
         let failed = |error| Error::call(moving(keys, moves), error);
-        let reply = self.send(connection, target, &add, || moving(keys, moves))?;
+        let reply = fence.send(&mut self.session, target, &add, || moving(keys, moves))?;
         let replies = list(reply).filter(|replies| replies.len() == added.len());
         for (result, reply) in added.into_iter().zip(replies.ok_or_else(|| failed(malformed()))?) {
             if let Value::ServerError(refused) = &reply {
@@ -169,8 +174,8 @@ impl FencedStore<'_> {
 
     /// Removes the entries that were added under these ids, and those that are dropped, on a cluster.
     pub(crate) fn remove_moved(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
         report: MoveReport,
         ids: &[Vec<u8>],
@@ -178,15 +183,15 @@ impl FencedStore<'_> {
         if report.left() == moves.len() {
             return Ok(report);
         }
-        let keys = self.keys();
+        let keys = self.session.keys;
         let source = source_key(keys, moves);
-        let mut remove = self.eval(REMOVE_DELAYED, &[&source]);
+        let mut remove = fence.eval(REMOVE_DELAYED, &[&source]);
         let removed = moves.iter().zip(&report.results).filter(|(planned, result)| match result {
-            MoveResult::Duplicate => !self.store.is_awaited(&planned.entry),
+            MoveResult::Duplicate => !self.session.store.is_awaited(&planned.entry),
             result => **result != MoveResult::Refused,
         });
         removed.for_each(|(planned, _)| _ = remove.arg(&planned.entry));
-        let Err(error) = self.send(connection, &source, &remove, || moving(keys, moves)) else {
+        let Err(error) = fence.send(&mut self.session, &source, &remove, || moving(keys, moves)) else {
             return Ok(report);
         };
         // The entries are moved again, here or by the next leader. So the tasks that were added are deleted, unless the
@@ -196,7 +201,7 @@ impl FencedStore<'_> {
             matches!(&error, ChoreError::Failed(error) if error.kind() == ErrorKind::Unknown);
         if !may_be_removed && !ids.is_empty() {
             let target = target_key(keys, moves);
-            connection.send(target, cmd("XDEL").arg(target).arg(ids)).ok();
+            self.session.send(target, cmd("XDEL").arg(target).arg(ids)).ok();
         }
         Err(error)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use super::micros_of;
+use super::{DelayedStore, micros_of};
 use crate::base::millis;
 use crate::base::text::counted;
 use crate::runner::error::Error;
@@ -14,7 +14,7 @@ use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{decode, list, malformed, text};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::{
-    BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueKeys, QueueStore, Script, script,
+    BoundedConnection, ChoreError, ChoreFence, DelayedSet, QueueKeys, QueueStore, Script, script,
 };
 
 const MOVE_DUE: Script = script!("delayed/move_due");
@@ -113,30 +113,28 @@ pub(crate) struct Postponed {
     pub(crate) is_dead_letter: bool,
 }
 
-impl QueueStore {
+impl DelayedStore<'_> {
     /// Reads entries that are due by the server's clock, after skipping the first ones.
     pub(crate) fn read_due(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         (set, skipped): (DelayedSet, usize),
         max_bytes: usize,
     ) -> Result<DueEntries, Error> {
-        self.read_due_after(connection, None, (set, skipped), (max_bytes, Duration::ZERO))
+        self.read_due_after(None, (set, skipped), (max_bytes, Duration::ZERO))
     }
 
     /// The same, in one round trip with an earlier command whose reply does not matter.
     fn read_due_after(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         first: Option<Cmd>,
         (set, skipped): (DelayedSet, usize),
         (max_bytes, ahead): (usize, Duration),
     ) -> Result<DueEntries, Error> {
-        let key = &self.keys.delayed_set(set);
+        let key = &self.session.keys.delayed_set(set);
         let failed = |error| Error::call(format!("read the delayed tasks in {key:?}"), error);
         let eval =
             READ_DUE.eval_with(&[key], &[MAX_ENTRIES, max_bytes, skipped]).arg(micros_of(ahead)).take();
-        let mut replies = connection.send_in_any_order(key, first.iter().chain([&eval]));
+        let mut replies = self.session.connection.send_in_any_order(key, first.iter().chain([&eval]));
         let reply = replies.pop().unwrap_or_else(|| Err(malformed()));
         let (now_micros, entries, next, upcoming): (_, _, Option<f64>, Vec<Value>) =
             reply.and_then(decode).map_err(failed)?;
@@ -153,51 +151,55 @@ impl QueueStore {
             upcoming: upcoming.collect::<Result<_, _>>().map_err(failed)?,
         })
     }
-}
 
-impl FencedStore<'_> {
     /// Whether [`move_and_read`](Self::move_and_read) can move entries of this set.
     pub(crate) fn moves_ahead(&self, set: DelayedSet) -> bool {
-        !self.keys().is_cluster && set != DelayedSet::Workflow
+        !self.session.keys.is_cluster && set != DelayedSet::Workflow
     }
 
     /// Tries to move tasks without locks to this queue's stream, and reads what is due or will be within `ahead`, in one round
     /// trip. A task that was not moved, for whatever reason, is read again. So is one that was moved only after the read,
     /// because the server had lost the script; the next move finds it gone.
     pub(crate) fn move_and_read(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
         from: (DelayedSet, usize),
         (max_bytes, ahead): (usize, Duration),
     ) -> Result<DueEntries, Error> {
-        let first = (!moves.is_empty()).then(|| self.move_command(moves));
-        self.store.read_due_after(connection, first, from, (max_bytes, ahead))
+        let first = (!moves.is_empty()).then(|| self.move_command(fence, moves));
+        self.read_due_after(first, from, (max_bytes, ahead))
     }
 
     /// Moves entries that all have the same source and target. After an error of the call, each of them may have been moved.
     pub(crate) fn move_entries(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
         if moves.first().is_some_and(|first| first.source == DelayedSet::Workflow && !first.is_unreadable()) {
-            return self.enqueue_due(connection, moves);
+            return self.enqueue_due(fence, moves);
         }
-        let mut report = match self.keys().is_cluster {
-            true => self.move_on_cluster(connection, moves)?,
-            false => self.move_on_server(connection, moves)?,
+        let mut report = match self.session.keys.is_cluster {
+            true => self.move_on_cluster(fence, moves)?,
+            false => self.move_on_server(fence, moves)?,
         };
-        let (store, source) = (self.store, source_key(self.keys(), moves));
+        let (store, source) = (self.session.store, source_key(self.session.keys, moves));
         for (planned, result) in moves.iter().zip(&mut report.results) {
             let ended = match (*result, &planned.target) {
-                (MoveResult::Duplicate, _) if store.is_awaited(&planned.entry) => store
-                    .cancel_member(connection, &source, &planned.entry)
+                (MoveResult::Duplicate, _) if store.is_awaited(&planned.entry) => self
+                    .session
+                    .for_queue(&store)
+                    .endings()
+                    .cancel_member(&source, &planned.entry)
                     .map(drop)
                     .inspect_err(|_| *result = MoveResult::Refused),
-                (MoveResult::Moved, MoveTarget::DeadLetters(why)) if store.is_awaited(&planned.entry) => {
-                    store.end_delayed(connection, None, &[&planned.entry], Ending::Dead, why).map(drop)
-                }
+                (MoveResult::Moved, MoveTarget::DeadLetters(why)) if store.is_awaited(&planned.entry) => self
+                    .session
+                    .for_queue(&store)
+                    .endings()
+                    .end_delayed(None, &[&planned.entry], Ending::Dead, why)
+                    .map(drop),
                 _ => continue,
             };
             if let Err(error) = ended {
@@ -210,22 +212,24 @@ impl FencedStore<'_> {
         Ok(report)
     }
 
-    fn move_command(&self, moves: &[PlannedMove]) -> Cmd {
-        let keys = self.keys();
+    fn move_command(&self, fence: &ChoreFence<'_>, moves: &[PlannedMove]) -> Cmd {
+        let keys = self.session.keys;
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let locks: Vec<_> = locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())).collect();
         let source = source_key(keys, moves);
         let index = keys.stream_index();
         // Only the keys that are needed, since the user may lack access to others.
         let all = [&source, target_key(keys, moves), &index].into_iter().chain(&locks).map(String::as_str);
-        let mut eval = self.eval(MOVE_DUE, &all.collect::<Vec<_>>());
+        let mut eval = fence.eval(MOVE_DUE, &all.collect::<Vec<_>>());
         eval.arg(id_seed());
         for PlannedMove { entry, retry, headers, target, .. } in moves {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),
-                MoveTarget::Stream { message, lock: Some(lock) } => {
-                    (if self.store.is_awaited(entry) { "awaited" } else { "plain" }, message, Some(lock))
-                }
+                MoveTarget::Stream { message, lock: Some(lock) } => (
+                    if self.session.store.is_awaited(entry) { "awaited" } else { "plain" },
+                    message,
+                    Some(lock),
+                ),
                 MoveTarget::DeadLetters(why) => ("dead", why, None),
             };
             eval.arg(kind).arg(entry).arg(text).arg(retry);
@@ -239,14 +243,14 @@ impl FencedStore<'_> {
     }
 
     fn move_on_server(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
-        let keys = self.keys();
-        let (source, eval) = (source_key(keys, moves), self.move_command(moves));
+        let keys = self.session.keys;
+        let (source, eval) = (source_key(keys, moves), self.move_command(fence, moves));
         let failed = |error| Error::call(moving(keys, moves), error);
-        let reply = self.send(connection, &source, &eval, || moving(keys, moves))?;
+        let reply = fence.send(&mut self.session, &source, &eval, || moving(keys, moves))?;
         let replies = list(reply).filter(|replies| replies.len() == moves.len());
         let mut error = None;
         let results = replies.ok_or_else(|| failed(malformed()))?.into_iter().map(|reply| match reply {
@@ -267,25 +271,25 @@ impl FencedStore<'_> {
     /// Postpones the first due task after `skipped` by `pause`, if it exceeds `max_bytes`. If its beginning is in
     /// `too_often`, it becomes a dead letter instead.
     pub(crate) fn postpone(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         (set, skipped): (DelayedSet, usize),
         max_bytes: usize,
         pause: Duration,
         why: &str,
         too_often: Vec<Vec<u8>>,
     ) -> Result<Option<Postponed>, ChoreError> {
-        let (delayed, dead_letters) = (&self.keys().delayed_set(set), &self.keys().dead_letters);
+        let (delayed, dead_letters) = (&self.session.keys.delayed_set(set), &self.session.keys.dead_letters);
         // On a cluster the keys can be on different nodes, and a batch would not count it. So it is postponed again and again.
         let given_up =
-            if self.keys().is_cluster || set == DelayedSet::Workflow { Vec::new() } else { too_often };
+            if self.session.keys.is_cluster || set == DelayedSet::Workflow { Vec::new() } else { too_often };
         // A user without access to the dead letters can still postpone entries.
         let keys: &[&str] = if given_up.is_empty() { &[delayed] } else { &[delayed, dead_letters] };
-        let mut eval = self.eval(POSTPONE, keys);
+        let mut eval = fence.eval(POSTPONE, keys);
         let micros = pause.as_micros().to_string();
         eval.arg(skipped).arg(max_bytes).arg(micros).arg(why).arg(given_up);
         let action = || format!("postpone a delayed task in {delayed:?}");
-        let reply: Option<_> = self.query(connection, delayed, &eval, action)?;
+        let reply: Option<_> = fence.query(&mut self.session, delayed, &eval, action)?;
         Ok(reply.map(|(size, beginning, is_dead_letter)| Postponed { size, beginning, is_dead_letter }))
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use redis::Value;
 
 use super::parts::{PartSender, error_for_remaining, is_unknown};
-use super::{duplicate, entry_id};
+use super::{DispatchStore, duplicate, entry_id};
 use crate::base::Instant;
 use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::Error;
@@ -18,11 +18,10 @@ use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
 const RECALL: Script = script!("dispatch/recall");
 
-impl QueueStore {
+impl DispatchStore<'_> {
     /// Adds the tasks one by one. After a failure that would affect the remaining tasks too, it does not send them.
-    pub(super) fn dispatch_unique_on_cluster(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(super) fn send_unique_on_cluster(
+        &mut self,
         replicas: u32,
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
@@ -36,8 +35,15 @@ impl QueueStore {
 
             // A dispatch with an idempotency key may repeat its calls, and gets more time for that.
             let call_limits = if prepared.fingerprint.is_some() { 2 } else { 1 };
-            let deadline = Instant::now() + connection.call_limit() * call_limits;
-            let added = UniqueDispatch { store: self, connection, replicas, task, deadline }.run(prepared);
+            let deadline = Instant::now() + self.session.call_limit() * call_limits;
+            let added = UniqueDispatch {
+                store: self.session.store,
+                connection: self.session.connection,
+                replicas,
+                task,
+                deadline,
+            }
+            .run(prepared);
 
             if let Err(error) = &added {
                 error_of_remaining = error_for_remaining(task, error);

@@ -11,7 +11,7 @@ use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT};
 use crate::runner::store::reply::{list, malformed, text, texts};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
@@ -102,15 +102,19 @@ pub(crate) struct Claim {
     pub(crate) pause: Option<Duration>,
 }
 
-impl QueueStore {
+/// The entries that the group has delivered and not acknowledged.
+pub(crate) struct PendingStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl PendingStore<'_> {
     /// Resets the idle time of a consumer's first entries: as many as fit into one call. Also returns the ids of cancelled tasks.
     pub(crate) fn heartbeat<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         consumer: &str,
         entries: impl Iterator<Item = HeartbeatRequest<'a>>,
     ) -> Result<(Vec<Holding>, HashSet<String>), CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
 
@@ -133,7 +137,7 @@ impl QueueStore {
             count += 1;
         }
 
-        let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
+        let (reply, cancelled) = self.with_cancelled(&eval)?;
         let values = list(reply).filter(|values| values.len() == count).ok_or_else(malformed)?;
         let holdings: Option<_> = values.iter().map(Holding::parse).collect();
         Ok((holdings.ok_or_else(malformed)?, cancelled))
@@ -142,19 +146,18 @@ impl QueueStore {
     /// Claims entries that are idle, were handed back, or wait for one of the `known` tasks.
     /// `last_run` is the last attempt at which any of those tasks runs.
     pub(crate) fn claim<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         claimant: Claimant<'_>,
         room: ClaimRoom,
         longest_pause: Duration,
         last_run: u32,
         known: impl Iterator<Item = &'a str>,
     ) -> Result<Claim, CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
         eval.arg(&keys.group)
             .arg(claimant.consumer)
-            .arg(millis(self.options.reclaim_delay))
+            .arg(millis(self.session.store.options.reclaim_delay))
             .arg(room.entries);
         eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
         let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
@@ -163,10 +166,11 @@ impl QueueStore {
             .arg(room.takes_extra)
             .arg(keys.returned_channel());
         eval.arg(if room.takes_suspect { keys.suspects() } else { String::new() });
-        eval.arg(millis(self.options.reclaim_delay.min(OUTAGE_GRACE))).arg(millis(claimant.running_for));
+        eval.arg(millis(self.session.store.options.reclaim_delay.min(OUTAGE_GRACE)))
+            .arg(millis(claimant.running_for));
 
         let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
-            connection.query(&keys.stream, &eval)?;
+            self.session.query(&keys.stream, &eval)?;
         let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
             id: id.into(),
             deliveries: deliveries.try_into().unwrap_or(u32::MAX),
@@ -176,47 +180,43 @@ impl QueueStore {
     }
 
     /// Takes back the first delivery of these entries, which the consumer keeps.
-    pub(crate) fn uncount_deliveries(
-        &self,
-        connection: &mut BoundedConnection,
-        consumer: &str,
-        ids: &[&str],
-    ) -> Result<(), CallError> {
+    pub(crate) fn uncount_deliveries(&mut self, consumer: &str, ids: &[&str]) -> Result<(), CallError> {
         for ids in ids.chunks(MAX_IDS) {
-            let mut eval = UNCOUNT_DELIVERIES.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer]);
-            connection.send(&self.keys.stream, eval.arg(ids))?;
+            let mut eval = UNCOUNT_DELIVERIES
+                .eval_with(&[&self.session.keys.stream], &[&*self.session.keys.group, consumer]);
+            self.session.send(&self.session.keys.stream, eval.arg(ids))?;
         }
         Ok(())
     }
 
     /// Counts a delivery that was left uncounted or taken back.
     pub(crate) fn count_delivery(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         consumer: &str,
         id: &str,
         delivery: u32,
     ) -> Result<Holding, CallError> {
-        let mut eval = COUNT_DELIVERY.eval_with(&[&self.keys.stream], &[&*self.keys.group, consumer, id]);
-        Holding::parse(&connection.send(&self.keys.stream, eval.arg(delivery))?).ok_or_else(malformed)
+        let mut eval = COUNT_DELIVERY
+            .eval_with(&[&self.session.keys.stream], &[&*self.session.keys.group, consumer, id]);
+        Holding::parse(&self.session.send(&self.session.keys.stream, eval.arg(delivery))?)
+            .ok_or_else(malformed)
     }
 
     /// Reads the first entries, as many as fit into one call, and the ids of cancelled tasks. An entry is `None` if this
     /// consumer no longer has it, and has no fields if it was deleted.
     pub(crate) fn read_claimed(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         consumer: &str,
         claimed: &[ClaimedEntry],
     ) -> Result<(Vec<Option<Entry>>, HashSet<String>), CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let mut eval = READ_CLAIMED.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
         for entry in claimed {
             eval.arg(&*entry.id);
         }
 
-        let (reply, cancelled) = self.with_cancelled(connection, &eval)?;
+        let (reply, cancelled) = self.with_cancelled(&eval)?;
         let values = list(reply).filter(|values| !values.is_empty()).ok_or_else(malformed)?;
         let entries = values.into_iter().zip(claimed).map(|(value, claimed)| {
             if value == Value::Nil {
@@ -232,21 +232,22 @@ impl QueueStore {
     /// Hands a consumer's entries back to the group, and notifies the instances. Returns the ids of those that had been
     /// deleted.
     pub(crate) fn return_entries(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         consumer: &str,
         to: &NextInstance,
         entries: &[ReturnedEntry],
     ) -> Result<Vec<String>, CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let (next, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
             NextInstance::TakesSuspect(pause) => {
-                (keys.suspects(), self.options.reclaim_delay.saturating_sub(*pause))
+                (keys.suspects(), self.session.store.options.reclaim_delay.saturating_sub(*pause))
             }
-            NextInstance::AnyAtOnce => (keys.returned(), self.returned_idle()),
+            NextInstance::AnyAtOnce => (keys.returned(), self.session.store.returned_idle()),
             // Go instances claim entries that have been idle for the reclaim delay.
-            NextInstance::KnowsTask(task) => (keys.waiting_for(task), self.options.reclaim_delay),
+            NextInstance::KnowsTask(task) => {
+                (keys.waiting_for(task), self.session.store.options.reclaim_delay)
+            }
         };
 
         let mut deleted = Vec::new();
@@ -260,7 +261,7 @@ impl QueueStore {
             }
 
             // The script may handle fewer entries than it was given.
-            let (count, gone): (usize, Vec<String>) = connection.query(&keys.stream, &eval)?;
+            let (count, gone): (usize, Vec<String>) = self.session.query(&keys.stream, &eval)?;
             left = left.get(count.max(1)..).ok_or_else(malformed)?;
             deleted.extend(gone);
         }
@@ -268,19 +269,14 @@ impl QueueStore {
     }
 
     /// Lists a consumer's entries that were delivered or got a heartbeat after `since`, as they would be handed back unused.
-    pub(crate) fn list_pending(
-        &self,
-        connection: &mut BoundedConnection,
-        consumer: &str,
-        since: Instant,
-    ) -> Result<Vec<ReturnedEntry>, CallError> {
-        let keys = &self.keys;
+    pub(crate) fn list(&mut self, consumer: &str, since: Instant) -> Result<Vec<ReturnedEntry>, CallError> {
+        let keys = self.session.keys;
         let mut all = Vec::new();
         let mut from = "-".to_owned();
         loop {
             let mut list = cmd("XPENDING");
             list.arg(&keys.stream).arg(&keys.group).arg(&from).arg("+").arg(MAX_IDS).arg(consumer);
-            let rows: Vec<(String, String, u64, u32)> = connection.query(&keys.stream, &list)?;
+            let rows: Vec<(String, String, u64, u32)> = self.session.query(&keys.stream, &list)?;
 
             let recent = rows.iter().filter(|(_, _, idle, _)| *idle <= millis(since.elapsed()) + 1);
             all.extend(
@@ -294,25 +290,18 @@ impl QueueStore {
     }
 
     /// Ends this consumer's search for idle entries, so that another instance can search at once.
-    pub(crate) fn end_search(
-        &self,
-        connection: &mut BoundedConnection,
-        consumer: &str,
-    ) -> Result<(), CallError> {
-        let search = self.keys.search();
+    pub(crate) fn end_search(&mut self, consumer: &str) -> Result<(), CallError> {
+        let search = self.session.keys.search();
         let end = END_SEARCH.eval_with(&[&search], &[consumer]);
-        connection.send(&search, &end).map(drop)
+        self.session.send(&search, &end).map(drop)
     }
 
     /// Runs a script on the stream, and reads the ids of cancelled tasks in the same round trip. That is a separate
     /// command because a cluster refuses a script with a missing key for as long as its slot migrates.
-    fn with_cancelled(
-        &self,
-        connection: &mut BoundedConnection,
-        eval: &Cmd,
-    ) -> Result<(Value, HashSet<String>), CallError> {
-        let read = cmd("ZRANGE").arg(self.keys.cancelled()).arg(0).arg(-1).take();
-        let mut replies = connection.send_in_any_order(&self.keys.stream, [eval, &read]).into_iter();
+    fn with_cancelled(&mut self, eval: &Cmd) -> Result<(Value, HashSet<String>), CallError> {
+        let read = cmd("ZRANGE").arg(self.session.keys.cancelled()).arg(0).arg(-1).take();
+        let mut replies =
+            self.session.connection.send_in_any_order(&self.session.keys.stream, [eval, &read]).into_iter();
         let reply = replies.next().ok_or_else(malformed)??;
         // The next heartbeat reads them again, and `read_cancelled` reports a lasting error.
         Ok((reply, replies.next().and_then(Result::ok).map(texts).unwrap_or_default()))
@@ -348,7 +337,10 @@ mod tests {
         let redis = RedisStore::open(&server.url()).expect("a good URL");
         let store = QueueStore::new(redis, "group", &Queue::new("tests", "queue")).expect("good names");
         let claimed = ids.map(|id| ClaimedEntry { id: id.into(), deliveries: 2, has_waited: false });
-        let read = store.read_claimed(&mut store.connection(&Arc::default(), CAP), "worker", &claimed);
+        let read = store
+            .session(&mut store.connection(&Arc::default(), CAP))
+            .pending()
+            .read_claimed("worker", &claimed);
         let (entries, _) = read.expect("a reply");
         let found = Vec::from_iter(entries.iter().map(|entry| Some(&*entry.as_ref()?.id)));
         assert_eq!(found, [None, Some("0-2"), Some("0-3")]);

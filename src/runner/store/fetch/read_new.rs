@@ -166,7 +166,7 @@ mod tests {
         let redis = RedisStore::open(url).expect("a good URL");
         let store = QueueStore::new(redis, group, &Queue::new("tests", "queue")).expect("good names");
         let mut connection = store.connection(&Arc::default(), CAP);
-        store.create_group(&mut connection).expect("a new group");
+        store.session(&mut connection).consumer_group().create().expect("a new group");
 
         let request = ReadRequest { queues: &[&store], consumer: "worker", count, block: None };
         let mut found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");

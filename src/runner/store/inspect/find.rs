@@ -19,10 +19,10 @@ impl InspectedQueue {
     ) -> Result<TaskLookup, Error> {
         let mut lookup = self.locate(connection, id, deadline)?;
         if let TaskLookup::Found(task) = &mut lookup {
-            let saved = self.store.read_run(connection, id)?;
+            let saved = self.store.session(connection).runs().read(id)?;
             (task.progress, task.checkpoint) = (saved.progress, saved.checkpoint);
-            self.store.add_crashed_hosts(connection, task)?;
-            self.store.add_start_times(connection, std::slice::from_mut(&mut **task))?;
+            self.store.session(connection).runs().add_crashed_hosts(task)?;
+            self.store.session(connection).history().add_start_times(std::slice::from_mut(&mut **task))?;
         }
         Ok(lookup)
     }

@@ -2,16 +2,17 @@
 
 use redis::cmd;
 
+use super::queue::InspectionStore;
 use crate::runner::error::Error;
 use crate::runner::store::keys::beside;
 use crate::runner::store::{BoundedConnection, QueueStore};
 
-impl QueueStore {
+impl InspectionStore<'_> {
     /// It deletes no key that can hold a task, so a dispatch in the meantime loses nothing.
-    pub(crate) fn forget_group(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+    pub(crate) fn forget_group(&mut self) -> Result<(), Error> {
         let mut records = Vec::new();
-        for queue in self.read_registry(connection)?.queues().chain([self.options.clone()]) {
-            let keys = &self.sibling(&queue)?.keys;
+        for queue in self.session.registry().read()?.queues().chain([self.session.store.options.clone()]) {
+            let keys = &self.session.store.sibling(&queue)?.keys;
             records.extend([
                 keys.schedules(),
                 keys.declarations(),
@@ -21,9 +22,10 @@ impl QueueStore {
                 keys.last_look(),
             ]);
         }
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let taken = beside(&keys.metrics, "taken");
-        let tokens: Vec<String> = connection
+        let tokens: Vec<String> = self
+            .session
             .query(&taken, cmd("SMEMBERS").arg(&taken))
             .map_err(|error| Error::call(format!("read {taken:?}"), error))?;
         records.extend(tokens.iter().map(|token| beside(&keys.metrics, token)));
@@ -36,7 +38,7 @@ impl QueueStore {
             keys.registry(),
         ]);
         records.iter().try_for_each(|key| {
-            let reply = connection.send(key, cmd("DEL").arg(key));
+            let reply = self.session.send(key, cmd("DEL").arg(key));
             reply.map(drop).map_err(|error| Error::call(format!("delete {key:?}"), error))
         })
     }

@@ -3,13 +3,12 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::queue::InspectedQueue;
+use super::queue::{InspectedQueue, InspectionStore};
 use crate::base::log;
 use crate::election::Leader;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, QueueSnapshots, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
-use crate::runner::store::queue::key_exists;
 use crate::runner::store::registry::Registry;
 use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::{BoundedConnection, QueueStore};
@@ -17,13 +16,13 @@ use crate::runner::store::{BoundedConnection, QueueStore};
 /// How many pages of each queue's running tasks the list of instances reads.
 const RUNNING_PAGES: usize = 10;
 
-impl QueueStore {
-    pub(crate) fn group_exists(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        if !self.read_registry(connection)?.is_empty() {
+impl InspectionStore<'_> {
+    pub(crate) fn group_exists(&mut self) -> Result<bool, Error> {
+        if !self.session.registry().read()?.is_empty() {
             return Ok(true);
         }
         // Go and older releases register nothing.
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let (paused, retries) = (keys.paused(), keys.retries());
         for key in [
             &keys.stream,
@@ -34,37 +33,36 @@ impl QueueStore {
             &paused,
             &retries,
         ] {
-            if key_exists(connection, key)? {
+            if self.session.key_exists(key)? {
                 return Ok(true);
             }
         }
-        Ok(self.leader()?.is_some())
+        Ok(self.session.store.leader()?.is_some())
     }
 
-    pub(crate) fn queue_infos(&self, connection: &mut BoundedConnection) -> Result<Vec<QueueInfo>, Error> {
-        let (leader, registry) = (self.leader()?, self.read_registry(connection)?);
+    pub(crate) fn queue_infos(&mut self) -> Result<Vec<QueueInfo>, Error> {
+        let store = self.session.store;
+        let (leader, registry) = (self.session.store.leader()?, self.session.registry().read()?);
         let describe = |name: String| {
-            let queue = self.inspect_with(connection, &registry, &Queue::named(&name))?;
-            Ok(QueueInfo { name, stats: queue.store.stats(connection, leader.clone())? })
+            let queue = self.inspect_with(&registry, &Queue::named(&name))?;
+            Ok(QueueInfo { name, stats: self.session.for_queue(&queue.store).stats().read(leader.clone())? })
         };
-        self.names_in(&registry).into_iter().map(describe).collect()
+        store.names_in(&registry).into_iter().map(describe).collect()
     }
 
     /// Reads the registered queues and this one. Go and older releases do not register theirs, so the default queue is
     /// included too, if it can be read.
-    pub(crate) fn queue_snapshots(
-        &self,
-        connection: &mut BoundedConnection,
-        leader: Option<&Leader>,
-    ) -> Result<QueueSnapshots, Error> {
-        let registry = self.read_registry(connection)?;
+    pub(crate) fn queue_snapshots(&mut self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
+        let store = self.session.store;
+        let registry = self.session.registry().read()?;
         let mut read = |name: &str| {
-            let queue = self.inspect_with(connection, &registry, &Queue::named(name))?;
-            queue.store.read_snapshot(connection, &registry, leader.cloned())
+            let queue = self.inspect_with(&registry, &Queue::named(name))?;
+            self.session.for_queue(&queue.store).inspection().read_snapshot(&registry, leader.cloned())
         };
-        let mut queues =
-            BTreeMap::from_iter(self.names_in(&registry).into_iter().map(|name| (name.clone(), read(&name))));
-        if let Entry::Vacant(default) = queues.entry(Queue::default().name_in(&self.keys.group))
+        let mut queues = BTreeMap::from_iter(
+            store.names_in(&registry).into_iter().map(|name| (name.clone(), read(&name))),
+        );
+        if let Entry::Vacant(default) = queues.entry(Queue::default().name_in(&store.keys.group))
             && let Ok(queue) = read(default.key())
         {
             default.insert(Ok(queue));
@@ -72,41 +70,45 @@ impl QueueStore {
         Ok(queues)
     }
 
-    pub(crate) fn instance_infos(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<Vec<InstanceInfo>, Error> {
-        let leader = self.leader()?;
-        let mut instances =
-            Vec::from_iter(read_instances(connection, &self.keys)?.into_iter().map(|record| {
+    pub(crate) fn instance_infos(&mut self) -> Result<Vec<InstanceInfo>, Error> {
+        let store = self.session.store;
+        let leader = self.session.store.leader()?;
+        let mut instances = Vec::from_iter(
+            read_instances(self.session.connection, self.session.keys)?.into_iter().map(|record| {
                 InstanceInfo {
                     is_leader: leader.as_ref().is_some_and(|leader| leader.id == record.id),
                     queues: record
                         .served
                         .iter()
-                        .map(|stream| Queue::named(stream).name_in(&self.keys.group))
+                        .map(|stream| Queue::named(stream).name_in(&store.keys.group))
                         .collect(),
                     id: record.id,
                     host: record.host,
                     workers: record.workers,
                     running: Vec::new(),
                 }
-            }));
+            }),
+        );
         instances.sort_by(|a, b| (&a.host, &a.id).cmp(&(&b.host, &b.id)));
-        let registry = self.read_registry(connection)?;
-        for name in self.names_in(&registry) {
-            let queue = self.inspect_with(connection, &registry, &Queue::named(name));
-            if let Err(error) = queue.and_then(|queue| queue.add_running(connection, &mut instances)) {
+        let registry = self.session.registry().read()?;
+        for name in store.names_in(&registry) {
+            let queue = self.inspect_with(&registry, &Queue::named(name));
+            if let Err(error) =
+                queue.and_then(|queue| queue.add_running(self.session.connection, &mut instances))
+            {
                 log::warn!("the list of instances lacks some running tasks: {error}");
             }
         }
         Ok(instances)
     }
 
-    pub(crate) fn queue_names(&self, connection: &mut BoundedConnection) -> Result<Vec<String>, Error> {
-        Ok(self.names_in(&self.read_registry(connection)?))
+    pub(crate) fn queue_names(&mut self) -> Result<Vec<String>, Error> {
+        let store = self.session.store;
+        Ok(store.names_in(&self.session.registry().read()?))
     }
+}
 
+impl QueueStore {
     /// The names of the registered queues and this one, sorted.
     fn names_in(&self, registry: &Registry) -> Vec<String> {
         BTreeSet::from_iter(registry.names().chain([&*self.name])).into_iter().map(str::to_owned).collect()

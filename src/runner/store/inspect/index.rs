@@ -15,7 +15,7 @@ use redis::{Value, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
 
 const SWEEP: Script = script!("inspect/sweep");
 const INDEX_ENTRY: Script = script!("inspect/index_entry");
@@ -25,12 +25,17 @@ pub(crate) fn index_member(task_id: &str, entry_id: &str) -> String {
     format!("{task_id} {entry_id}")
 }
 
-impl QueueStore {
+/// The indexes of a queue's tasks.
+pub(crate) struct IndexStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl IndexStore<'_> {
     /// Indexes a dead letter that was not added by a script.
-    pub(crate) fn index_letter(&self, connection: &mut BoundedConnection, task_id: &str, letter_id: &str) {
-        let (dead, index) = (&self.keys.dead_letters, &self.keys.dead_index());
+    pub(crate) fn add_letter(&mut self, task_id: &str, letter_id: &str) {
+        let (dead, index) = (&self.session.keys.dead_letters, &self.session.keys.dead_index());
         // A failure only makes a search slower.
-        connection.send(dead, &INDEX_ENTRY.eval_with(&[dead, index], &[task_id, letter_id])).ok();
+        self.session.send(dead, &INDEX_ENTRY.eval_with(&[dead, index], &[task_id, letter_id])).ok();
     }
 }
 
@@ -44,35 +49,35 @@ impl SweepCursor {
     }
 }
 
-impl FencedStore<'_> {
+impl IndexStore<'_> {
     /// Checks the next batch of each index, starting a new pass if the last one is finished. Returns the number of stale
     /// members that it removed.
-    pub(crate) fn sweep_indexes(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn sweep(
+        &mut self,
+        fence: &ChoreFence<'_>,
         cursor: &mut SweepCursor,
     ) -> Result<u64, ChoreError> {
-        let keys = self.keys();
-        let action = || format!("clean up the indexes of queue {:?}", self.store.name);
+        let keys = self.session.keys;
+        let action = || format!("clean up the indexes of queue {:?}", self.session.store.name);
         let places = [("queue", &keys.stream), ("failing", &keys.retries()), ("dead", &keys.dead_letters)];
         let indexes = [keys.dead_keys(), keys.stream_index(), keys.retries_index(), keys.dead_index()];
         if cursor.is_finished() {
             // On a cluster, the last one is in another slot.
             let in_slot = if keys.is_cluster { 3 } else { 4 };
             for (indexes, positions) in indexes.chunks(in_slot).zip(cursor.0.chunks_mut(in_slot)) {
-                let count = connection.send(&indexes[0], cmd("EXISTS").arg(indexes));
+                let count = self.session.send(&indexes[0], cmd("EXISTS").arg(indexes));
                 if count.map_err(|error| Error::call(action(), error))? != Value::Int(0) {
                     positions.fill(Some(Vec::new()));
                 }
             }
         }
-        let mut removed = self.sweep_dead_keys(connection, &mut cursor.0[0])?;
+        let mut removed = self.session.dead_letters().sweep_keys(fence, &mut cursor.0[0])?;
         for (((place, key), index), position) in places.into_iter().zip(&indexes[1..]).zip(&mut cursor.0[1..])
         {
             let Some(from) = &*position else { continue };
-            let mut eval = self.eval(SWEEP, &[key, index]);
+            let mut eval = fence.eval(SWEEP, &[key, index]);
             let (next, count): (Value, u64) =
-                self.query(connection, key, eval.arg(place).arg(&keys.group).arg(from), action)?;
+                fence.query(&mut self.session, key, eval.arg(place).arg(&keys.group).arg(from), action)?;
             *position = bytes(next);
             removed += count;
         }

@@ -3,7 +3,7 @@
 use base32::Alphabet::Crockford;
 use sha1::{Digest, Sha1};
 
-use super::queue::InspectedQueue;
+use super::queue::{InspectedQueue, InspectionStore};
 use super::row::{Row, read_rows};
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -61,7 +61,7 @@ impl InspectedQueue {
             tasks.extend(step.tasks.into_iter().filter(|task| is_selected(&task.task)));
             (part, cursor) = step.cursor.map_or((part + 1, Vec::new()), |cursor| (part, cursor));
         }
-        self.store.add_start_times(connection, &mut tasks)?;
+        self.store.session(connection).history().add_start_times(&mut tasks)?;
         let next = (usize::from(part) < keys.len()).then(|| self.encode_cursor(state, part, &cursor));
         Ok(TaskPage { tasks, next })
     }
@@ -87,33 +87,24 @@ impl InspectedQueue {
     }
 }
 
-impl QueueStore {
+impl InspectionStore<'_> {
     /// Reads at most `limit` delayed tasks, the one that is due first at the beginning.
-    pub(crate) fn delayed(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: u32,
-    ) -> Result<Vec<DelayedTaskInfo>, Error> {
+    pub(crate) fn list_delayed(&mut self, limit: u32) -> Result<Vec<DelayedTaskInfo>, Error> {
         let mut found = Vec::new();
-        for key in self.delayed_sets(&self.read_registry(connection)?) {
+        for key in self.session.store.delayed_sets(&self.session.registry().read()?) {
             // A cut entry could not be cancelled.
-            found.extend(self.first_rows(
-                connection,
-                ("delayed", &key),
-                limit,
-                u32::MAX as usize / 2,
-                |row| {
-                    let member = delayed(&row.entry).filter(|member| !self.is_for_other_queue(member))?;
-                    let read = DelayedMessage::parse(member).ok();
-                    Some(DelayedTaskInfo {
-                        task: read.as_ref().map(|read| read.task.to_string()),
-                        id: read.as_ref().map(|read| read.id.to_string()),
-                        due: row.score().and_then(due_time),
-                        payload: read.as_ref().map(|read| read.payload.get().to_owned()),
-                        entry: lossy(member),
-                    })
-                },
-            )?);
+            found.extend(self.first_rows(("delayed", &key), limit, u32::MAX as usize / 2, |row| {
+                let member =
+                    delayed(&row.entry).filter(|member| !self.session.store.is_for_other_queue(member))?;
+                let read = DelayedMessage::parse(member).ok();
+                Some(DelayedTaskInfo {
+                    task: read.as_ref().map(|read| read.task.to_string()),
+                    id: read.as_ref().map(|read| read.id.to_string()),
+                    due: row.score().and_then(due_time),
+                    payload: read.as_ref().map(|read| read.payload.get().to_owned()),
+                    entry: lossy(member),
+                })
+            })?);
         }
         found.sort_by_key(|task| (task.due.is_none(), task.due));
         found.truncate(limit as usize);
@@ -121,12 +112,8 @@ impl QueueStore {
     }
 
     /// Reads at most `limit` failed tasks, the one that is due first at the beginning.
-    pub(crate) fn failing(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: u32,
-    ) -> Result<Vec<FailingTask>, Error> {
-        self.first_rows(connection, ("failing", &self.keys.retries()), limit, MAX_BYTES, |row| {
+    pub(crate) fn list_failing(&mut self, limit: u32) -> Result<Vec<FailingTask>, Error> {
+        self.first_rows(("failing", &self.session.keys.retries()), limit, MAX_BYTES, |row| {
             let message = row.entry.message().and_then(|message| TaskMessage::parse(message).ok());
             Some(FailingTask {
                 id: row.entry.id.to_string(),
@@ -141,8 +128,7 @@ impl QueueStore {
 
     /// Reads rows, with their values cut at `longest` bytes, until `select` has accepted `limit` of them.
     fn first_rows<T>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         (state, key): (&str, &str),
         limit: u32,
         longest: usize,
@@ -150,11 +136,11 @@ impl QueueStore {
     ) -> Result<Vec<T>, Error> {
         let (mut found, mut cursor, limit) = (Vec::new(), Some(Vec::new()), limit as usize);
         while let Some(from) = cursor.filter(|_| found.len() < limit) {
-            let mut eval = LIST.eval_with(&[key], &[state, &self.keys.group]);
+            let mut eval = LIST.eval_with(&[key], &[state, &self.session.keys.group]);
             eval.arg(from).arg((limit - found.len()).min(MAX_STEP)).arg(longest);
             let failed = |error| Error::call(format!("read the {state} tasks in {key:?}"), error);
             let rows;
-            (cursor, rows) = read_rows(connection, key, &eval).map_err(failed)?;
+            (cursor, rows) = read_rows(self.session.connection, key, &eval).map_err(failed)?;
             found.extend(rows.iter().filter_map(&select));
         }
         Ok(found)

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use redis::cmd;
 
+use super::queue::InspectionStore;
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at};
@@ -21,22 +22,19 @@ const MAX_STEPS: usize = 10;
 const MAX_UNHANDLED_NAMES: usize = 100;
 const MAX_HANDED_BACK: u64 = 200;
 
-impl QueueStore {
+impl InspectionStore<'_> {
     /// Adds the oldest task of each name that could not start, and a retry of each name that is failing.
-    pub(super) fn add_failing(
-        &self,
-        connection: &mut BoundedConnection,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
+    pub(super) fn add_failing(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
-        let key = self.keys.retries();
+        let key = self.session.keys.retries();
         let mut cursor = Vec::new();
         for _ in 0..MAX_STEPS {
             let wanted =
                 Vec::from_iter(details.failing_names().filter(|name| details.retry_of(name).is_none()));
             let mut eval = OLDEST_FAILING.eval(&[&key]);
             eval.arg(&cursor).arg(FAILING_STEP).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
-            let (next_cursor, rows): StepReply = connection
+            let (next_cursor, rows): StepReply = self
+                .session
                 .query(&key, eval.arg(serde_json::json!(wanted).to_string()))
                 .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
 
@@ -52,28 +50,25 @@ impl QueueStore {
     }
 
     /// The tasks of each name without a handler wait with a consumer of their own.
-    pub(super) fn add_unhandled(
-        &self,
-        connection: &mut BoundedConnection,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
+    pub(super) fn add_unhandled(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         type Summary = (u64, Option<String>, Option<String>, Option<Vec<(Vec<u8>, u64)>>);
-        let QueueKeys { stream, group, .. } = &self.keys;
+        let QueueKeys { stream, group, .. } = self.session.keys;
         let failed = |error| Error::call(format!("read the pending entries of {stream:?}"), error);
         let (.., consumers): Summary =
-            connection.query(stream, cmd("XPENDING").arg(stream).arg(group)).map_err(failed)?;
+            self.session.query(stream, cmd("XPENDING").arg(stream).arg(group)).map_err(failed)?;
 
-        let prefix = self.keys.waiting_for("");
+        let prefix = self.session.keys.waiting_for("");
         let consumers = consumers.iter().flatten().map(|(consumer, _)| consumer);
         let named = consumers.filter_map(|it| Some((it, lossy(it.strip_prefix(prefix.as_bytes())?))));
         for (consumer, task) in named.take(MAX_UNHANDLED_NAMES) {
             let mut first = cmd("XPENDING");
             first.arg(stream).arg(group).arg("-").arg("+").arg(1).arg(consumer);
-            let rows: Vec<(String, Vec<u8>, u64, u64)> = connection.query(stream, &first).map_err(failed)?;
+            let rows: Vec<(String, Vec<u8>, u64, u64)> =
+                self.session.query(stream, &first).map_err(failed)?;
             let Some((id, ..)) = rows.into_iter().next() else { continue };
 
             // A replacement is a new task, but the instances that have a handler declare its limit every second.
-            let declared = self.coalescing_declared_at(connection, &task)?;
+            let declared = self.coalescing_declared_at(&task)?;
             let since = dispatched_at(&id).into_iter().chain(declared).min();
             details.add_wait(Wait { task, id, since, reason: WaitReason::NoHandler, error: String::new() });
         }
@@ -82,14 +77,15 @@ impl QueueStore {
 
     /// `count` says how many tasks were handed back. They come first among those that wait.
     pub(super) fn add_handed_back(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         registry: &Registry,
         count: u64,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
         let query = TaskQuery::new(TaskState::Waiting).limit(count.min(MAX_HANDED_BACK) as u32);
-        let page = self.inspect_with(connection, registry, &self.options)?.list(connection, &query)?;
+        let page = self
+            .inspect_with(registry, &self.session.store.options)?
+            .list(self.session.connection, &query)?;
         // One that has crashed its instance has been running until then.
         for task in page.tasks.into_iter().filter(|task| task.crashes == 0) {
             details.add_wait(Wait {
@@ -104,13 +100,10 @@ impl QueueStore {
     }
 
     /// When an instance last declared that this task coalesces, or else when a producer first did.
-    fn coalescing_declared_at(
-        &self,
-        connection: &mut BoundedConnection,
-        task: &str,
-    ) -> Result<Option<SystemTime>, Error> {
-        let key = self.keys.limits();
-        let stored: Option<String> = connection
+    fn coalescing_declared_at(&mut self, task: &str) -> Result<Option<SystemTime>, Error> {
+        let key = self.session.keys.limits();
+        let stored: Option<String> = self
+            .session
             .query(&key, cmd("HGET").arg(&key).arg(format!("{task}{LIMIT_SUFFIX}")))
             .map_err(|error| Error::call(format!("read {key:?}"), error))?;
         let limit: serde_json::Value = serde_json::from_str(&stored.unwrap_or_default()).unwrap_or_default();

@@ -41,7 +41,7 @@ impl InspectedQueue {
     /// Only for a group without a live instance. Returns how many it has deleted.
     pub(crate) fn delete_orphans(&self, connection: &mut BoundedConnection) -> Result<u64, Error> {
         let orphans = self.walk_orphans(connection, "end")?;
-        self.store.clean_up_for_client(connection)?;
+        self.store.session(connection).endings().clean_up_for_client()?;
         Ok(orphans.count)
     }
 

@@ -57,7 +57,7 @@ impl InspectedQueue {
     fn wait_for_prefetched(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         let (end, mut changed_at, mut before) = (Instant::now() + LONGEST_HAND_BACK, Instant::now(), None);
         loop {
-            let held = self.store.read_backlog(connection)?.running();
+            let held = self.store.session(connection).stats().read_backlog()?.running();
             if before.replace(held) != Some(held) {
                 changed_at = Instant::now();
             }
@@ -78,7 +78,10 @@ impl InspectedQueue {
         let others = others.and_then(|others| list(others).ok_or_else(malformed));
         let is_shared =
             !others.map_err(|error| Error::call(format!("purge queue {:?}", store.name), error))?.is_empty();
-        if is_shared && states.contains(&TaskState::Waiting) && !store.read_backlog(connection)?.has_group {
+        if is_shared
+            && states.contains(&TaskState::Waiting)
+            && !store.session(connection).stats().read_backlog()?.has_group
+        {
             return Err(Error::options(format!(
                 "queue {:?} was not purged: other groups use it, and group {:?} has never read it; check both names",
                 store.name, keys.group,
@@ -87,9 +90,10 @@ impl InspectedQueue {
         let mut missed_outboxes = Vec::new();
         if states.iter().any(|state| matches!(state, TaskState::Waiting | TaskState::Limited)) {
             // Follow-ups for this queue can wait in any queue's outbox.
-            for name in store.queue_names(connection)? {
-                if let Err(error) =
-                    store.sibling(&Queue::named(&name)).and_then(|queue| queue.drain_outbox(connection))
+            for name in store.session(connection).inspection().queue_names()? {
+                if let Err(error) = store
+                    .sibling(&Queue::named(&name))
+                    .and_then(|queue| queue.session(connection).outbox().drain())
                 {
                     log::warn!("the purge may miss follow-ups that are still in an outbox: {error}");
                     missed_outboxes.push(name);
@@ -97,8 +101,8 @@ impl InspectedQueue {
             }
         }
         let (mut deleted, mut can_release) = (0, true);
-        let is_paused =
-            states.contains(&TaskState::Waiting) && store.is_queue_paused(connection).unwrap_or(false);
+        let is_paused = states.contains(&TaskState::Waiting)
+            && store.session(connection).consumer_group().is_paused().unwrap_or(false);
         let passes = ORDER.into_iter().filter(|state| states.contains(state)).map(|state| (state, false));
         for (state, is_for_prefetched) in passes.chain(is_paused.then_some((TaskState::Waiting, true))) {
             if is_for_prefetched {
@@ -118,21 +122,25 @@ impl InspectedQueue {
                     (cursor, deleted) = (bytes(next), deleted + count);
                     if count > 0 {
                         progress(deleted);
-                        can_release = can_release && store.clean_up_for_client(connection).is_ok();
+                        can_release =
+                            can_release && store.session(connection).endings().clean_up_for_client().is_ok();
                     }
                 }
             }
         }
         if states.contains(&TaskState::Dead) {
             // If this fails, the leader sweeps them up.
-            store.forget_missing_letters(connection).ok();
+            store.session(connection).dead_letters().forget_missing_letters().ok();
         }
         if states.contains(&TaskState::Waiting)
             && let Err(error) = self.note_purge(connection)
         {
             log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
         }
-        if is_paused && let Ok(held @ 1..) = store.read_backlog(connection).map(|backlog| backlog.running()) {
+        if is_paused
+            && let Ok(held @ 1..) =
+                store.session(connection).stats().read_backlog().map(|backlog| backlog.running())
+        {
             log::warn!(
                 "the purge of queue {:?} has left {} that instances are running or have fetched",
                 store.name,
@@ -141,7 +149,7 @@ impl InspectedQueue {
         }
         // Also for the locks that an earlier step or purge has left.
         let after = format!(" (after deleting {})", counted(deleted, "task"));
-        store.clean_up_for_client(connection).map_err(|error| error.and(&after))?;
+        store.session(connection).endings().clean_up_for_client().map_err(|error| error.and(&after))?;
         Ok(Purged { deleted, missed_outboxes })
     }
 
@@ -166,7 +174,7 @@ impl InspectedQueue {
                 let awaited =
                     Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| store.is_awaited(head)));
                 if !awaited.is_empty() {
-                    store.end_delayed(connection, None, &awaited, Ending::Cancelled, "")?;
+                    store.session(connection).endings().end_delayed(None, &awaited, Ending::Cancelled, "")?;
                 }
                 return Ok((next, heads.len() as u64));
             }

@@ -4,7 +4,7 @@ use crate::runner::error::Error;
 use crate::runner::model::TaskState;
 use crate::runner::settings::Queue;
 use crate::runner::store::registry::Registry;
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueStore, Session};
 
 pub(crate) struct InspectedQueue {
     pub(crate) store: QueueStore,
@@ -15,29 +15,29 @@ pub(crate) struct InspectedQueue {
     pub(in crate::runner::store) has_other_main: bool,
 }
 
-impl QueueStore {
+/// The inspector's view of a queue and of its group.
+pub(crate) struct InspectionStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl InspectionStore<'_> {
     /// A queue of the same group, with the options that its runners have registered.
-    pub(crate) fn inspect(
-        &self,
-        connection: &mut BoundedConnection,
-        queue: &Queue,
-    ) -> Result<InspectedQueue, Error> {
-        queue.check(&self.keys.group)?;
-        let registry = self.read_registry(connection)?;
-        self.inspect_with(connection, &registry, queue)
+    pub(crate) fn inspect(&mut self, queue: &Queue) -> Result<InspectedQueue, Error> {
+        queue.check(&self.session.keys.group)?;
+        let registry = self.session.registry().read()?;
+        self.inspect_with(&registry, queue)
     }
 
     pub(super) fn inspect_with(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         registry: &Registry,
         queue: &Queue,
     ) -> Result<InspectedQueue, Error> {
-        let name = queue.name_in(&self.keys.group);
-        let unregistered = if name == *self.name { &self.options } else { queue };
+        let name = queue.name_in(&self.session.keys.group);
+        let unregistered = if name == *self.session.store.name { &self.session.store.options } else { queue };
         let registered = registry.served(&name);
         let (store, has_registered_options) =
-            (self.sibling(registered.as_ref().unwrap_or(unregistered))?, registered.is_some());
+            (self.session.store.sibling(registered.as_ref().unwrap_or(unregistered))?, registered.is_some());
         let mut delayed_sets = store.delayed_sets(registry);
         // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
         // misspelt or newly added queue would delete them.
@@ -46,14 +46,16 @@ impl QueueStore {
         let is_main = if !live.is_empty() {
             live.contains(&&*name)
         } else {
-            let is_likely = match self.options.has_prefix() {
-                true => name == *self.name && registry.get(&name).is_some(),
-                false => queue.is_own(&self.keys.group),
+            let is_likely = match self.session.store.options.has_prefix() {
+                true => name == *self.session.store.name && registry.get(&name).is_some(),
+                false => queue.is_own(&self.session.keys.group),
             };
-            is_likely || !registry.past_main_queues().is_empty() || store.read_backlog(connection)?.has_group
+            is_likely
+                || !registry.past_main_queues().is_empty()
+                || self.session.for_queue(&store).stats().read_backlog()?.has_group
         };
         if !is_main {
-            delayed_sets.retain(|key| *key != self.keys.delayed);
+            delayed_sets.retain(|key| *key != self.session.keys.delayed);
         }
         Ok(InspectedQueue { store, delayed_sets, has_registered_options, has_other_main })
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis::cmd;
 
+use super::queue::InspectionStore;
 use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
 use crate::runner::error::{Error, ErrorKind};
@@ -31,27 +32,21 @@ const CHECKED_SUSPECTS: usize = 50;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 
-impl QueueStore {
+impl InspectionStore<'_> {
     /// Fails only if the statistics cannot be read.
     pub(crate) fn read_snapshot(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         registry: &Registry,
         leader: Option<Leader>,
     ) -> Result<QueueSnapshot, Error> {
-        type DetailReader = fn(
-            &QueueStore,
-            &mut BoundedConnection,
-            &Registry,
-            &Stats,
-            &mut QueueDetails,
-        ) -> Result<(), Error>;
-        let stats = self.read_stats(connection, registry, leader)?;
+        type DetailReader<'a> =
+            fn(&mut InspectionStore<'a>, &Registry, &Stats, &mut QueueDetails) -> Result<(), Error>;
+        let stats = self.session.stats().read_with(registry, leader)?;
         let (mut details, mut failure) =
             (QueueDetails { now: registry.read_at(), ..QueueDetails::default() }, None);
-        for read in [Self::probe as DetailReader, Self::read_runs, Self::read_examples] {
+        for read in [Self::probe as DetailReader<'_>, Self::read_runs, Self::read_examples] {
             // A server that does not answer would cost the call limit again.
-            if let Err(error) = read(self, connection, registry, &stats, &mut details)
+            if let Err(error) = read(self, registry, &stats, &mut details)
                 && !is_denied(&error)
                 && failure.insert(error).kind() != ErrorKind::Permanent
             {
@@ -64,15 +59,9 @@ impl QueueStore {
     }
 
     /// Reads the sorted sets, the schedules and the batches.
-    fn probe(
-        &self,
-        connection: &mut BoundedConnection,
-        _: &Registry,
-        stats: &Stats,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
+    fn probe(&mut self, _: &Registry, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
         type ProbeReply = (u64, [(u64, Option<f64>); 4], Vec<(String, u64)>, Option<Vec<String>>);
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let (retries, workflow) = (keys.retries(), keys.delayed_set(DelayedSet::Workflow));
         let eval = PROBE.eval(&[
             &retries,
@@ -82,9 +71,10 @@ impl QueueStore {
             &keys.expiries(),
             &keys.schedules(),
         ]);
-        let (now, [retries, own, workflow, outbox], batches, schedules): ProbeReply = connection
+        let (now, [retries, own, workflow, outbox], batches, schedules): ProbeReply = self
+            .session
             .query(&retries, &eval)
-            .map_err(|error| Error::call(format!("inspect queue {:?}", self.name), error))?;
+            .map_err(|error| Error::call(format!("inspect queue {:?}", self.session.store.name), error))?;
         let set = |(count, first): (u64, Option<f64>), per_second: f64| WaitingSet {
             count,
             first_due: first.and_then(|score| due_time(score / per_second)),
@@ -94,11 +84,11 @@ impl QueueStore {
         (details.own_delayed, details.workflow_delayed) = (set(own, 1.0), set(workflow, 1.0));
         if stats.limited + stats.failing + stats.outbox + own.0 + workflow.0 > 0 {
             details.lacks_recent_instance =
-                read_instances(connection, keys)?.iter().all(|it| it.stream.is_none());
+                read_instances(self.session.connection, keys)?.iter().all(|it| it.stream.is_none());
         }
         let names = schedules.as_ref().map(|names| Vec::from_iter(names.iter().map(String::as_str)));
         details.schedules =
-            self.read_schedules(connection, names.as_deref())?.into_iter().map(Into::into).collect();
+            self.session.schedules().read(names.as_deref())?.into_iter().map(Into::into).collect();
 
         // A batch is kept for a day after its last change, or for 30 once it is sealed.
         let changed_at = |expiry: u64| {
@@ -110,75 +100,63 @@ impl QueueStore {
         for (changed_at, id) in BTreeSet::from_iter(idle).into_iter().take(MAX_BATCHES) {
             details
                 .batches
-                .extend(self.read_batch(connection, &id)?.map(|info| IdleBatch { info, changed_at }));
+                .extend(self.session.batches().read(&id)?.map(|info| IdleBatch { info, changed_at }));
         }
         Ok(())
     }
 
     /// Reads the history, the runs in progress, and the lines behind them.
-    fn read_runs(
-        &self,
-        connection: &mut BoundedConnection,
-        _: &Registry,
-        stats: &Stats,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
-        let stored = self.read_history(connection)?;
+    fn read_runs(&mut self, _: &Registry, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
+        let stored = self.session.history().read()?;
         details.history = Some(stored.over(HistorySpan::Hour));
         (details.runs, details.streaks) = (stored.long_runs(), stored.streaks());
         details.last_runs = stored.last_runs(&details.streaks);
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
-            details.lines = self.read_lines(connection, &running)?;
+            details.lines = self.session.limits().read_lines(&running)?;
         }
-        self.add_progress_times(connection, &mut details.runs)
+        self.session.runs().add_progress_times(&mut details.runs)
     }
 
     /// Reads the tasks that stand for each kind of failure.
     fn read_examples(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         registry: &Registry,
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
         if stats.failing > 0 {
-            self.add_failing(connection, details)?;
+            self.add_failing(details)?;
         }
         if stats.pending > 0 {
-            self.add_suspects(connection, registry, details)?;
+            self.add_suspects(registry, details)?;
         }
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
-            details.dead_letters = self.new_dead_letters(connection, &details.streaks)?;
+            details.dead_letters = self.session.dead_letters().list_new(&details.streaks)?;
         }
         if stats.unhandled > 0 {
-            self.add_unhandled(connection, details)?;
+            self.add_unhandled(details)?;
         }
         if stats.limits.iter().any(|limit| limit.admitted > 0) {
-            self.add_refusals(connection, details)?;
+            self.session.coalescing().add_refusals(details)?;
         }
         let handed_back = stats.pending.saturating_sub(stats.running + stats.unhandled);
         if handed_back > 0 {
-            self.add_handed_back(connection, registry, handed_back, details)?;
+            self.add_handed_back(registry, handed_back, details)?;
         }
         Ok(())
     }
 
-    fn add_suspects(
-        &self,
-        connection: &mut BoundedConnection,
-        registry: &Registry,
-        details: &mut QueueDetails,
-    ) -> Result<(), Error> {
-        let suspects = self.pending_suspects(connection)?;
+    fn add_suspects(&mut self, registry: &Registry, details: &mut QueueDetails) -> Result<(), Error> {
+        let suspects = self.pending_suspects()?;
         if suspects.iter().all(|(_, deliveries)| *deliveries <= CRASHES) {
             return Ok(());
         }
 
-        let queue = self.inspect_with(connection, registry, &self.options)?;
+        let queue = self.inspect_with(registry, &self.session.store.options)?;
         let mut tasks = Vec::new();
         for state in [TaskState::Running, TaskState::Waiting] {
-            let page = queue.list(connection, &TaskQuery::new(state).limit(SEARCHED))?;
+            let page = queue.list(self.session.connection, &TaskQuery::new(state).limit(SEARCHED))?;
             tasks.extend(page.tasks.into_iter().map(|task| TaskInfo { payload: None, ..task }));
         }
         let found = suspects
@@ -186,20 +164,18 @@ impl QueueStore {
             .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
         details.suspects = found.collect();
 
-        details.culprit = self.find_culprit(connection, &details.suspects, suspects.len() == 1)?;
+        details.culprit = self.find_culprit(&details.suspects, suspects.len() == 1)?;
         for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
-            self.add_crashed_hosts(connection, task)?;
+            self.session.runs().add_crashed_hosts(task)?;
         }
         Ok(())
     }
 
     /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
-    pub(crate) fn pending_suspects(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<Vec<(String, u64)>, Error> {
-        let QueueKeys { stream, group, .. } = &self.keys;
-        let mut pending: Vec<(String, String, u64, u64)> = connection
+    pub(crate) fn pending_suspects(&mut self) -> Result<Vec<(String, u64)>, Error> {
+        let QueueKeys { stream, group, .. } = self.session.keys;
+        let mut pending: Vec<(String, String, u64, u64)> = self
+            .session
             .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(SEARCHED))
             .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
         pending.sort_by_key(|(.., deliveries)| Reverse(*deliveries));
@@ -211,15 +187,14 @@ impl QueueStore {
 
     /// The position of the suspect that its crashes single out. The only one needs just one crash that it has not shared.
     fn find_culprit(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         suspects: &[(TaskInfo, u64)],
         is_only_one: bool,
     ) -> Result<Option<usize>, Error> {
         for (position, (task, deliveries)) in suspects.iter().enumerate().take(CHECKED_SUSPECTS) {
             let crashes =
                 u32::try_from(deliveries - u64::from(task.state == TaskState::Running)).unwrap_or(u32::MAX);
-            let record = self.read_crashes(connection, &task.id)?;
+            let record = self.session.runs().read_crashes(&task.id)?;
             if record.is_conclusive(crashes) || is_only_one && crashes > record.shared {
                 return Ok(Some(position));
             }

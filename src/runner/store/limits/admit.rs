@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
+use super::LimitStore;
 use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
@@ -48,29 +49,28 @@ pub(crate) enum Admission {
 #[derive(Default)]
 pub(crate) struct RepairCursor(Vec<u8>);
 
-impl QueueStore {
-    pub(crate) fn has_limits(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        self.call_limits(connection, cmd("EXISTS").arg(self.keys.limits()), "read")
+impl LimitStore<'_> {
+    pub(crate) fn exist(&mut self) -> Result<bool, Error> {
+        self.call(cmd("EXISTS").arg(self.session.keys.limits()), "read")
     }
 
     /// Unlike [`has_limits`](Self::has_limits), this also finds records whose limit Redis has lost. It fails while the
     /// queue's cluster slot moves.
-    pub(crate) fn has_limit_records(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        self.call_limits(connection, cmd("EXISTS").arg(&self.keys.limit_keys()[..3]), "read")
+    pub(crate) fn has_records(&mut self) -> Result<bool, Error> {
+        self.call(cmd("EXISTS").arg(&self.session.keys.limit_keys()[..3]), "read")
     }
 
     /// Charges a start to a task's limits, or holds the task back. Also returns the time until the next timer.
     pub(crate) fn admit(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         request: &StartRequest<'_>,
     ) -> Result<(Admission, Option<Duration>), Error> {
         let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced, is_charged } =
             *request;
         let is_unstarted = expires && !entry.has_run();
-        let (keys, counts) = (&self.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
+        let (keys, counts) = (self.session.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
-        let mut eval = self.eval_ending(START, &[]);
+        let mut eval = self.session.store.eval_ending(START, &[]);
         eval.arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(entry.task_id())
             .arg(entry.has_run())
@@ -83,8 +83,7 @@ impl QueueStore {
         eval.arg(counts.to_field().map(|counts| (COUNTS_FIELD, counts)))
             .arg(RETRY_FIELD)
             .arg(retried.to_field());
-        let (name, timer): (String, Option<u64>) =
-            self.call_limits(connection, &eval, "check a task against")?;
+        let (name, timer): (String, Option<u64>) = self.call(&eval, "check a task against")?;
         let admission = match &*name {
             "run" => Admission::Run,
             "cancelled" => Admission::Cancelled,
@@ -97,46 +96,45 @@ impl QueueStore {
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
     pub(crate) fn charge_starts<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         entries: impl Iterator<Item = &'a Entry>,
     ) -> Result<Option<Duration>, Error> {
-        let mut eval = self.keys.eval_limits(CHARGE, &[]);
+        let mut eval = self.session.keys.eval_limits(CHARGE, &[]);
         entries.for_each(|entry| _ = eval.arg(entry.task_id()).arg(&*entry.id));
-        let timer: Option<u64> = self.call_limits(connection, &eval, "charge started tasks to")?;
+        let timer: Option<u64> = self.call(&eval, "charge started tasks to")?;
         Ok(timer.map(Duration::from_micros))
     }
 
     /// Admits the tasks whose time has come. Returns whether any timer was due, and the time until the next one.
     ///
     /// `declared` has the limits of each task that this instance runs, or nothing.
-    pub(crate) fn run_limit_timers(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn run_timers(
+        &mut self,
         declared: &[(&str, LaneList)],
     ) -> Result<(bool, Option<Duration>), Error> {
         let declared =
             serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
-        let eval = self.keys.eval_limits(TIMERS, &[]).arg(&self.keys.group).arg(declared.to_string()).take();
-        let (visited, timer): (u64, Option<u64>) =
-            self.call_limits(connection, &eval, "admit tasks under")?;
+        let eval = self
+            .session
+            .keys
+            .eval_limits(TIMERS, &[])
+            .arg(&self.session.keys.group)
+            .arg(declared.to_string())
+            .take();
+        let (visited, timer): (u64, Option<u64>) = self.call(&eval, "admit tasks under")?;
         Ok((visited > 0, timer.map(Duration::from_micros)))
     }
 
     /// Moves as many held-back tasks to the stream as there are at first, whatever their limits. Returns how many.
-    pub(crate) fn admit_all(
-        &self,
-        connection: &mut BoundedConnection,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<u64, Error> {
-        let (eval, mut admitted, mut total) = (self.keys.eval_limits(ADMIT_ALL, &[]), 0, None);
+    pub(crate) fn admit_all(&mut self, progress: &mut dyn FnMut(u64)) -> Result<u64, Error> {
+        let (eval, mut admitted, mut total) = (self.session.keys.eval_limits(ADMIT_ALL, &[]), 0, None);
         loop {
-            let counts: Option<(u64, u64)> = self.call_limits(connection, &eval, "admit all tasks under")?;
+            let counts: Option<(u64, u64)> = self.call(&eval, "admit all tasks under")?;
             let (before, after) = counts.ok_or_else(|| {
                 Error::options(format!(
                     "could not admit the tasks of queue {:?}: a worker that has their limits is running, or was within \
                      the last 3 s, and would hold them back again; roll back or stop all such workers first",
-                    self.name,
+                    self.session.store.name,
                 ))
             })?;
             if after >= before {
@@ -151,21 +149,17 @@ impl QueueStore {
     }
 
     /// Does one step of releasing the permits of tasks that no longer exist. Returns whether there is more to do.
-    pub(crate) fn repair_permits(
-        &self,
-        connection: &mut BoundedConnection,
-        cursor: &mut RepairCursor,
-    ) -> Result<bool, Error> {
-        let keys = &self.keys;
+    pub(crate) fn repair_permits(&mut self, cursor: &mut RepairCursor) -> Result<bool, Error> {
+        let keys = self.session.keys;
         let mut eval = keys.eval_limits(REPAIR, &[&keys.retries()]);
         // After a failure the search starts again, since what it has seen may be outdated.
         eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
-        let reply: Value = self.call_limits(connection, &eval, "check the permits of")?;
+        let reply: Value = self.call(&eval, "check the permits of")?;
         if let Value::Int(moved) = reply {
             log::warn!(
                 "Redis has lost some records of the limits of queue {:?}, so its limits were reset; {moved} held-back tasks \
                  are back in the queue, and any whose records were lost are gone",
-                self.name
+                self.session.store.name
             );
             return Ok(true);
         }
@@ -176,14 +170,9 @@ impl QueueStore {
         Ok(true)
     }
 
-    fn call_limits<T: FromRedisValue>(
-        &self,
-        connection: &mut BoundedConnection,
-        command: &Cmd,
-        action: &str,
-    ) -> Result<T, Error> {
-        connection
-            .query(&self.keys.stream, command)
-            .map_err(|error| Error::call(format!("{action} the limits of queue {:?}", self.name), error))
+    fn call<T: FromRedisValue>(&mut self, command: &Cmd, action: &str) -> Result<T, Error> {
+        self.session.query(&self.session.keys.stream, command).map_err(|error| {
+            Error::call(format!("{action} the limits of queue {:?}", self.session.store.name), error)
+        })
     }
 }

@@ -3,6 +3,7 @@
 use redis::Value;
 use serde::Deserialize;
 
+use super::LimitStore;
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Holder, LimitInfo, Line, due_time};
@@ -15,22 +16,18 @@ const LINES: Script = script!("limits/lines");
 /// How many running tasks one call looks up.
 const MAX_RUNNING: usize = 500;
 
-impl QueueStore {
+impl LimitStore<'_> {
     /// Reads a sample of the lines, which includes those that wait for these tasks.
-    pub(in crate::runner::store) fn read_lines(
-        &self,
-        connection: &mut BoundedConnection,
-        running: &[&str],
-    ) -> Result<Vec<Line>, Error> {
+    pub(in crate::runner::store) fn read_lines(&mut self, running: &[&str]) -> Result<Vec<Line>, Error> {
         type HolderReply = (String, String, Option<f64>);
         type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64);
-        let (keys, limit_keys) = (&self.keys, self.keys.limit_keys());
+        let (keys, limit_keys) = (self.session.keys, self.session.keys.limit_keys());
         let index = keys.retries_index();
         let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
         let eval = LINES.eval_with(&all, &running[..running.len().min(MAX_RUNNING)]);
-        let rows: Vec<LineReply> = connection
-            .query(&index, &eval)
-            .map_err(|error| Error::call(format!("read the limits of queue {:?}", self.name), error))?;
+        let rows: Vec<LineReply> = self.session.query(&index, &eval).map_err(|error| {
+            Error::call(format!("read the limits of queue {:?}", self.session.store.name), error)
+        })?;
         let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
         let line = |(lane, limit, first_entry, admitted, holders, held_until): LineReply| {
             let holders = holders.into_iter().map(|(id, entry, retry)| {

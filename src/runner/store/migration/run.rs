@@ -7,20 +7,20 @@ use super::survey::Survey;
 use super::transfer::{FencedCall, Migrated, Scope};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::script::FenceCheck;
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Session};
 
 impl Migration<'_> {
     /// Moves one batch of what clearly belongs to the group. Returns whether there is more.
     pub(crate) fn migrate_owned(
         &self,
-        connection: &mut BoundedConnection,
-        fenced: &FencedStore<'_>,
+        session: &mut Session<'_>,
+        fenced: &ChoreFence<'_>,
         survey: &Survey,
         done: &mut Migrated,
     ) -> Result<bool, ChoreError> {
         let send = |FencedCall { script, is_fenced, keys, arguments, action }: FencedCall<'_>| {
             let mut eval = if is_fenced { fenced.eval(script, keys) } else { script.eval(keys) };
-            fenced.send(connection, keys[0], eval.arg(arguments), || action.to_owned())
+            fenced.send(session, keys[0], eval.arg(arguments), || action.to_owned())
         };
         self.transfer(survey, Scope::Owned, done, send)
     }

@@ -12,7 +12,7 @@ use crate::runner::error::Error;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{malformed, time_and_hash};
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 
 const RECORD_INSTANCE: Script = script!("registry/record_instance");
 const RECORD_INSTANCE_FOR_GO: Script = script!("registry/record_for_go");
@@ -102,35 +102,30 @@ fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
     (u128::from(now_ms.abs_diff(reported_ms)) <= INSTANCE_LASTS.as_millis()).then_some(record)
 }
 
-impl QueueStore {
-    pub(crate) fn count_instances(&self, connection: &mut BoundedConnection) -> Result<InstanceCount, Error> {
-        let keys = &self.keys;
-        Ok(InstanceCount::of(self, &read_instances(connection, keys)?))
-    }
+/// The records of the group's instances.
+pub(crate) struct InstanceStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
 
-    /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
-    /// the main one, with tabs between them. If it has stalled, `stalled=SECONDS` comes last.
-    pub(super) fn recorded_names(&self, host: &str, served: &[&Self], stalled: Duration) -> String {
-        let served = if matches!(served, [only] if only.name == self.name) { &[] } else { served };
-        let stalled = (stalled.as_secs() > 0).then(|| format!("stalled={}", stalled.as_secs()));
-        let names =
-            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream));
-        Vec::from_iter(names.chain(stalled.as_deref())).join("\t")
+impl InstanceStore<'_> {
+    pub(crate) fn count(&mut self) -> Result<InstanceCount, Error> {
+        let keys = self.session.keys;
+        Ok(InstanceCount::of(self.session.store, &read_instances(self.session.connection, keys)?))
     }
 
     /// Writes an instance's record, or deletes it if the instance serves no queue any more.
-    pub(crate) fn record_instance(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn record(
+        &mut self,
         id: &str,
         host: &str,
         workers: u32,
-        served: &[&Self],
+        served: &[&QueueStore],
         stalled: Duration,
     ) -> Result<(), Error> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let (workers, lasts) = (workers.to_string(), millis(INSTANCE_LASTS).to_string());
-        let (host_and_stream, is_alive) = (self.recorded_names(host, served, stalled), !served.is_empty());
+        let (host_and_stream, is_alive) =
+            (self.session.store.recorded_names(host, served, stalled), !served.is_empty());
         let arguments = [id, &host_and_stream, &workers, &lasts, if is_alive { "0" } else { "1" }];
         let record = RECORD_INSTANCE.eval_with(&[&keys.instances], &arguments);
         let go_key = replication(host);
@@ -142,7 +137,7 @@ impl QueueStore {
             false => UNLOCK.eval_with(&[&go_key], &[id]),
         };
         // Both are sent, even if the first one fails.
-        let replies = [connection.send(&keys.instances, &record), connection.send(&go_key, &go_record)];
+        let replies = [self.session.send(&keys.instances, &record), self.session.send(&go_key, &go_record)];
         let action = || match is_alive {
             true => format!("record this instance in group {:?}", keys.group),
             false => format!("delete the record of this instance in group {:?}", keys.group),
@@ -150,6 +145,18 @@ impl QueueStore {
         replies
             .into_iter()
             .try_for_each(|reply| reply.map(drop).map_err(|error| Error::call(action(), error)))
+    }
+}
+
+impl QueueStore {
+    /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
+    /// the main one, with tabs between them. If it has stalled, `stalled=SECONDS` comes last.
+    pub(super) fn recorded_names(&self, host: &str, served: &[&QueueStore], stalled: Duration) -> String {
+        let served = if matches!(served, [only] if only.name == self.name) { &[] } else { served };
+        let stalled = (stalled.as_secs() > 0).then(|| format!("stalled={}", stalled.as_secs()));
+        let names =
+            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream));
+        Vec::from_iter(names.chain(stalled.as_deref())).join("\t")
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::Value;
 
-use super::instances::INSTANCE_LASTS;
+use super::instances::{INSTANCE_LASTS, InstanceStore};
 use super::{Registry, parse_registry_reply};
 use crate::base::millis;
 use crate::redis::Outcome;
@@ -59,43 +59,26 @@ pub(crate) struct PollReply {
     pub(crate) is_full: bool,
 }
 
-impl QueueStore {
-    pub(crate) fn poll_interval(&self, is_leader: bool) -> Duration {
-        match (self.keys.is_cluster, is_leader) {
-            (true, _) => CLUSTER_POLL,
-            (false, true) => LEADER_POLL,
-            (false, false) => FOLLOWER_POLL,
-        }
-    }
-
-    /// How long a chore without work sleeps: for `pause`, or much longer if the poll checks for its work.
-    pub(crate) fn unless_polled(&self, pause: Duration) -> Duration {
-        if self.keys.is_cluster { pause } else { UNTIL_WOKEN }
-    }
-
-    pub(crate) fn poll(
-        &self,
-        connection: &mut BoundedConnection,
-        request: &PollRequest<'_>,
-    ) -> Result<PollReply, Error> {
+impl InstanceStore<'_> {
+    pub(crate) fn poll(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
         let (keys, &PollRequest { id, host, workers, stalled, served, queues, is_leader, with_schedules }) =
-            (&self.keys, request);
+            (self.session.keys, request);
         if keys.is_cluster {
-            self.record_instance(connection, id, host, workers, served, stalled)?;
+            self.record(id, host, workers, served, stalled)?;
             // The leader reports what is wrong with the registry.
-            let registry = self.register_runner(connection, queues).ok();
+            let registry = self.session.registry().register_runner(queues).ok();
             // The fetchers report what is wrong with the stream's node.
-            let groups = served.iter().map_while(|Self { keys, .. }| {
-                connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
+            let groups = served.iter().map_while(|QueueStore { keys, .. }| {
+                self.session.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
             });
             let other_groups = Vec::from_iter(groups.map(texts));
-            let is_full = served[..other_groups.len()]
-                .iter()
-                .any(|queue| queue.check_memory(connection).is_err_and(|error| error.is_out_of_memory()));
+            let is_full = served[..other_groups.len()].iter().any(|queue| {
+                self.session.for_queue(&queue).check_memory().is_err_and(|error| error.is_out_of_memory())
+            });
             return Ok(PollReply { other_groups, registry, is_full, ..PollReply::default() });
         }
         let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
-        let of_served = Vec::from_iter(served.iter().flat_map(|Self { keys, .. }| {
+        let of_served = Vec::from_iter(served.iter().flat_map(|QueueStore { keys, .. }| {
             [keys.stream.clone(), keys.retries(), keys.paused(), keys.limits()]
         }));
         let (own_delayed, registry) = (keys.own_delayed(), keys.registry());
@@ -112,17 +95,35 @@ impl QueueStore {
             &keys.delayed_set(DelayedSet::Workflow),
         ];
         let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
-        eval.arg(id).arg(self.recorded_names(host, served, stalled)).arg(workers).arg(millis(INSTANCE_LASTS));
+        eval.arg(id)
+            .arg(self.session.store.recorded_names(host, served, stalled))
+            .arg(workers)
+            .arg(millis(INSTANCE_LASTS));
         eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
         eval.arg(queues).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
         let reply =
-            connection.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
+            self.session.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
         if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
-            self.record_instance(connection, id, host, workers, served, stalled)?;
-            self.register_runner(connection, queues)?;
+            self.record(id, host, workers, served, stalled)?;
+            self.session.registry().register_runner(queues)?;
         }
         reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
+    }
+}
+
+impl QueueStore {
+    pub(crate) fn poll_interval(&self, is_leader: bool) -> Duration {
+        match (self.keys.is_cluster, is_leader) {
+            (true, _) => CLUSTER_POLL,
+            (false, true) => LEADER_POLL,
+            (false, false) => FOLLOWER_POLL,
+        }
+    }
+
+    /// How long a chore without work sleeps: for `pause`, or much longer if the poll checks for its work.
+    pub(crate) fn unless_polled(&self, pause: Duration) -> Duration {
+        if self.keys.is_cluster { pause } else { UNTIL_WOKEN }
     }
 }
 

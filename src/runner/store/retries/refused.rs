@@ -2,6 +2,7 @@
 
 use redis::Value;
 
+use super::RetryStore;
 use crate::redis::CallError;
 use crate::runner::model::{Entry, LONGEST_OFFER_MS};
 use crate::runner::store::reply::lossy;
@@ -29,18 +30,14 @@ pub(crate) struct StoredRetry(Vec<u8>);
 #[derive(Default)]
 pub(crate) struct RefusedCursor(u64);
 
-impl QueueStore {
+impl RetryStore<'_> {
     /// Does one step of a search, which begins again after its end.
-    pub(crate) fn find_refused(
-        &self,
-        connection: &mut BoundedConnection,
-        cursor: &mut RefusedCursor,
-    ) -> Result<Vec<RefusedTask>, CallError> {
+    pub(crate) fn find_refused(&mut self, cursor: &mut RefusedCursor) -> Result<Vec<RefusedTask>, CallError> {
         type StepReply = (u64, Vec<(Vec<u8>, Vec<u8>, Value)>);
-        let key = self.keys.retries();
+        let key = self.session.keys.retries();
         let mut eval = FIND_REFUSED.eval(&[&key]);
         eval.arg(cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
-        let (next_cursor, rows): StepReply = connection.query(&key, &eval)?;
+        let (next_cursor, rows): StepReply = self.session.query(&key, &eval)?;
         cursor.0 = next_cursor;
 
         let tasks = rows.into_iter().filter_map(|(member, error, entry)| {
@@ -52,12 +49,11 @@ impl QueueStore {
 
     /// Makes these tasks pending for a consumer, except those that have moved meanwhile.
     pub(crate) fn take_refused(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         consumer: &str,
         tasks: &[StoredRetry],
     ) -> Result<Vec<ClaimedEntry>, CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
         let mut eval = TAKE_REFUSED.eval(&[
             &keys.retries(),
             &keys.stream,
@@ -70,7 +66,7 @@ impl QueueStore {
             eval.arg(member);
         }
 
-        let ids: Vec<String> = connection.query(&keys.stream, &eval)?;
+        let ids: Vec<String> = self.session.query(&keys.stream, &eval)?;
         Ok(ids
             .into_iter()
             .map(|id| ClaimedEntry { id: id.into(), deliveries: 1, has_waited: false })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use redis::{Cmd, Value, cmd};
 
+use super::EndingStore;
 use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
@@ -21,21 +22,20 @@ pub(crate) struct Acknowledged {
     pub(crate) unlocked: Confirmations,
 }
 
-impl QueueStore {
+impl EndingStore<'_> {
     /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` unless this
     /// is a cluster.
     ///
     /// The tasks in `ended` are also removed from the index and from the set of cancelled tasks, where they may be
     /// without this instance knowing.
     pub(crate) fn acknowledge<'a>(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         ids: impl Iterator<Item = &'a str> + Clone,
         locks: impl Iterator<Item = &'a UniqueLock>,
         ended: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<Acknowledged, CallError> {
-        let keys = &self.keys;
-        let deletes = self.options.delete_on_ack;
+        let keys = self.session.keys;
+        let deletes = self.session.store.options.delete_on_ack;
         let cancelled_key = keys.cancelled();
         let xdel = || with_ids(cmd("XDEL").arg(&keys.stream), ids.clone());
 
@@ -47,7 +47,7 @@ impl QueueStore {
         commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
 
         // A trim deletes many entries faster than XDEL does. XDEL still follows, unless the trim deletes the rest itself.
-        let mut trim = if deletes { self.trimmer.plan(keys, ids.clone()) } else { None };
+        let mut trim = if deletes { self.session.store.trimmer.plan(keys, ids.clone()) } else { None };
         if let Some(trim) = &mut trim {
             commands.push(trim.command.take());
         }
@@ -56,11 +56,11 @@ impl QueueStore {
             commands.push(xdel());
         }
 
-        commands.extend(self.unindex_command(ended.clone()));
+        commands.extend(self.session.store.unindex_command(ended.clone()));
         commands.push(cmd("EXISTS").arg(&cancelled_key).take());
 
         // The replies are in the order of the commands.
-        let mut replies = connection.send_all(&keys.stream, &commands);
+        let mut replies = self.session.connection.send_all(&keys.stream, &commands);
         let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
         let unlocked = bulk_confirmations(replies.drain(..release_count), &locks);
         let mut replies = replies.into_iter();
@@ -69,7 +69,7 @@ impl QueueStore {
         let trimmed = trim.is_some().then(&mut next_reply);
 
         if let (Some(trim), Some(reply)) = (&trim, &trimmed) {
-            self.trimmer.record(trim, reply);
+            self.session.store.trimmer.record(trim, reply);
         }
         acknowledged?;
 
@@ -78,7 +78,7 @@ impl QueueStore {
             Some(next_reply())
         } else if trimmed.as_ref().is_some_and(is_refused) {
             // XDEL may work where the script does not. The caller's `on_one_server` keeps it from reaching a new primary.
-            Some(connection.send(&keys.stream, &xdel()))
+            Some(self.session.send(&keys.stream, &xdel()))
         } else {
             trimmed
         };
@@ -87,11 +87,26 @@ impl QueueStore {
             // The empty member keeps the command valid if no task has ended.
             let zrem = with_ids(cmd("ZREM").arg(&cancelled_key).arg(""), ended.map(Entry::task_id));
             // If this fails, the ids do no harm, and expire.
-            connection.send(&cancelled_key, &zrem).ok();
+            self.session.send(&cancelled_key, &zrem).ok();
         }
         Ok(Acknowledged { deleted: deleted.map(|reply| reply.map(drop)), unlocked })
     }
 
+    /// Checks that this connection can acknowledge, with an id that no entry has.
+    pub(crate) fn check_acknowledge(&mut self) -> Result<(), CallError> {
+        let keys = self.session.keys;
+        self.session.send(&keys.stream, cmd("XACK").arg(&keys.stream).arg(&keys.group).arg("0-0")).map(drop)
+    }
+
+    /// Deletes acknowledged entries from the stream.
+    pub(crate) fn delete_entries(&mut self, ids: &[Arc<str>]) -> Result<(), CallError> {
+        let stream = &self.session.keys.stream;
+        let mut eval = DELETE_ACKNOWLEDGED.eval_with(&[stream], &[&self.session.keys.group]);
+        self.session.send(stream, &with_ids(&mut eval, ids.iter().map(|id| &**id))).map(drop)
+    }
+}
+
+impl QueueStore {
     /// The command that removes these tasks from the stream's index, if any is in it. Only a task that was delayed or
     /// retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
     fn unindex_command<'a>(&self, ended: impl Iterator<Item = &'a Entry>) -> Option<Cmd> {
@@ -102,23 +117,6 @@ impl QueueStore {
             return None;
         }
         Some(cmd("ZREM").arg(self.keys.stream_index()).arg(members).take())
-    }
-
-    /// Checks that this connection can acknowledge, with an id that no entry has.
-    pub(crate) fn check_acknowledge(&self, connection: &mut BoundedConnection) -> Result<(), CallError> {
-        let keys = &self.keys;
-        connection.send(&keys.stream, cmd("XACK").arg(&keys.stream).arg(&keys.group).arg("0-0")).map(drop)
-    }
-
-    /// Deletes acknowledged entries from the stream.
-    pub(crate) fn delete_entries(
-        &self,
-        connection: &mut BoundedConnection,
-        ids: &[Arc<str>],
-    ) -> Result<(), CallError> {
-        let stream = &self.keys.stream;
-        let mut eval = DELETE_ACKNOWLEDGED.eval_with(&[stream], &[&self.keys.group]);
-        connection.send(stream, &with_ids(&mut eval, ids.iter().map(|id| &**id))).map(drop)
     }
 }
 

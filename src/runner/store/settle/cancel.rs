@@ -10,7 +10,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
 use crate::runner::store::reply::{bytes, malformed, parse_id};
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
 
 const CANCEL: Script = script!("settle/cancel");
 
@@ -20,41 +20,45 @@ const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const SCANNED_AT_ONCE: usize = 5000;
 const SCANNED_BYTES: usize = 4 << 20;
 
-impl QueueStore {
-    pub(crate) fn cancel(&self, connection: &mut BoundedConnection, id: &str) -> Result<Cancellation, Error> {
+/// The cancelled tasks and batches of a queue.
+pub(crate) struct CancellationStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl CancellationStore<'_> {
+    pub(crate) fn cancel(&mut self, id: &str) -> Result<Cancellation, Error> {
         if !is_id(id) {
             return Ok(Cancellation::NotFound);
         }
-        let store = self.with_registered_options(connection)?;
-        let outcome = store
-            .find_and_cancel(connection, id)
+        let store = self.session.registry().with_registered_options()?;
+        let outcome = self
+            .session
+            .for_queue(&store)
+            .cancellations()
+            .find_and_cancel(id)
             .map_err(|error| Error::call(format!("cancel the task {id}"), error))?;
         if outcome == Cancellation::Removed
-            && let Err(error) = store.clean_up_for_client(connection)
+            && let Err(error) = self.session.for_queue(&store).endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
         Ok(outcome)
     }
 
-    fn find_and_cancel(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-    ) -> Result<Cancellation, CallError> {
-        let keys = &self.keys;
+    fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
+        let keys = self.session.keys;
         // First, because a delayed task goes from here to the queue. Its id is never that of an entry.
         for key in DelayedSet::ALL.map(|set| keys.delayed_set(set)).iter().filter(|_| parse_id(id).is_none())
         {
-            if self.cancel_by_id(connection, key, id)? {
+            if self.cancel_by_id(key, id)? {
                 return Ok(Cancellation::Removed);
             }
         }
         let mut cursor = String::new();
         loop {
-            let mut eval = self.eval_ending(CANCEL, &[]);
+            let mut eval = self.session.store.eval_ending(CANCEL, &[]);
             eval.arg(id).arg(keys.cancel_channel()).arg(millis(KEPT_FOR)).arg(&cursor);
-            cursor = connection.query(&keys.stream, &eval)?;
+            cursor = self.session.query(&keys.stream, &eval)?;
             match &*cursor {
                 "removed" => return Ok(Cancellation::Removed),
                 "requested" => return Ok(Cancellation::Requested),
@@ -66,30 +70,28 @@ impl QueueStore {
     }
 
     /// Cancels a delayed task by its entry. Returns whether it was there.
-    pub(crate) fn cancel_entry(
-        &self,
-        connection: &mut BoundedConnection,
-        entry: &str,
-    ) -> Result<bool, Error> {
-        let store = self.with_registered_options(connection)?;
+    pub(crate) fn cancel_entry(&mut self, entry: &str) -> Result<bool, Error> {
+        let store = self.session.registry().with_registered_options()?;
         let mut cancel = || {
-            for key in DelayedSet::ALL.map(|set| self.keys.delayed_set(set)) {
-                if store.cancel_member(connection, &key, entry.as_bytes())? {
+            for key in DelayedSet::ALL.map(|set| self.session.keys.delayed_set(set)) {
+                if self.session.for_queue(&store).endings().cancel_member(&key, entry.as_bytes())? {
                     return Ok(true);
                 }
             }
             // The entry that a repeat has returned can differ from the first one in all but its id.
             match DelayedMessage::parse(entry.as_bytes()).ok().filter(|it| it.idempotency_key.is_some()) {
-                Some(task) if is_id(&task.id) => {
-                    store.cancel_by_id(connection, &self.keys.own_delayed(), &task.id)
-                }
+                Some(task) if is_id(&task.id) => self
+                    .session
+                    .for_queue(&store)
+                    .cancellations()
+                    .cancel_by_id(&store.keys.own_delayed(), &task.id),
                 _ => Ok(false),
             }
         };
         let was_there = cancel().map_err(|error| Error::call("cancel a delayed task", error))?;
         if was_there
             && store.is_awaited(entry.as_bytes())
-            && let Err(error) = store.clean_up_for_client(connection)
+            && let Err(error) = self.session.for_queue(&store).endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
@@ -97,14 +99,11 @@ impl QueueStore {
     }
 
     /// Searches a set of delayed tasks. Returns whether the task was there.
-    fn cancel_by_id(
-        &self,
-        connection: &mut BoundedConnection,
-        set: &str,
-        id: &str,
-    ) -> Result<bool, CallError> {
-        match scan_for(connection, set, &format!(r#"{{"id":"{id}"*"#), 1)?.pop() {
-            Some(member) if !self.is_for_other_queue(&member) => self.cancel_member(connection, set, &member),
+    fn cancel_by_id(&mut self, set: &str, id: &str) -> Result<bool, CallError> {
+        match scan_for(self.session.connection, set, &format!(r#"{{"id":"{id}"*"#), 1)?.pop() {
+            Some(member) if !self.session.store.is_for_other_queue(&member) => {
+                self.session.endings().cancel_member(set, &member)
+            }
             _ => Ok(false),
         }
     }

@@ -6,6 +6,7 @@
 use std::slice;
 use std::time::Duration;
 
+use super::EndingStore;
 use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
@@ -92,21 +93,20 @@ pub(crate) fn endings_per_call<'a>(
     count.max(1)
 }
 
-impl QueueStore {
+impl EndingStore<'_> {
     /// Ends tasks with one script. It is safe to repeat. With `needs_memory`, a full server refuses it.
     pub(crate) fn end_runs(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         mut tasks: Vec<EndRequest<'_>>,
         needs_memory: bool,
     ) -> Result<RunsEnded, CallError> {
-        let keys = &self.keys;
+        let keys = self.session.keys;
 
         // The script releases the locks, except on a cluster, where they are in other slots.
         let mut script_locks = Vec::new();
         let mut unreleased = Vec::new();
         if keys.is_cluster {
-            unreleased = self.release_locks_ahead(connection, &tasks);
+            unreleased = self.release_locks_ahead(&tasks);
         } else {
             script_locks.extend(tasks.iter().filter_map(|task| task.lock));
         }
@@ -117,30 +117,26 @@ impl QueueStore {
             let id = task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number));
             (task.consumer, id)
         });
-        let values = self.pack_tasks(&tasks);
+        let values = self.session.store.pack_tasks(&tasks);
         // A task with a dead letter is the only task of its call.
         let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
 
         let dead_keys = keys.dead_keys();
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
-        let mut eval = self.eval_ending(END_RUNS, &extra_keys);
+        let mut eval = self.session.store.eval_ending(END_RUNS, &extra_keys);
         eval.arg(values.0).arg(needs_memory).arg(dead_letter_id);
         for lock in script_locks {
             eval.arg(&lock.name).arg(&lock.value);
         }
 
-        let (needs_upkeep, timer): (bool, Option<u64>) = connection.query(&keys.stream, &eval)?;
+        let (needs_upkeep, timer): (bool, Option<u64>) = self.session.query(&keys.stream, &eval)?;
         Ok(RunsEnded { needs_upkeep, unreleased, timer: timer.map(Duration::from_micros) })
     }
 
     /// Releases the locks of the tasks that have effects, so that whatever follows from a task finds its lock free. It
     /// stops trying after the first failure. Returns the locks that it has not released.
-    fn release_locks_ahead(
-        &self,
-        connection: &mut BoundedConnection,
-        tasks: &[EndRequest<'_>],
-    ) -> Vec<UniqueLock> {
+    fn release_locks_ahead(&mut self, tasks: &[EndRequest<'_>]) -> Vec<UniqueLock> {
         let mut unreleased = Vec::new();
         let mut has_failed = false;
 
@@ -152,14 +148,16 @@ impl QueueStore {
             }
 
             has_failed =
-                self.release_locks(connection, slice::from_ref(lock)).any(|released| released.is_err());
+                self.session.locks().release(slice::from_ref(lock)).any(|released| released.is_err());
             if has_failed {
                 unreleased.push(lock.clone());
             }
         }
         unreleased
     }
+}
 
+impl QueueStore {
     /// Packs the tasks as one list, which `end_runs.lua` describes.
     fn pack_tasks(&self, tasks: &[EndRequest<'_>]) -> Packer {
         let mut values = Packer::default();

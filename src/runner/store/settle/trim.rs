@@ -104,8 +104,11 @@ mod tests {
         fn acknowledge(&self, numbers: impl Iterator<Item = u32>) -> bool {
             let ids = Vec::from_iter(numbers.map(|number| format!("0-{number}")));
             let mut connection = self.store.connection(&Arc::default(), CAP);
-            let done =
-                self.store.acknowledge(&mut connection, ids.iter().map(String::as_str), empty(), empty());
+            let done = self.store.session(&mut connection).endings().acknowledge(
+                ids.iter().map(String::as_str),
+                empty(),
+                empty(),
+            );
             done.expect("they are acknowledged").deleted.expect("it deletes").is_ok()
         }
 
@@ -178,8 +181,11 @@ mod tests {
             let (mut commands, mut connection) =
                 (server.monitor(CAP), store.connection(&Arc::default(), CAP));
             let ids = Vec::from_iter(numbers.map(|number| format!("0-{number}")));
-            let done =
-                store.acknowledge(&mut connection, ids.iter().map(String::as_str), locks.iter(), empty());
+            let done = store.session(&mut connection).endings().acknowledge(
+                ids.iter().map(String::as_str),
+                locks.iter(),
+                empty(),
+            );
             let done = done.expect("they are acknowledged");
             assert!(matches!(done.deleted, Some(Ok(()))));
             assert_eq!(Vec::from_iter(done.unlocked.map(|it| it.is_ok())), [false, true]);

@@ -5,7 +5,7 @@ use redis::{Value, cmd};
 use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{int, list, text};
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
 
 const PUBLISH_CAPACITY: Script = script!("stats/publish_capacity");
 
@@ -45,38 +45,38 @@ impl CapacityDecision {
     }
 }
 
-impl QueueStore {
+/// The leader's decision on the group's capacity.
+pub(crate) struct CapacityStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl CapacityStore<'_> {
     /// Reads the latest decision, if there is a valid one.
-    pub(crate) fn read_capacity(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<Option<CapacityDecision>, Error> {
-        let key = &self.keys.capacity;
+    pub(crate) fn read(&mut self) -> Result<Option<CapacityDecision>, Error> {
+        let key = &self.session.keys.capacity;
         let read = cmd("HMGET").arg(key).arg("token").arg("sequence").arg("workers").take();
-        let values = connection.send(key, &read);
+        let values = self.session.send(key, &read);
         let values =
             values.map_err(|error| Error::call("read the capacity that the leader decided", error))?;
         Ok(list(values).and_then(|values| CapacityDecision::from_values(&values)))
     }
-}
 
-impl FencedStore<'_> {
     /// Publishes a decision, or withdraws the last one if `workers` is `None`. Returns `false` if `sequence` was too
     /// low.
-    pub(crate) fn publish_capacity(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn publish(
+        &mut self,
+        fence: &ChoreFence<'_>,
         sequence: u64,
         workers: Option<u32>,
     ) -> Result<bool, ChoreError> {
-        let keys = self.keys();
-        let mut eval = self.eval(PUBLISH_CAPACITY, &[&keys.capacity]);
+        let keys = self.session.keys;
+        let mut eval = fence.eval(PUBLISH_CAPACITY, &[&keys.capacity]);
         eval.arg(sequence).arg(CapacityDecision::workers_text(workers)).arg(keys.capacity_channel());
         let action = || match workers {
             Some(workers) => format!("publish that each instance runs {}", counted(workers, "worker")),
             None => format!("withdraw an earlier leader's decision in {:?}", keys.capacity),
         };
-        let reply = self.send(connection, &keys.capacity, &eval, action)?;
+        let reply = fence.send(&mut self.session, &keys.capacity, &eval, action)?;
         Ok(int(&reply) == Some(1))
     }
 }

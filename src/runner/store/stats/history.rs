@@ -27,7 +27,7 @@ use crate::runner::model::{
 };
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
 use crate::runner::store::reply::{malformed, time_and_hash};
-use crate::runner::store::{BoundedConnection, ChoreError, FencedStore, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
 
 const RECORD_RUNS: Script = script!("stats/record_runs");
 const SAMPLE_DEPTH: Script = script!("stats/sample_depth");
@@ -50,15 +50,19 @@ pub(in crate::runner::store) struct StoredHistory {
     fields: HashMap<String, String>,
 }
 
-impl QueueStore {
+/// The recent runs and depths of a queue.
+pub(crate) struct HistoryStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl HistoryStore<'_> {
     /// Adds the runs that have ended, by the name of their task, and replaces the host's runs in progress.
     pub(crate) fn record_runs(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         ended: &[(&str, EndedRuns)],
         (host, running): (&str, &[RunReport]),
     ) -> Result<(), Error> {
-        let (key, running) = (self.keys.history(), serde_json::json!(running).to_string());
+        let (key, running) = (self.session.keys.history(), serde_json::json!(running).to_string());
         let mut eval = RECORD_RUNS.eval_with(&[&key], &[host, &running]);
         for (task, runs) in ended {
             eval.arg(task)
@@ -66,24 +70,17 @@ impl QueueStore {
                 .arg(runs.longest)
                 .arg(serde_json::json!(runs.outcomes).to_string());
         }
-        let reply = connection.send(&key, &eval);
+        let reply = self.session.send(&key, &eval);
         reply.map(drop).map_err(|error| Error::call(format!("add runs to the history in {key:?}"), error))
     }
 
-    pub(crate) fn history(
-        &self,
-        connection: &mut BoundedConnection,
-        span: HistorySpan,
-    ) -> Result<QueueHistory, Error> {
-        Ok(self.read_history(connection)?.over(span))
+    pub(crate) fn over(&mut self, span: HistorySpan) -> Result<QueueHistory, Error> {
+        Ok(self.read()?.over(span))
     }
 
-    pub(in crate::runner::store) fn read_history(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<StoredHistory, Error> {
-        let key = self.keys.history();
-        let replies = connection.send_all(&key, [cmd("TIME"), cmd("HGETALL").arg(&key).take()]);
+    pub(in crate::runner::store) fn read(&mut self) -> Result<StoredHistory, Error> {
+        let key = self.session.keys.history();
+        let replies = self.session.connection.send_all(&key, [cmd("TIME"), cmd("HGETALL").arg(&key).take()]);
         let (now_ms, fields) = Result::from_iter(replies)
             .and_then(|replies| time_and_hash(replies).ok_or_else(malformed))
             .map_err(|error| Error::call(format!("read the history in {key:?}"), error))?;
@@ -91,15 +88,11 @@ impl QueueStore {
     }
 
     /// Says when the running ones among these tasks began, unless the user may not read that.
-    pub(in crate::runner::store) fn add_start_times(
-        &self,
-        connection: &mut BoundedConnection,
-        tasks: &mut [TaskInfo],
-    ) -> Result<(), Error> {
+    pub(in crate::runner::store) fn add_start_times(&mut self, tasks: &mut [TaskInfo]) -> Result<(), Error> {
         if tasks.iter().all(|task| task.state != TaskState::Running) {
             return Ok(());
         }
-        let runs = match self.read_history(connection) {
+        let runs = match self.read() {
             Err(error) if error.kind() == ErrorKind::Permanent => return Ok(()),
             history => history?.long_runs(),
         };
@@ -112,21 +105,19 @@ impl QueueStore {
         }
         Ok(())
     }
-}
 
-impl FencedStore<'_> {
     /// Records how many tasks are waiting or limited. If the queue is known to `delete_on_ack`, it also deletes the entries
     /// that a killed worker has only acknowledged. Returns the time until the server's next minute.
     pub(crate) fn sample_depth(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         delete_on_ack: Option<bool>,
     ) -> Result<Duration, ChoreError> {
-        let (keys, key) = (self.keys(), self.keys().history());
-        let mut eval = self.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
+        let (keys, key) = (self.session.keys, self.session.keys.history());
+        let mut eval = fence.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
         eval.arg(delete_on_ack == Some(true)).arg(&backlog_arguments(keys, delete_on_ack.unwrap_or(true)));
         let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
-        Ok(Duration::from_secs(self.query(connection, &key, &eval, action)?))
+        Ok(Duration::from_secs(fence.query(&mut self.session, &key, &eval, action)?))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::runner::model::TaskTiming;
 use crate::runner::store::keys::beside;
 use crate::runner::store::reply::{list, malformed, text, unsigned};
 use crate::runner::store::{
-    BoundedConnection, ChoreError, FencedStore, QueueKeys, QueueStore, Script, script,
+    BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script,
 };
 
 const REPORT_TIMINGS: Script = script!("stats/report_timings");
@@ -50,17 +50,21 @@ pub(crate) struct TimingField {
     pub(crate) value: Option<u64>,
 }
 
-impl QueueStore {
+/// The timings of the group's tasks.
+pub(crate) struct TimingStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl TimingStore<'_> {
     /// Adds a report, unless this reporter's `number` has arrived before. Returns the positions that the server refused
     /// (two for each task: sum, then count), and the error of the first.
-    pub(crate) fn report_timings(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn report(
+        &mut self,
         reporter: &str,
         number: u64,
         times: &[ReportedTimes],
     ) -> Result<(Vec<usize>, Option<Error>), Error> {
-        let metrics = &self.keys.metrics;
+        let metrics = &self.session.keys.metrics;
         let action = || format!("report timings to {metrics:?}");
         let last_number = beside(metrics, format!("reported:{reporter}"));
         let mut eval = REPORT_TIMINGS.eval(&[metrics, &last_number]);
@@ -71,7 +75,7 @@ impl QueueStore {
         });
         eval.arg(serde_json::json!(amounts.collect::<Vec<_>>()).to_string());
         let refused: Vec<(usize, String)> =
-            connection.query(metrics, &eval).map_err(|error| Error::call(action(), error))?;
+            self.session.query(metrics, &eval).map_err(|error| Error::call(action(), error))?;
         let error = refused.first().and_then(|(position, why)| {
             let task = &times.get(position / 2)?.task;
             let part = if position % 2 == 0 { "sum" } else { "count" };
@@ -80,62 +84,60 @@ impl QueueStore {
         });
         Ok((refused.iter().map(|(position, _)| *position).collect(), error))
     }
-}
 
-impl FencedStore<'_> {
     /// Collects the timings since the last time, and returns all that were collected and not deleted.
-    pub(crate) fn collect_timings(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn collect(
+        &mut self,
+        fence: &ChoreFence<'_>,
         number: u64,
     ) -> Result<Vec<TimingCollection>, ChoreError> {
-        let mut tokens = vec![self.token.clone()];
-        let (collections, others) = self.collect_for(connection, number, &tokens)?;
+        let mut tokens = vec![fence.token.clone()];
+        let (collections, others) = self.collect_for(fence, number, &tokens)?;
         if others.is_empty() {
             return Ok(collections);
         }
         // A script may use only the keys that it is given, so what earlier leaders left needs a second call.
         tokens.extend(others.into_iter().take(MAX_INHERITED));
-        Ok(self.collect_for(connection, number, &tokens)?.0)
+        Ok(self.collect_for(fence, number, &tokens)?.0)
     }
 
     /// Returns the collections of these tokens, and the other tokens that have one.
     fn collect_for(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         number: u64,
         tokens: &[String],
     ) -> Result<(Vec<TimingCollection>, Vec<String>), ChoreError> {
-        let metrics = &self.keys().metrics;
+        let metrics = &self.session.keys.metrics;
         let mut keys = vec![metrics.clone(), beside(metrics, "taken")];
         keys.extend(tokens.iter().map(|token| beside(metrics, token)));
-        let mut eval = self.eval(COLLECT_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut eval = fence.eval(COLLECT_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
         let action = || format!("collect the timings in {metrics:?}");
         let (taken, others): (Vec<Value>, _) =
-            self.query(connection, metrics, eval.arg(number).arg(tokens), action)?;
+            fence.query(&mut self.session, metrics, eval.arg(number).arg(tokens), action)?;
         let taken: Option<_> =
-            taken.into_iter().map(|value| TimingCollection::from_value(self.keys(), value)).collect();
+            taken.into_iter().map(|value| TimingCollection::from_value(self.session.keys, value)).collect();
         Ok((taken.ok_or_else(|| Error::call(action(), malformed()))?, others))
     }
 
     /// Deletes timings that were used, and stores their sum for [`Stats`](crate::runner::Stats).
-    pub(crate) fn delete_timings(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn delete(
+        &mut self,
+        fence: &ChoreFence<'_>,
         collections: &[TimingCollection],
         sum: TaskTiming,
     ) -> Result<(), ChoreError> {
         if collections.is_empty() {
             return Ok(());
         }
-        let metrics = &self.keys().metrics;
+        let metrics = &self.session.keys.metrics;
         let mut keys = vec![beside(metrics, "taken"), beside(metrics, "last")];
         keys.extend(collections.iter().map(|collection| beside(metrics, &collection.token)));
-        let mut eval = self.eval(DELETE_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut eval = fence.eval(DELETE_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
         eval.arg(sum.sum_ms).arg(sum.count);
         collections.iter().for_each(|collection| _ = eval.arg(&collection.token).arg(collection.number));
         let action = || format!("delete the timings that were collected from {metrics:?}");
-        self.send(connection, metrics, &eval, action).map(drop)
+        fence.send(&mut self.session, metrics, &eval, action).map(drop)
     }
 }
 

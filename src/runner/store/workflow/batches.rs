@@ -8,7 +8,7 @@ use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
 use crate::runner::store::reply::{lossy, text};
 use crate::runner::store::settle::cancel::scan_for;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
 
@@ -24,11 +24,15 @@ pub(crate) enum BatchChange {
     Retire,
 }
 
-impl QueueStore {
+/// The batches whose final tasks are for a queue.
+pub(crate) struct BatchStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl BatchStore<'_> {
     /// Returns whether the batch was unfinished, or `None` if there is no such batch.
-    pub(crate) fn change_batch(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(crate) fn change(
+        &mut self,
         replicas: u32,
         id: &str,
         change: &BatchChange,
@@ -47,48 +51,45 @@ impl QueueStore {
             }
         };
         let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_) | BatchChange::Retire);
-        let mut others = if cancels { self.queue_names(connection)? } else { Vec::new() };
-        others.retain(|name| *name != *self.name);
-        let mut eval = self.eval_ending(CHANGE_BATCH, &[]);
-        eval.arg(action).arg(id).arg(value).arg(self.keys.cancel_channel()).arg(&others);
-        let key = &self.keys.stream;
+        let mut others = if cancels { self.session.inspection().queue_names()? } else { Vec::new() };
+        others.retain(|name| *name != *self.session.store.name);
+        let mut eval = self.session.store.eval_ending(CHANGE_BATCH, &[]);
+        eval.arg(action).arg(id).arg(value).arg(self.session.keys.cancel_channel()).arg(&others);
+        let key = &self.session.keys.stream;
         let reply = match replicas {
-            0 => connection.send(key, &eval),
-            _ => {
-                connection.send_durably(&Request::one(key, &eval), replicas, |replies| replies).swap_remove(0)
-            }
+            0 => self.session.send(key, &eval),
+            _ => self
+                .session
+                .connection
+                .send_durably(&Request::one(key, &eval), replicas, |replies| replies)
+                .swap_remove(0),
         };
         let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
         if text(&reply) == Some("cancelled") {
             // The members that were added since it was cancelled have to end too, in whichever queue.
-            return self.change_batch(connection, replicas, id, &BatchChange::Cancel).map(|_| Some(true));
+            return self.change(replicas, id, &BatchChange::Cancel).map(|_| Some(true));
         }
         if !others.is_empty()
-            && let Err(error) = self.clean_up_for_client(connection)
+            && let Err(error) = self.session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
         Ok(text(&reply).filter(|reply| *reply != "missing").map(|reply| reply == "done"))
     }
 
-    pub(crate) fn unfinished_batches(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: usize,
-    ) -> Result<Vec<BatchInfo>, Error> {
-        let names = scan_for(connection, &self.keys.expiries(), "final:*", limit);
-        let names = names
-            .map_err(|error| Error::call(format!("list the batches of queue {:?}", self.name), error))?;
-        let read = |name: &Vec<u8>| self.read_batch(connection, &lossy(&name["final:".len()..])).transpose();
+    pub(crate) fn list_unfinished(&mut self, limit: usize) -> Result<Vec<BatchInfo>, Error> {
+        let names = scan_for(self.session.connection, &self.session.keys.expiries(), "final:*", limit);
+        let names = names.map_err(|error| {
+            Error::call(format!("list the batches of queue {:?}", self.session.store.name), error)
+        })?;
+        let read = |name: &Vec<u8>| self.read(&lossy(&name["final:".len()..])).transpose();
         names.iter().take(limit).filter_map(read).collect()
     }
 
-    pub(crate) fn read_batch(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-    ) -> Result<Option<BatchInfo>, Error> {
-        self.read_record(connection, RecordName::Batch(id), |json| BatchInfo::parse(json.as_bytes()))
+    pub(crate) fn read(&mut self, id: &str) -> Result<Option<BatchInfo>, Error> {
+        self.session
+            .records()
+            .read(RecordName::Batch(id), |json| BatchInfo::parse(json.as_bytes()))
             .map_err(|error| Error::call(format!("read batch {id}"), error))
     }
 }

@@ -6,10 +6,11 @@ use redis::Cmd;
 
 use crate::base::millis;
 use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock};
+use crate::runner::store::delayed::DelayedStore;
 use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::store::pack::Packer;
 use crate::runner::store::{
-    BoundedConnection, ChoreError, DelayedSet, FencedStore, QueueStore, Script, script,
+    BoundedConnection, ChoreError, ChoreFence, DelayedSet, QueueStore, Script, script,
 };
 
 const ENQUEUE_DUE: Script = script!("workflow/enqueue_due");
@@ -64,16 +65,16 @@ impl QueueStore {
     }
 }
 
-impl FencedStore<'_> {
+impl DelayedStore<'_> {
     /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
     pub(crate) fn enqueue_due(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
+        fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
-        let set = self.keys().delayed_set(DelayedSet::Workflow);
-        let eval = self.store.eval_enqueue_due(|script, keys| self.eval(script, keys), &set, moves);
-        self.send(connection, &set, &eval, || {
+        let set = self.session.keys.delayed_set(DelayedSet::Workflow);
+        let eval = self.session.store.eval_enqueue_due(|script, keys| fence.eval(script, keys), &set, moves);
+        fence.send(&mut self.session, &set, &eval, || {
             format!("enqueue the due follow-ups and batch members in {set:?}")
         })?;
         Ok(MoveReport {

@@ -18,7 +18,7 @@ use crate::runner::settings::Queue;
 use crate::runner::store::connection::on_one_server;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::reply::{decode, list, malformed};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const READ_OUTBOX: Script = script!("workflow/read_outbox");
 const DELIVER: Script = script!("workflow/deliver");
@@ -110,12 +110,16 @@ impl OutboxMessage {
     }
 }
 
-impl QueueStore {
+/// The messages that a queue has for other queues.
+pub(crate) struct OutboxStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl OutboxStore<'_> {
     /// Forwards messages for about this long, unless somebody else does. Returns whether more wait. A target's error goes
     /// to `report`, and that target is skipped for a while.
     pub(crate) fn forward(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         forwarder: &mut Forwarder,
         limit: Duration,
         report: impl Fn(Error),
@@ -125,17 +129,17 @@ impl QueueStore {
         }
         let began = Instant::now();
         // What one primary has sent, another must not receive or delete: it may send something else under the same number.
-        on_one_server(connection, &self.keys.stream, |connection, generation| {
+        let store = self.session.store;
+        on_one_server(self.session.connection, &store.keys.stream, |connection, generation| {
             if std::mem::replace(&mut forwarder.generation, generation) != generation {
                 forwarder.pass.position = 0;
             }
-            self.forward_pass(connection, forwarder, began + limit, &report)
+            store.session(connection).outbox().forward_pass(forwarder, began + limit, &report)
         })
     }
 
     fn forward_pass(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         forwarder: &mut Forwarder,
         end: Instant,
         report: impl Fn(Error),
@@ -149,7 +153,7 @@ impl QueueStore {
             forwarder.previous_end = std::mem::take(&mut forwarder.pass).position;
         }
         loop {
-            let messages = self.read_outbox(connection, forwarder, &std::mem::take(&mut delivered))?;
+            let messages = self.read(forwarder, &std::mem::take(&mut delivered))?;
             if messages.is_empty() {
                 forwarder.previous_end = 0;
                 return Ok(false);
@@ -162,10 +166,10 @@ impl QueueStore {
                 if run.iter().any(|message| pass.must_skip(message)) {
                     pass.skip(run);
                 } else {
-                    match self.forward_run(connection, run, &mut pass.targets) {
+                    match self.forward_run(run, &mut pass.targets) {
                         Ok(true) => delivered.extend(run.iter().map(|message| message.number)),
                         Ok(false) => pass.skip_for(run, TRY_LOCK_EVERY),
-                        Err(error) if connection.is_outdated() => return Err(error),
+                        Err(error) if self.session.connection.is_outdated() => return Err(error),
                         Err(error) => {
                             pass.skip_for(run, SKIP_FOR);
                             report(error);
@@ -182,29 +186,27 @@ impl QueueStore {
 
     /// Like [`forward`](Self::forward), for a party that will not come back. Others can continue at once.
     pub(crate) fn forward_and_leave(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         forwarder: &mut Forwarder,
         limit: Duration,
         report: impl Fn(Error),
     ) -> Result<(), Error> {
-        if self.forward(connection, forwarder, limit, report)? {
+        if self.forward(forwarder, limit, report)? {
             // A read that finds nothing gives up the lease.
             (forwarder.pass.position, forwarder.has_left) = (u64::MAX, true);
-            self.read_outbox(connection, forwarder, &[])?;
+            self.read(forwarder, &[])?;
         }
         Ok(())
     }
 
     /// Delivers messages with the same target. Returns false if they have to wait.
     fn forward_run(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         run: &[OutboxMessage],
-        targets: &mut HashMap<String, Self>,
+        targets: &mut HashMap<String, QueueStore>,
     ) -> Result<bool, Error> {
-        let (from, to) = (&*self.name, &run[0].queue);
-        let Ok(named) = self.sibling(&Queue::named(to)) else {
+        let (from, to) = (&*self.session.store.name, &run[0].queue);
+        let Ok(named) = self.session.store.sibling(&Queue::named(to)) else {
             // Clients check the names, so another program has written this one.
             log::warn!("a task in queue {from:?} named the invalid batch {:?}", run[0].batch);
             return Ok(true);
@@ -212,30 +214,40 @@ impl QueueStore {
         if !targets.contains_key(to) && run.iter().any(|message| message.kind != "count") {
             if from != to && run.iter().any(OutboxMessage::is_task) {
                 // First, so that a cancellation finds the queue even if no runner serves it.
-                named.register(connection, connection.call_limit()).ok();
+                let limit = self.session.call_limit();
+                self.session.for_queue(&named).registry().register(limit).ok();
             }
             // Its runners know which tasks have results.
-            targets.insert(to.clone(), named.with_registered_options(connection)?);
+            targets.insert(to.clone(), self.session.for_queue(&named).registry().with_registered_options()?);
         }
         let target = targets.get(to).unwrap_or(&named);
         let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
-        target.receive(connection, self, run).map_err(|error| Error::call(action(), error))
+        let source = self.session.store;
+        self.session
+            .for_queue(target)
+            .outbox()
+            .receive(source, run)
+            .map_err(|error| Error::call(action(), error))
     }
 
-    pub(crate) fn has_outbox(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        self.is_nonzero(connection, "EXISTS", &[self.keys.outbox()])
+    pub(crate) fn has_messages(&mut self) -> Result<bool, Error> {
+        self.session.is_nonzero("EXISTS", &[self.session.keys.outbox()])
     }
 
     /// Forwards messages, or waits for whoever does, for as long as the outbox shrinks.
-    pub(crate) fn drain_outbox(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let (key, mut forwarder, failed) = (self.keys.outbox(), Forwarder::default(), OnceCell::new());
+    pub(crate) fn drain(&mut self) -> Result<(), Error> {
+        let (key, mut forwarder, failed) =
+            (self.session.keys.outbox(), Forwarder::default(), OnceCell::new());
         let (mut least, mut shrank_at) = (u64::MAX, Instant::now());
         while failed.get().is_none() {
-            let count = connection.query(&key, cmd("ZCARD").arg(&key));
+            let count = self.session.query(&key, cmd("ZCARD").arg(&key));
             match count.map_err(|error| Error::call(format!("read {key:?}"), error))? {
                 0 => break,
                 count if count < least => (least, shrank_at) = (count, Instant::now()),
-                _ if connection.pause_before(Duration::from_millis(20), shrank_at + SKIP_FOR) => {}
+                _ if self
+                    .session
+                    .connection
+                    .pause_before(Duration::from_millis(20), shrank_at + SKIP_FOR) => {}
                 count => {
                     return Err(Error::new(
                         ErrorKind::Transient,
@@ -243,92 +255,80 @@ impl QueueStore {
                     ));
                 }
             }
-            self.forward(connection, &mut forwarder, connection.call_limit(), |error| _ = failed.set(error))?;
+            self.forward(&mut forwarder, self.session.call_limit(), |error| _ = failed.set(error))?;
         }
         failed.into_inner().map_or(Ok(()), Err)
     }
 
-    fn read_outbox(
-        &self,
-        connection: &mut BoundedConnection,
-        forwarder: &Forwarder,
-        delivered: &[u64],
-    ) -> Result<Vec<OutboxMessage>, Error> {
-        let key = self.keys.outbox();
-        let mut eval = self.keys.eval_records(READ_OUTBOX, Some(&key));
+    fn read(&mut self, forwarder: &Forwarder, delivered: &[u64]) -> Result<Vec<OutboxMessage>, Error> {
+        let key = self.session.keys.outbox();
+        let mut eval = self.session.keys.eval_records(READ_OUTBOX, Some(&key));
         let parse = |reply| list(reply)?.into_iter().map(OutboxMessage::parse).collect::<Option<_>>();
-        connection
-            .send(&self.keys.stream, eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered))
+        self.session
+            .send(
+                &self.session.keys.stream,
+                eval.arg(forwarder.id).arg(forwarder.pass.position).arg(delivered),
+            )
             .and_then(|reply| parse(reply).ok_or_else(malformed))
             .map_err(|error| Error::call(format!("read {key:?}"), error))
     }
 
     /// Applies messages from another queue. A unique task comes alone. Returns false if it has to wait for its lock.
-    fn receive(
-        &self,
-        connection: &mut BoundedConnection,
-        source: &Self,
-        messages: &[OutboxMessage],
-    ) -> Result<bool, CallError> {
-        let limit = connection.call_limit();
+    fn receive(&mut self, source: &QueueStore, messages: &[OutboxMessage]) -> Result<bool, CallError> {
+        let limit = self.session.call_limit();
         let Some((lock, lasts)) = &messages[0].lock else {
-            return self.deliver(connection, source, messages, "").map(|_| true);
+            return self.deliver(source, messages, "").map(|_| true);
         };
-        let request = self.lock_request(lock, *lasts);
-        let mut taken = request.take(connection, limit)?;
+        let request = self.session.store.lock_request(lock, *lasts);
+        let mut taken = request.take(self.session.connection, limit)?;
         if taken.is_none() && !messages[0].batch.is_empty() {
             // Its batch may replace a cancelled one, whose tasks are still being ended.
-            if self.has_cancelled_just_before(connection, &messages[0])? {
+            if self.has_cancelled_just_before(&messages[0])? {
                 return Ok(false);
             }
-            self.release_ended_locks(connection, limit).ok();
-            taken = request.take(connection, limit)?;
+            self.session.locks().release_ended(limit).ok();
+            taken = request.take(self.session.connection, limit)?;
         }
         let Some(taken) = taken else {
             log::debug!("a follow-up is dropped: another task with the lock {:?} has not ended", lock.name);
-            return self.deliver(connection, source, messages, "duplicate").map(|_| true);
+            return self.deliver(source, messages, "duplicate").map(|_| true);
         };
-        if !self.deliver(connection, source, messages, &unique_lock(&taken.lock.name))? && taken.was_free {
+        if !self.deliver(source, messages, &unique_lock(&taken.lock.name))? && taken.was_free {
             // The task was delivered before, and has ended since.
-            request.release(connection, limit)?;
+            request.release(self.session.connection, limit)?;
         }
         Ok(true)
     }
 
     /// Whether something was cancelled here before this message was written, less than [`WAIT_FOR_LOCK`] ago, and has not ended.
-    fn has_cancelled_just_before(
-        &self,
-        connection: &mut BoundedConnection,
-        message: &OutboxMessage,
-    ) -> Result<bool, CallError> {
-        let key = self.keys.cancelled();
+    fn has_cancelled_just_before(&mut self, message: &OutboxMessage) -> Result<bool, CallError> {
+        let key = self.session.keys.cancelled();
 
         let (from, to) =
-            (self.server_millis(connection)?.saturating_sub(millis(WAIT_FOR_LOCK)), message.number / 1000);
+            (self.session.server_millis()?.saturating_sub(millis(WAIT_FOR_LOCK)), message.number / 1000);
         let ids: Vec<String> =
-            connection.query(&key, cmd("ZRANGE").arg(&key).arg(from).arg(to).arg("BYSCORE"))?;
+            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(from).arg(to).arg("BYSCORE"))?;
         Ok(ids.iter().any(|id| *id != message.batch))
     }
 
     /// Returns whether any message was new.
     fn deliver(
-        &self,
-        connection: &mut BoundedConnection,
-        source: &Self,
+        &mut self,
+        source: &QueueStore,
         messages: &[OutboxMessage],
         lock: &str,
     ) -> Result<bool, CallError> {
         let (key, mut cancelled) = (source.keys.cancelled(), Vec::<String>::new());
-        if source.name != self.name
+        if source.name != self.session.store.name
             && messages.iter().any(|message| message.is_task() && !message.batch.is_empty())
         {
-            cancelled = connection.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
+            cancelled = self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
             let batches = HashSet::<&String>::from_iter(messages.iter().map(|message| &message.batch));
             cancelled.retain(|id| batches.contains(id));
         }
-        let mut eval = self.eval_ending(DELIVER, &[]);
-        eval.arg(&*source.name).arg(self.keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
+        let mut eval = self.session.store.eval_ending(DELIVER, &[]);
+        eval.arg(&*source.name).arg(self.session.keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
         messages.iter().for_each(|message| _ = eval.arg(&message.packed));
-        Ok(connection.send(&self.keys.stream, &eval)? == Value::Int(1))
+        Ok(self.session.send(&self.session.keys.stream, &eval)? == Value::Int(1))
     }
 }

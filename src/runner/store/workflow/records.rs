@@ -8,7 +8,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::Completion;
 use crate::runner::store::reply::{bytes, lossy, malformed, texts};
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 
 pub(in crate::runner::store) const READ: Script = script!("workflow/read_record");
 const PRUNE: Script = script!("workflow/prune");
@@ -42,60 +42,71 @@ impl QueueKeys {
     }
 }
 
-impl QueueStore {
+/// A queue's results and other records that expire.
+pub(crate) struct RecordStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl RecordStore<'_> {
     /// Whether the queue has any records or finished tasks, messages in its outbox, or locks to release.
-    pub(crate) fn needs_upkeep(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let [_, finished] = self.keys.finished();
-        let keys = [self.keys.expiries(), self.keys.outbox(), self.keys.ended_locks(), finished];
+    pub(crate) fn needs_upkeep(&mut self) -> Result<bool, Error> {
+        let [_, finished] = self.session.keys.finished();
+        let keys = [
+            self.session.keys.expiries(),
+            self.session.keys.outbox(),
+            self.session.keys.ended_locks(),
+            finished,
+        ];
         // A cluster refuses a command with several missing keys while their slot migrates.
         let commands = keys
-            .chunks(if self.keys.is_cluster { 1 } else { keys.len() })
+            .chunks(if self.session.keys.is_cluster { 1 } else { keys.len() })
             .map(|keys| cmd("EXISTS").arg(keys).take());
         let counts: Result<Vec<_>, _> =
-            connection.send_all(&self.keys.stream, commands).into_iter().collect();
+            self.session.connection.send_all(&self.session.keys.stream, commands).into_iter().collect();
         let counts = counts.map_err(|error| Error::call(format!("read {:?}", keys[0]), error))?;
         Ok(counts.iter().any(|count| *count != Value::Int(0)))
     }
 
     /// Deletes some expired records. Returns the ids of the unfinished batches among them, and whether there are more.
-    pub(crate) fn prune_records(
-        &self,
-        connection: &mut BoundedConnection,
-    ) -> Result<(Vec<String>, bool), Error> {
-        let reply =
-            connection.send(&self.keys.stream, self.keys.eval_records(PRUNE, None).arg(PRUNED_AT_ONCE));
-        let action = || format!("delete the expired results of queue {:?}", self.name);
+    pub(crate) fn prune(&mut self) -> Result<(Vec<String>, bool), Error> {
+        let reply = self
+            .session
+            .send(&self.session.keys.stream, self.session.keys.eval_records(PRUNE, None).arg(PRUNED_AT_ONCE));
+        let action = || format!("delete the expired results of queue {:?}", self.session.store.name);
         let names: Vec<_> = texts(reply.map_err(|error| Error::call(action(), error))?);
         let batches = names.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
         Ok((batches.collect(), names.len() == PRUNED_AT_ONCE))
     }
 
     /// Deletes some finished tasks that have expired. Returns whether there are more.
-    pub(crate) fn prune_finished(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let [hash, expiries] = &self.keys.finished();
-        let ids = connection.query::<Vec<Value>>(hash, PRUNE.eval(&[hash, expiries]).arg(PRUNED_AT_ONCE));
-        let action = || format!("delete the oldest finished tasks of queue {:?}", self.name);
+    pub(crate) fn prune_finished(&mut self) -> Result<bool, Error> {
+        let [hash, expiries] = &self.session.keys.finished();
+        let ids = self
+            .session
+            .connection
+            .query::<Vec<Value>>(hash, PRUNE.eval(&[hash, expiries]).arg(PRUNED_AT_ONCE));
+        let action = || format!("delete the oldest finished tasks of queue {:?}", self.session.store.name);
         Ok(ids.map_err(|error| Error::call(action(), error))?.len() == PRUNED_AT_ONCE)
     }
 
-    pub(super) fn read_record<T>(
-        &self,
-        connection: &mut BoundedConnection,
+    pub(super) fn read<T>(
+        &mut self,
         name: RecordName<'_>,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, CallError> {
-        let reply =
-            connection.send(&self.keys.stream, self.keys.eval_records(READ, None).arg(name.to_string()))?;
+        let reply = self.session.send(
+            &self.session.keys.stream,
+            self.session.keys.eval_records(READ, None).arg(name.to_string()),
+        )?;
         bytes(reply).map(|record| parse(&lossy(&record)).ok_or_else(malformed)).transpose()
     }
 
-    pub(crate) fn read_result(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-    ) -> Result<Option<Completion<String>>, Error> {
-        self.read_record(connection, RecordName::Result(id), Completion::parse).map_err(|error| {
-            Error::call(format!("read the result of task {id:?} in queue {:?}", self.name), error)
+    pub(crate) fn read_result(&mut self, id: &str) -> Result<Option<Completion<String>>, Error> {
+        self.read(RecordName::Result(id), Completion::parse).map_err(|error| {
+            Error::call(
+                format!("read the result of task {id:?} in queue {:?}", self.session.store.name),
+                error,
+            )
         })
     }
 }

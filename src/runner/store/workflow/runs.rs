@@ -10,7 +10,7 @@ use crate::runner::model::{
     CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
 };
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore, Script, Session, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
@@ -26,83 +26,68 @@ pub(crate) enum RunUpdate {
     Checkpoint(String),
 }
 
-impl QueueStore {
+/// What the unfinished tasks of a queue have saved.
+pub(crate) struct RunStore<'a> {
+    pub(in crate::runner::store) session: Session<'a>,
+}
+
+impl RunStore<'_> {
     /// Returns false, and stores nothing, if this delivery no longer holds the entry.
-    pub(crate) fn save_run(
-        &self,
-        connection: &mut BoundedConnection,
-        entry: &Entry,
-        consumer: &str,
-        update: RunUpdate,
-    ) -> Result<bool, Error> {
+    pub(crate) fn save(&mut self, entry: &Entry, consumer: &str, update: RunUpdate) -> Result<bool, Error> {
         let (line, what, value) = match update {
             RunUpdate::Start => (0, "start", String::new()),
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
         let id = entry.task_id();
-        let mut eval = self.keys.eval_records(SAVE_RUN, Some(&self.keys.stream));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
+        let mut eval = self.session.keys.eval_records(SAVE_RUN, Some(&self.session.keys.stream));
+        eval.arg(&self.session.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value);
-        let reply = connection.send(&self.keys.stream, &eval);
+        let reply = self.session.send(&self.session.keys.stream, &eval);
         Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
             == Value::Int(1))
     }
 
     /// Adds to a suspect's crash record, if this consumer still holds its entry.
     pub(crate) fn save_crashes(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         entry: &Entry,
         consumer: &str,
         record: CrashRecord,
     ) -> Result<(), Error> {
-        let reply = connection.send(&self.keys.stream, &self.eval_save_crashes(entry, consumer, record));
+        let reply = self
+            .session
+            .send(&self.session.keys.stream, &self.session.store.eval_save_crashes(entry, consumer, record));
         let action = || format!("record that task {} is one of several suspects", entry.task_id());
         reply.map(drop).map_err(|error| Error::call(action(), error))
     }
 
     /// Adds to a suspect's crash record that it starts on this host.
     pub(crate) fn save_suspect_host(
-        &self,
-        connection: &mut BoundedConnection,
+        &mut self,
         entry: &Entry,
         consumer: &str,
         host: &str,
     ) -> Result<(), Error> {
-        let mut eval = self.eval_save_crashes(entry, consumer, CrashRecord::default());
-        let reply =
-            connection.send(&self.keys.stream, eval.arg(entry.counts().crashes).arg(host.replace('\n', " ")));
+        let mut eval = self.session.store.eval_save_crashes(entry, consumer, CrashRecord::default());
+        let reply = self
+            .session
+            .send(&self.session.keys.stream, eval.arg(entry.counts().crashes).arg(host.replace('\n', " ")));
         reply
             .map(drop)
             .map_err(|error| Error::call(format!("record where task {} starts", entry.task_id()), error))
     }
 
-    fn eval_save_crashes(&self, entry: &Entry, consumer: &str, record: CrashRecord) -> Cmd {
-        let mut eval = self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer);
-        eval.arg(RecordName::Crashes(entry.task_id()).to_string()).arg(record.shared).arg(record.excused);
-        eval
-    }
-
-    pub(crate) fn read_crashes(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-    ) -> Result<CrashRecord, Error> {
-        let record = self.crash_record(connection, id)?;
+    pub(crate) fn read_crashes(&mut self, id: &str) -> Result<CrashRecord, Error> {
+        let record = self.crash_record(id)?;
         let mut numbers = record.split(' ').flat_map(str::parse);
         Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
     }
 
     /// Says on which hosts a suspect was running at its latest crashes.
-    pub(in crate::runner::store) fn add_crashed_hosts(
-        &self,
-        connection: &mut BoundedConnection,
-        task: &mut TaskInfo,
-    ) -> Result<(), Error> {
+    pub(in crate::runner::store) fn add_crashed_hosts(&mut self, task: &mut TaskInfo) -> Result<(), Error> {
         if task.crashes > MIN_CRASHES {
-            let record = self.crash_record(connection, &task.id)?;
+            let record = self.crash_record(&task.id)?;
             let starts = record.lines().skip(1).filter_map(|line| line.split_once(' '));
             let crashed = starts
                 .filter(|(earlier, _)| earlier.parse().is_ok_and(|earlier: u32| earlier < task.crashes));
@@ -111,24 +96,22 @@ impl QueueStore {
         Ok(())
     }
 
-    fn crash_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<String, Error> {
-        let key = self.keys.records();
-        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Crashes(id).to_string()));
+    fn crash_record(&mut self, id: &str) -> Result<String, Error> {
+        let key = self.session.keys.records();
+        let reply = self.session.send(&key, cmd("HGET").arg(&key).arg(RecordName::Crashes(id).to_string()));
         let reply = reply.map_err(|error| Error::call(format!("read the crashes of task {id}"), error))?;
         Ok(text(&reply).unwrap_or_default().to_owned())
     }
 
     /// Says when each run last saved anything, which the expiry of its record tells.
-    pub(in crate::runner::store) fn add_progress_times(
-        &self,
-        connection: &mut BoundedConnection,
-        runs: &mut [LongRun],
-    ) -> Result<(), Error> {
-        let key = self.keys.expiries();
+    pub(in crate::runner::store) fn add_progress_times(&mut self, runs: &mut [LongRun]) -> Result<(), Error> {
+        let key = self.session.keys.expiries();
         for runs in runs.chunks_mut(MAX_IDS) {
             let names = runs.iter().map(|run| RecordName::Run(&run.report.id).to_string());
-            let replies =
-                connection.send_all(&key, names.map(|name| cmd("ZSCORE").arg(&key).arg(name).take()));
+            let replies = self
+                .session
+                .connection
+                .send_all(&key, names.map(|name| cmd("ZSCORE").arg(&key).arg(name).take()));
             for (run, reply) in runs.iter_mut().zip(replies) {
                 let reply = reply.map_err(|error| Error::call(format!("read {key:?}"), error))?;
                 let expiry = f64::from_redis_value(reply).ok().and_then(|ms| due_time(ms / 1000.0));
@@ -139,18 +122,18 @@ impl QueueStore {
     }
 
     /// Whether a run of this task has saved anything.
-    pub(crate) fn has_run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<bool, Error> {
-        Ok(self.run_record(connection, id)? != Value::Nil)
+    pub(crate) fn has_record(&mut self, id: &str) -> Result<bool, Error> {
+        Ok(self.run_record(id)? != Value::Nil)
     }
 
-    fn run_record(&self, connection: &mut BoundedConnection, id: &str) -> Result<Value, Error> {
-        let key = self.keys.records();
-        let reply = connection.send(&key, cmd("HGET").arg(&key).arg(RecordName::Run(id).to_string()));
+    fn run_record(&mut self, id: &str) -> Result<Value, Error> {
+        let key = self.session.keys.records();
+        let reply = self.session.send(&key, cmd("HGET").arg(&key).arg(RecordName::Run(id).to_string()));
         reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))
     }
 
-    pub(crate) fn read_run(&self, connection: &mut BoundedConnection, id: &str) -> Result<SavedRun, Error> {
-        let reply = self.run_record(connection, id)?;
+    pub(crate) fn read(&mut self, id: &str) -> Result<SavedRun, Error> {
+        let reply = self.run_record(id)?;
         let (progress, checkpoint) =
             text(&reply).and_then(|record| record.split_once('\n')).unwrap_or_default();
         let parse = |(done, total): (&str, &str)| {
@@ -160,5 +143,14 @@ impl QueueStore {
             progress: progress.split_once(' ').and_then(parse),
             checkpoint: (!checkpoint.is_empty()).then(|| checkpoint.to_owned()),
         })
+    }
+}
+
+impl QueueStore {
+    fn eval_save_crashes(&self, entry: &Entry, consumer: &str, record: CrashRecord) -> Cmd {
+        let mut eval = self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream));
+        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer);
+        eval.arg(RecordName::Crashes(entry.task_id()).to_string()).arg(record.shared).arg(record.excused);
+        eval
     }
 }

@@ -64,9 +64,11 @@ fn note_refusal(task: &HeldTask<'_>) {
     }
 
     let connection = &mut instance.worker_connection(queue);
-    if let Err(error) =
-        queue.store.note_refusal(connection, task.name(), task.entry().task_id(), handler.is_some())
-    {
+    if let Err(error) = queue.store.session(connection).coalescing().note_refusal(
+        task.name(),
+        task.entry().task_id(),
+        handler.is_some(),
+    ) {
         log::debug!("{error}");
     }
 }
@@ -127,7 +129,7 @@ fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error)
         return;
     }
 
-    match queue.store.may_have_stray_lock(&mut instance.worker_connection(queue), task.entry()) {
+    match queue.store.session(&mut instance.worker_connection(queue)).locks().may_be_stray(task.entry()) {
         Ok(true) => instance.settle(queue, Settlement::Unlock(lock)),
         Ok(false) => {}
         Err(error) => {

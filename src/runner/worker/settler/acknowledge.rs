@@ -42,7 +42,9 @@ impl Operation for Acknowledgement {
             .filter(|entry| !belongs_to_other_group(entry, &store.keys.group, store.options.delete_on_ack));
 
         let Acknowledged { deleted, mut unlocked } = store
-            .acknowledge(context.connection, ids, locks, own_entries)
+            .session(context.connection)
+            .endings()
+            .acknowledge(ids, locks, own_entries)
             .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
 
         // `None` means that the queue keeps its entries.
@@ -78,7 +80,9 @@ impl Operation for UndeletedId {
     fn send(ids: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let store = &context.queue.store;
         store
-            .delete_entries(context.connection, ids)
+            .session(context.connection)
+            .endings()
+            .delete_entries(ids)
             .map_err(|error| deletion_error(context, ids.len(), error))?;
         ids.clear();
         Ok(())
@@ -113,7 +117,7 @@ impl Operation for UniqueLock {
     }
 
     fn send(locks: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        let mut replies = context.queue.store.release_locks(context.connection, locks);
+        let mut replies = context.queue.store.session(context.connection).locks().release(locks);
 
         // One error is enough to report, since the others have the same cause.
         let mut first_error = None;

@@ -28,7 +28,11 @@ impl Operation for GivenUpTask {
         let entry = fetched.entry();
         letter.may_be_taken_over = fetched.batch.may_be_taken_over();
 
-        match queue.store.move_dead_letter(context.connection, entry, &fetched.batch.consumer, letter) {
+        match queue.store.session(context.connection).dead_letters().add(
+            entry,
+            &fetched.batch.consumer,
+            letter,
+        ) {
             Ok(Some(id)) => {
                 let task_name = fetched.run().map(|run| &*run.task);
                 instance.report_dead_letter(queue, task_name, &id, &letter.error);

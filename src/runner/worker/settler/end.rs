@@ -134,7 +134,8 @@ fn end_runs<'a>(
         is_uncharged: task.entry.is_uncharged(),
         run: task.entry.run().map(|run| LastRun { began: run.began, host: &instance.host }),
     });
-    let ended = queue.store.end_runs(context.connection, requests.collect(), needs_memory)?;
+    let ended =
+        queue.store.session(context.connection).endings().end_runs(requests.collect(), needs_memory)?;
 
     // The script has charged their starts to their rate limits.
     for task in tasks {

@@ -28,7 +28,8 @@ impl Operation for ScheduledRetry {
 
         // A unique task's lock is extended to cover the delay. If that fails, the retry is still stored.
         let report_lock_error = |error| instance.report_unless(&instance.exiting, error);
-        let scheduled = queue.store.schedule_retries(context.connection, requests, report_lock_error);
+        let scheduled =
+            queue.store.session(context.connection).retries().schedule(requests, report_lock_error);
         let missing_from_stream = match scheduled {
             Ok(ids) => ids,
             Err(error) => return context.leave_pending_if_permanent(items, error),

@@ -1,0 +1,80 @@
+//! A queue that is bound to a connection. `subjects.rs` lists what can be asked of it.
+
+use std::time::Duration;
+
+use redis::{Cmd, FromRedisValue, cmd};
+
+use super::connection::BoundedConnection;
+use super::keys::QueueKeys;
+use super::queue::QueueStore;
+use super::reply::int;
+use crate::redis::{CallError, Outcome, Reply};
+use crate::runner::error::Error;
+
+/// One queue, and the connection on which a thread works with it.
+pub(crate) struct Session<'a> {
+    pub(crate) store: &'a QueueStore,
+    pub(crate) keys: &'a QueueKeys,
+    pub(crate) connection: &'a mut BoundedConnection,
+}
+
+impl QueueStore {
+    pub(crate) fn session<'a>(&'a self, connection: &'a mut BoundedConnection) -> Session<'a> {
+        Session { store: self, keys: &self.keys, connection }
+    }
+}
+
+impl Session<'_> {
+    /// Another queue on the same connection.
+    pub(crate) fn for_queue<'b>(&'b mut self, store: &'b QueueStore) -> Session<'b> {
+        store.session(self.connection)
+    }
+
+    /// This session, for a shorter time.
+    pub(crate) fn reborrow(&mut self) -> Session<'_> {
+        self.store.session(self.connection)
+    }
+
+    pub(crate) fn call_limit(&self) -> Duration {
+        self.connection.call_limit()
+    }
+
+    /// The time of the stream's server, in Unix ms.
+    pub(crate) fn server_millis(&mut self) -> Result<u64, CallError> {
+        let (seconds, micros): (u64, u64) = self.query(&self.keys.stream, &cmd("TIME"))?;
+        Ok(seconds * 1000 + micros / 1000)
+    }
+
+    /// Fails if the stream's server is out of memory. It writes nothing.
+    pub(crate) fn check_memory(&mut self) -> Result<(), CallError> {
+        let key = self.keys.cancelled();
+        match self.send(&key, cmd("ZADD").arg(&key).arg("XX").arg(0).arg("")) {
+            Err(error) if error.is_out_of_memory() || error.outcome() != Outcome::Refused => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends a command about this key, and returns its reply.
+    pub(super) fn send(&mut self, key: &str, command: &Cmd) -> Reply {
+        self.connection.send(key, command)
+    }
+
+    /// Like [`send`](Self::send), and decodes the reply.
+    pub(super) fn query<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
+        self.connection.query(key, command)
+    }
+
+    /// Whether the key exists. An error names the key.
+    pub(super) fn key_exists(&mut self, key: &str) -> Result<bool, Error> {
+        let reply = self.send(key, cmd("EXISTS").arg(key));
+        let count = reply.map_err(|error| Error::call(format!("read {key:?}"), error))?;
+        Ok(int(&count) == Some(1))
+    }
+
+    /// Runs a command that counts, such as `EXISTS` or `XLEN`, on keys of one slot. An error names the queue.
+    pub(super) fn is_nonzero(&mut self, command: &str, keys: &[String]) -> Result<bool, Error> {
+        let reply = self.send(&keys[0], cmd(command).arg(keys));
+        let count = reply.map_err(|error| Error::call(format!("read queue {:?}", self.store.name), error))?;
+        Ok(int(&count) != Some(0))
+    }
+}
