@@ -68,6 +68,7 @@ pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, P
 pub(crate) use delayed::plan::{entry_fields, plan_task};
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, ChoreFence};
+pub(crate) use fetch::pending::WithCancelled;
 pub(crate) use fetch::pending::{
     Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS,
 };
@@ -78,6 +79,8 @@ pub(crate) use inspect::purge::Purged;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
+pub(crate) use limits::admit::{StartReply, TimerRun};
+pub(crate) use locks::locks_per_call;
 pub(crate) use migration::keys::Migration;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};

@@ -7,7 +7,7 @@ use crossbeam_channel::Receiver;
 use crate::base::defer_on_this_thread;
 use crate::runner::error::Error;
 use crate::runner::shared::callbacks::{CallbackEvent, EventCallbacks};
-use crate::runner::store::BoundedConnection;
+use crate::runner::store::{BoundedConnection, Subscriber};
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::{StopSignal, Threads};
 use crate::runner::worker::instance::Instance;
@@ -82,7 +82,7 @@ fn spawn_keepers(
     }
     spawn_connected(instance, threads, "tr-keeper", true, keeper::keep)?;
 
-    let mut subscriber = instance.store.subscriber(&instance.stores())?;
+    let mut subscriber = Subscriber::to_topics(&instance.store, &instance.stores())?;
     spawn(instance, threads, "tr-listen", false, move |instance| {
         listen::listen(instance, &mut subscriber);
     })

@@ -33,6 +33,7 @@
 
 pub(super) mod refusals;
 
+use super::settle::command::eval_ending;
 use crate::runner::error::Error;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
@@ -50,15 +51,20 @@ pub(crate) struct CoalescingStore<'a> {
 
 impl CoalescingStore<'_> {
     /// Lets these members of a sealed batch replace the older tasks of their keys.
-    pub(crate) fn seal_members(&mut self, batch: &str, mut ids: &[String]) -> Result<(), Error> {
-        let store = self.session.registry().with_registered_options()?;
-        while !ids.is_empty() {
-            let part = &ids[..ids.len().min(MAX_MEMBERS)];
-            let count: usize = self
+    pub(crate) fn seal_members(&mut self, batch: &str, ids: &[String]) -> Result<(), Error> {
+        // A task that is replaced may have a result that only the runners know of.
+        let served = self.session.registry().with_registered_options()?;
+
+        let mut remaining = ids;
+        while !remaining.is_empty() {
+            let part = &remaining[..remaining.len().min(MAX_MEMBERS)];
+            let mut eval = eval_ending(&served, SEAL, &[]);
+            // The script may handle fewer members than it was given.
+            let handled: usize = self
                 .session
-                .query(&self.session.keys.stream, store.eval_ending(SEAL, &[]).arg(batch).arg(part))
+                .query(&served.keys.stream, eval.arg(batch).arg(part))
                 .map_err(|error| Error::call(format!("coalesce the members of batch {batch}"), error))?;
-            ids = &ids[count.clamp(1, part.len())..];
+            remaining = &remaining[handled.clamp(1, part.len())..];
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 
 pub(super) mod cluster;
 pub(super) mod due;
+mod enqueue;
 mod hand_over;
 pub(super) mod plan;
 
@@ -116,11 +117,11 @@ impl QueueStore {
             main_queues => main_queues.contains(&&*self.name),
         }
     }
+}
 
-    /// Whether a member of the group's shared set names another queue.
-    pub(crate) fn is_for_other_queue(&self, member: &[u8]) -> bool {
-        DelayedMessage::parse(member).is_ok_and(|message| !message.belongs_to(&self.name))
-    }
+/// Whether a member of the group's shared set names another queue.
+pub(super) fn is_for_other_queue(store: &QueueStore, member: &[u8]) -> bool {
+    DelayedMessage::parse(member).is_ok_and(|message| !message.belongs_to(&store.name))
 }
 
 /// Rounded up, since a task must not run early.

@@ -12,6 +12,7 @@ use redis::{Cmd, Value};
 
 use self::ids::ID_STEP;
 use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
+use super::limits::dispatch::limited_script;
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{BoundedConnection, QueueStore, Script, Session, script};
@@ -54,11 +55,12 @@ impl DispatchStore<'_> {
         let per_script = if is_limited { MAX_LIMITED_TASKS } else { MAX_TASKS_IN_SCRIPT };
         let parts = PartSplitter::new(tasks, per_part, PreparedTask::size);
 
+        let adder = TaskAdder { store: self.session.store };
         let send_part = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| {
             if tasks.iter().all(|task| task.is_plain()) {
-                self.session.store.send_plain(sender, tasks)
+                adder.send_plain(sender, tasks)
             } else {
-                self.session.store.send_by_rules(sender, tasks, per_script)
+                adder.send_by_rules(sender, tasks, per_script)
             }
         };
         let read_reply = |prepared, reply| entry_id(task, &prepared, reply);
@@ -68,10 +70,16 @@ impl DispatchStore<'_> {
     }
 }
 
-impl QueueStore {
+/// Chooses and sends the commands that add one part of a dispatch to a queue.
+#[derive(Clone, Copy)]
+struct TaskAdder<'a> {
+    store: &'a QueueStore,
+}
+
+impl TaskAdder<'_> {
     /// Adds plain tasks with `XADD` if this producer can choose their ids, and otherwise by a script.
     fn send_plain(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
-        let first_id = locked(&self.ids).choose(id_seed(), Instant::now());
+        let first_id = locked(&self.store.ids).choose(id_seed(), Instant::now());
         let Some((ms, first_number)) = first_id else { return self.send_plain_by_script(sender, tasks) };
 
         // This range is endless, so `next` always returns a number.
@@ -85,7 +93,7 @@ impl QueueStore {
         let (refusals, refused_tasks): (Vec<_>, Vec<_>) =
             replies.iter_mut().zip(tasks).filter(|(reply, _)| is_overtaken(reply)).unzip();
         if !refusals.is_empty() {
-            locked(&self.ids).overtaken_at = Some(Instant::now());
+            locked(&self.store.ids).overtaken_at = Some(Instant::now());
             let new_replies = self.send_plain_by_script(sender, &refused_tasks);
             for (reply, new_reply) in refusals.into_iter().zip(new_replies) {
                 *reply = new_reply;
@@ -97,7 +105,7 @@ impl QueueStore {
     /// Adds plain tasks by a script that chooses their ids. If this user may not run scripts, the stream chooses them.
     fn send_plain_by_script(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
         let seed = id_seed();
-        let may_run_scripts = locked(&self.ids).may_run_scripts(Instant::now());
+        let may_run_scripts = locked(&self.store.ids).may_run_scripts(Instant::now());
         if may_run_scripts {
             let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks| self.dispatch_script(tasks, seed));
             if !replies.iter().all(is_script_denied) {
@@ -110,9 +118,9 @@ impl QueueStore {
         if may_run_scripts && replies.iter().any(Result::is_ok) {
             log::debug!(
                 "this user may not run scripts, so ids in queue {:?} can repeat those of other queues",
-                self.name
+                self.store.name
             );
-            locked(&self.ids).scripts_denied_at = Some(Instant::now());
+            locked(&self.store.ids).scripts_denied_at = Some(Instant::now());
         }
         replies
     }
@@ -123,7 +131,7 @@ impl QueueStore {
         if let Some(Ok(reply)) = first_of_last_script
             && let Some(id) = text(reply).and_then(parse_id)
         {
-            locked(&self.ids).note(id, seed, Instant::now());
+            locked(&self.store.ids).note(id, seed, Instant::now());
         }
     }
 
@@ -153,8 +161,8 @@ impl QueueStore {
 
     fn xadd(&self, id: &str, task: &PreparedTask) -> Cmd {
         // The capacities are estimates: the number of arguments, and their bytes.
-        let mut command = Cmd::with_capacity(5, self.keys.stream.len() + task.message.len() + 40);
-        command.arg("XADD").arg(&self.keys.stream).arg(id).arg(FIELD).arg(&task.message);
+        let mut command = Cmd::with_capacity(5, self.store.keys.stream.len() + task.message.len() + 40);
+        command.arg("XADD").arg(&self.store.keys.stream).arg(id).arg(FIELD).arg(&task.message);
         if let Some(headers) = task.headers.as_deref() {
             command.arg(Entry::HEADERS_FIELD).arg(headers);
         }
@@ -166,7 +174,7 @@ impl QueueStore {
         let first = tasks[0];
         let has_limits = !first.lanes.is_empty();
         if has_limits {
-            self.add_limited(tasks)
+            limited_script(self.store, tasks)
         } else if first.is_plain() {
             self.plain_script(tasks, seed)
         } else {
@@ -177,7 +185,7 @@ impl QueueStore {
     /// The call of `plain.lua`, which chooses ids for plain tasks and adds them. They all have the same headers.
     fn plain_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
         let headers = tasks[0].headers.as_deref().unwrap_or_default();
-        let mut eval = DISPATCH_PLAIN.eval(&[&self.keys.stream]);
+        let mut eval = DISPATCH_PLAIN.eval(&[&self.store.keys.stream]);
         eval.arg(seed).arg(headers);
 
         for task in tasks {
@@ -188,7 +196,7 @@ impl QueueStore {
 
     /// The call of `once.lua`, which takes the tasks' locks and skips duplicates and repeats.
     fn once_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
-        let keys = &self.keys;
+        let keys = &self.store.keys;
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
         let (idempotency_keys, window_ms) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));

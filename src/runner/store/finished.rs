@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 
+use redis::Value;
 use serde_json::value::RawValue;
 
 use super::reply::{bytes, lossy, malformed};
-use super::workflow::records::READ;
+use super::workflow::records::{PRUNE, PRUNED_AT_ONCE, READ};
 use super::{BoundedConnection, QueueKeys, QueueStore, Session};
 use crate::base::{from_unix_ms, millis};
 use crate::runner::error::Error;
@@ -16,7 +17,6 @@ use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
 
 /// `keep.lua` has the same number.
 const KEPT_BYTES: usize = 8192;
-const YEAR_MS: u64 = 365 * 86_400_000;
 
 impl QueueKeys {
     /// The hash of the finished tasks, and the sorted set of when they expire. They are in the stream's slot.
@@ -31,27 +31,27 @@ pub(crate) struct FinishedStore<'a> {
 }
 
 impl FinishedStore<'_> {
+    /// `None` if the task has not finished, or is no longer kept.
     pub(crate) fn read(&mut self, id: &str) -> Result<Option<FinishedTask>, Error> {
         let [hash, expiries] = &self.session.keys.finished();
-        self.session
-            .send(hash, READ.eval(&[hash, expiries]).arg(id))
-            .and_then(|reply| {
-                bytes(reply).map(|it| parse_record(id, &lossy(&it)).ok_or_else(malformed)).transpose()
-            })
-            .map_err(|error| Error::call(format!("look up task {id:?} in {hash:?}"), error))
-    }
-}
+        let failed = |error| Error::call(format!("look up task {id:?} in {hash:?}"), error);
+        let reply = self.session.send(hash, READ.eval(&[hash, expiries]).arg(id)).map_err(failed)?;
 
-impl QueueStore {
-    /// For scripts: the ms for which finished tasks are kept, a space, and any limit on their number. Empty if none are.
-    pub(super) fn finished_retention(&self) -> String {
-        let Some(retention) = self.options.finished else { return String::new() };
-        let count = retention.max_count.map(|count| count.min(u32::MAX.into()).to_string());
-        format!(
-            "{} {}",
-            retention.max_age.map_or(YEAR_MS, millis).clamp(1, YEAR_MS),
-            count.unwrap_or_default()
-        )
+        let Some(record) = bytes(reply) else { return Ok(None) };
+        let task = parse_record(id, &lossy(&record)).ok_or_else(|| failed(malformed()))?;
+        Ok(Some(task))
+    }
+
+    /// Deletes some finished tasks that have expired. Returns whether there are more.
+    pub(crate) fn prune(&mut self) -> Result<bool, Error> {
+        let Session { store, keys, .. } = self.session;
+        let [hash, expiries] = &keys.finished();
+        let action = || format!("delete the oldest finished tasks of queue {:?}", store.name);
+        let deleted: Vec<Value> = self
+            .session
+            .query(hash, PRUNE.eval(&[hash, expiries]).arg(PRUNED_AT_ONCE))
+            .map_err(|error| Error::call(action(), error))?;
+        Ok(deleted.len() == PRUNED_AT_ONCE)
     }
 }
 
@@ -61,24 +61,36 @@ pub(super) fn kept_message(entry: &Entry) -> &[u8] {
     &message[..message.len().min(KEPT_BYTES)]
 }
 
+/// Reads a record, whose form the top of this file describes.
 fn parse_record(id: &str, record: &str) -> Option<FinishedTask> {
     let (head, message) = record.split_once('\n')?;
     let mut words = head.splitn(5, ' ');
-    let (state, ms) = (FinalState::parse(words.next()?)?, words.next()?.parse().ok()?);
-    let parse = |json: &str| serde_json::from_str::<HashMap<String, Box<RawValue>>>(json).ok();
-    let before_payload = || parse(&format!("{}}}", message.split_once(r#","payload":"#)?.0));
-    let fields = parse(message).or_else(before_payload).unwrap_or_default();
+    let state = FinalState::parse(words.next()?)?;
+    let finished_ms: u64 = words.next()?.parse().ok()?;
+    let attempts = words.next()?.parse().unwrap_or(u32::MAX);
+    let run_ms = words.next().and_then(|word| word.parse().ok());
+    let host = words.next().map(str::to_owned);
+
+    // A message from the stream calls the name `task_name`, and a delayed one `task`.
+    let fields = message_fields(message);
+    let name = fields.get("task_name").or(fields.get("task"));
     Some(FinishedTask {
         state,
-        task: fields
-            .get("task_name")
-            .or(fields.get("task"))
-            .and_then(|it| serde_json::from_str(it.get()).ok()),
+        task: name.and_then(|name| serde_json::from_str(name.get()).ok()),
         payload: fields.get("payload").map(|payload| payload.get().to_owned()),
-        attempts: words.next()?.parse().unwrap_or(u32::MAX),
+        attempts,
         dispatched_at: dispatched_at(id),
-        finished_at: from_unix_ms(ms)?,
-        started_at: words.next().and_then(|age| from_unix_ms(ms.checked_sub(age.parse().ok()?)?)),
-        host: words.next().map(str::to_owned),
+        finished_at: from_unix_ms(finished_ms)?,
+        started_at: run_ms.and_then(|run_ms| from_unix_ms(finished_ms.checked_sub(run_ms)?)),
+        host,
     })
+}
+
+/// The fields of a kept message. If it was cut, only those before its payload, which comes last.
+fn message_fields(message: &str) -> HashMap<String, Box<RawValue>> {
+    if let Ok(fields) = serde_json::from_str(message) {
+        return fields;
+    }
+    let Some((before_payload, _)) = message.split_once(r#","payload":"#) else { return HashMap::new() };
+    serde_json::from_str(&format!("{before_payload}}}")).unwrap_or_default()
 }

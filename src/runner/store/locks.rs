@@ -12,7 +12,7 @@ use redis::{Cmd, Value, cmd};
 use super::connection::USAGE;
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
-use super::{BoundedConnection, QueueStore, Script, Session, script};
+use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 use crate::base::{Instant, millis};
 use crate::redis::{CallError, ErrorCode, Reply};
 use crate::runner::error::Error;
@@ -42,29 +42,15 @@ pub(super) struct TakenLock {
     pub(super) was_free: bool,
 }
 
-impl LockRequest<'_> {
-    /// Returns `None` if another task holds the lock. It is safe to repeat.
-    pub(super) fn take(
-        &self,
-        connection: &mut BoundedConnection,
-        limit: Duration,
-    ) -> Result<Option<TakenLock>, CallError> {
-        let [shared, scoped] = &self.keys;
-        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
-        eval.arg(self.value).arg(millis(self.lasts)).arg(u8::from(self.ignores_maxmemory));
-        let Some((key, is_own)): Option<(String, bool)> =
-            decode(connection.send_within(limit, shared, &eval)?)?
-        else {
-            return Ok(None);
-        };
-        let name = key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?.to_owned();
-        Ok(Some(TakenLock { lock: UniqueLock { name, value: self.value.to_owned() }, was_free: !is_own }))
-    }
-
-    /// Releases whichever key was taken.
-    pub(super) fn release(&self, connection: &mut BoundedConnection, limit: Duration) -> Reply {
-        let [shared, scoped] = &self.keys;
-        connection.send_within(limit, shared, &UNLOCK.eval_with(&[shared, scoped], &[self.value]))
+impl<'a> LockRequest<'a> {
+    /// The request for the lock of a task that Redis already has, which even a full server grants.
+    pub(super) fn for_stored_task(keys: &QueueKeys, lock: &'a UniqueLock, lasts: Duration) -> Self {
+        Self {
+            keys: keys.lock_keys(&lock.name, lock.scope()),
+            value: &lock.value,
+            lasts,
+            ignores_maxmemory: true,
+        }
     }
 }
 
@@ -74,70 +60,107 @@ pub(crate) struct LockStore<'a> {
 }
 
 impl LockStore<'_> {
+    /// Takes a lock within `limit`. Returns `None` if another task holds it. It is safe to repeat.
+    pub(super) fn take(
+        &mut self,
+        request: &LockRequest<'_>,
+        limit: Duration,
+    ) -> Result<Option<TakenLock>, CallError> {
+        let [shared, scoped] = &request.keys;
+        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
+        eval.arg(request.value).arg(millis(request.lasts)).arg(u8::from(request.ignores_maxmemory));
+        let reply: Option<(String, bool)> =
+            decode(self.session.connection.send_within(limit, shared, &eval)?)?;
+
+        let Some((taken_key, was_own)) = reply else { return Ok(None) };
+        let name = taken_key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?;
+        let lock = UniqueLock { name: name.to_owned(), value: request.value.to_owned() };
+        Ok(Some(TakenLock { lock, was_free: !was_own }))
+    }
+
+    /// Undoes [`take`](Self::take) within `limit`, whichever of the two keys that has taken.
+    pub(super) fn give_back(&mut self, request: &LockRequest<'_>, limit: Duration) -> Reply {
+        let [shared, scoped] = &request.keys;
+        let unlock = UNLOCK.eval_with(&[shared, scoped], &[request.value]);
+        self.session.connection.send_within(limit, shared, &unlock)
+    }
+
     /// Whether a failover may have lost this entry and kept its lock, which on a cluster can be on another node.
     ///
     /// The caller no longer holds the entry. If the stream still has it, the lock is its next holder's to release.
     pub(crate) fn may_be_stray(&mut self, entry: &Entry) -> Result<bool, CallError> {
-        if !self.session.keys.is_cluster {
+        let keys = self.session.keys;
+        if !keys.is_cluster {
             return Ok(false);
         }
-        let (stream, id) = (&self.session.keys.stream, &*entry.id);
-        let found: Vec<(Value, Vec<Vec<u8>>)> =
-            self.session.query(stream, cmd("XRANGE").arg(stream).arg(id).arg(id))?;
-        // A new primary may have given its id to another task.
-        Ok(!found.iter().flat_map(|(_, fields)| fields).any(|field| Some(&field[..]) == entry.message()))
+
+        let mut range = cmd("XRANGE");
+        range.arg(&keys.stream).arg(&*entry.id).arg(&*entry.id);
+        let found: Vec<(Value, Vec<Vec<u8>>)> = self.session.query(&keys.stream, &range)?;
+
+        // A new primary may have given its id to another task, so the message has to match too.
+        let mut values = found.iter().flat_map(|(_, fields)| fields);
+        let is_in_stream = values.any(|value| Some(&value[..]) == entry.message());
+        Ok(!is_in_stream)
     }
 
     /// Releases some of the locks that `end.lua` has listed, for about this long. Returns whether there may be more.
     pub(crate) fn release_ended(&mut self, limit: Duration) -> Result<bool, Error> {
-        let (key, end) = (self.session.keys.ended_locks(), Instant::now() + limit);
-        let failed = |error| {
+        let store = self.session.store;
+        self.release_listed(Instant::now() + limit).map_err(|error| {
             Error::call(
-                format!(
-                    "release the locks of unique tasks that have ended in queue {:?}",
-                    self.session.store.name
-                ),
+                format!("release the locks of unique tasks that have ended in queue {:?}", store.name),
                 error,
             )
-        };
+        })
+    }
+
+    fn release_listed(&mut self, end: Instant) -> Result<bool, CallError> {
+        let key = self.session.keys.ended_locks();
         let listed: Vec<Vec<u8>> =
-            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1)).map_err(failed)?;
-        let (mut done, mut result) = (Vec::new(), Ok(()));
+            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1))?;
+
         // It goes on after a failure, since other cluster nodes may work.
-        for members in listed.chunks(self.session.store.locks_per_call()).take_while(|_| Instant::now() < end)
-        {
-            let parse = |member: &Vec<u8>| serde_json::from_slice(member).unwrap_or_default();
-            let locks =
-                Vec::from_iter(members.iter().map(parse).map(|(name, value)| UniqueLock { name, value }));
-            for (member, released) in members.iter().zip(self.release(&locks)) {
-                match released {
+        let mut released = Vec::new();
+        let mut first_error = None;
+        for members in listed.chunks(locks_per_call(self.session.store)) {
+            if Instant::now() >= end {
+                break;
+            }
+            let locks = Vec::from_iter(members.iter().map(|member| parse_listed(member)));
+            for (member, result) in members.iter().zip(self.release(&locks)) {
+                match result {
                     // With a key of another type, there is no lock to release.
                     Err(error) if error.code() != Some(ErrorCode::WrongType) => {
-                        result = result.and(Err(error));
+                        first_error.get_or_insert(error);
                     }
-                    _ => done.push(member),
+                    _ => released.push(member),
                 }
             }
         }
-        if !done.is_empty() {
-            self.session.send(&key, cmd("ZREM").arg(&key).arg(&done)).map_err(failed)?;
+
+        if !released.is_empty() {
+            self.session.send(&key, cmd("ZREM").arg(&key).arg(&released))?;
         }
-        result.map_err(failed).map(|()| listed.len() == MAX_LOCKS || done.len() < listed.len())
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(listed.len() == MAX_LOCKS || released.len() < listed.len()),
+        }
     }
 
     /// Releases the locks that dispatches have asked for, whichever key each has taken. Stops at the first failure.
     pub(crate) fn release_requested(&mut self, locks: &[UniqueLock]) -> Result<(), Error> {
-        for locks in locks.chunks(self.session.store.locks_per_call()) {
-            let keys = Vec::from_iter(
-                locks.iter().map(|lock| self.session.keys.lock_keys(&lock.name, lock.scope())),
-            );
-            let commands = keys
-                .iter()
-                .zip(locks)
-                .map(|([shared, scoped], lock)| UNLOCK.eval_with(&[shared, scoped], &[&lock.value]));
-            let released: Result<(), _> =
-                confirmations(self.session.connection.send_in_any_order(&keys[0][0], commands)).collect();
-            released.map_err(|error| Error::call("release the locks of unique tasks", error))?;
+        let Session { store, keys, .. } = self.session;
+        let unlock = |lock: &UniqueLock| {
+            let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
+            UNLOCK.eval_with(&[&shared, &scoped], &[&lock.value])
+        };
+
+        for locks in locks.chunks(locks_per_call(store)) {
+            let first_key = unique_lock(&locks[0].name);
+            for reply in self.session.connection.send_in_any_order(&first_key, locks.iter().map(unlock)) {
+                reply.map_err(|error| Error::call("release the locks of unique tasks", error))?;
+            }
         }
         Ok(())
     }
@@ -149,17 +172,15 @@ impl LockStore<'_> {
     }
 }
 
-impl QueueStore {
-    /// The request for the lock of a task that Redis already has, which even a full server grants.
-    pub(super) fn lock_request<'a>(&self, lock: &'a UniqueLock, lasts: Duration) -> LockRequest<'a> {
-        let keys = self.keys.lock_keys(&lock.name, lock.scope());
-        LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: true }
-    }
+/// How many locks one call of [`LockStore::release`] can release.
+pub(crate) fn locks_per_call(store: &QueueStore) -> usize {
+    if store.keys.is_cluster { 1 } else { MAX_LOCKS }
+}
 
-    /// How many locks one call of [`Self::release_locks`] can release.
-    pub(crate) fn locks_per_call(&self) -> usize {
-        if self.keys.is_cluster { 1 } else { MAX_LOCKS }
-    }
+/// Reads a member of the set of ended locks, which has the name and the value as a JSON list.
+fn parse_listed(member: &[u8]) -> UniqueLock {
+    let (name, value) = serde_json::from_slice(member).unwrap_or_default();
+    UniqueLock { name, value }
 }
 
 pub(super) fn release_command(lock: &UniqueLock) -> Cmd {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::QueueKeys;
 use super::connection::USAGE;
 use super::keys::DelayedSet;
 use super::queue::QueueStore;
@@ -53,9 +54,26 @@ impl Topic {
     /// Those with a channel for each queue.
     const PER_QUEUE: [Self; 3] = [Self::TaskCancelled, Self::LimitTimerSet, Self::UpkeepNeeded];
 
-    /// The topic of a channel of [`QueueStore::subscriber`], by its position.
+    /// The topic of a channel of [`Subscriber::to_topics`], by its position.
     pub(crate) fn of_channel(position: usize) -> Option<Self> {
         Self::ALL.into_iter().chain(Self::PER_QUEUE.into_iter().cycle()).nth(position)
+    }
+
+    fn channel(self, keys: &QueueKeys) -> String {
+        match self {
+            Self::DelayedAdded => keys.delayed_channel(DelayedSet::Shared),
+            Self::OwnDelayedAdded => keys.delayed_channel(DelayedSet::Own),
+            Self::WorkflowDelayed => keys.delayed_channel(DelayedSet::Workflow),
+            Self::QueuesChanged => keys.registry_channel(),
+            Self::RetryAdded => keys.retries_channel(),
+            Self::SchedulesChanged => keys.schedules_channel(),
+            Self::CapacityChanged => keys.capacity_channel(),
+            Self::TaskCancelled => keys.cancel_channel(),
+            Self::EntriesReturned => keys.returned_channel(),
+            Self::PauseChanged => keys.pause_channel(),
+            Self::LimitTimerSet => keys.limits_channel(),
+            Self::UpkeepNeeded => keys.upkeep_channel(),
+        }
     }
 }
 
@@ -77,46 +95,30 @@ pub(crate) struct Subscriber {
     channels: Vec<String>,
 }
 
-impl QueueStore {
-    /// A subscription to every topic of this queue and these others.
-    pub(crate) fn subscriber(&self, queues: &[&Self]) -> Result<Subscriber, Error> {
-        let channels = Topic::ALL.map(|topic| match topic {
-            Topic::DelayedAdded => self.keys.delayed_channel(DelayedSet::Shared),
-            Topic::OwnDelayedAdded => self.keys.delayed_channel(DelayedSet::Own),
-            Topic::WorkflowDelayed => self.keys.delayed_channel(DelayedSet::Workflow),
-            Topic::QueuesChanged => self.keys.registry_channel(),
-            Topic::RetryAdded => self.keys.retries_channel(),
-            Topic::SchedulesChanged => self.keys.schedules_channel(),
-            Topic::CapacityChanged => self.keys.capacity_channel(),
-            Topic::TaskCancelled => self.keys.cancel_channel(),
-            Topic::EntriesReturned => self.keys.returned_channel(),
-            Topic::PauseChanged => self.keys.pause_channel(),
-            Topic::LimitTimerSet => self.keys.limits_channel(),
-            Topic::UpkeepNeeded => self.keys.upkeep_channel(),
-        });
-        let others = queues.iter().filter(|queue| queue.name != self.name).flat_map(|queue| {
-            [queue.keys.cancel_channel(), queue.keys.limits_channel(), queue.keys.upkeep_channel()]
-        });
-        self.subscribe(channels.into_iter().chain(others).collect())
+impl Subscriber {
+    /// Subscribes to every topic of the main queue, and to the [`Topic::PER_QUEUE`] of the others among `queues`.
+    pub(crate) fn to_topics(main: &QueueStore, queues: &[&QueueStore]) -> Result<Self, Error> {
+        let mut channels = Vec::from(Topic::ALL.map(|topic| topic.channel(&main.keys)));
+        for queue in queues.iter().filter(|queue| queue.name != main.name) {
+            channels.extend(Topic::PER_QUEUE.map(|topic| topic.channel(&queue.keys)));
+        }
+        Self::new(main, channels)
     }
 
-    /// A subscription to this queue's results and finished batches. Each message is the name of a record.
-    pub(crate) fn result_subscriber(&self) -> Result<Subscriber, Error> {
-        let mut subscriber = self.subscribe(vec![self.keys.ended_channel()])?;
-        subscriber.subscription.stay_with(&self.keys.stream);
+    /// Subscribes to a queue's results and finished batches. Each message is the name of a record.
+    pub(crate) fn to_results(store: &QueueStore) -> Result<Self, Error> {
+        let mut subscriber = Self::new(store, vec![store.keys.ended_channel()])?;
+        subscriber.subscription.stay_with(&store.keys.stream);
         Ok(subscriber)
     }
 
-    fn subscribe(&self, channels: Vec<String>) -> Result<Subscriber, Error> {
-        let refused = |error| Error::system("a descriptor for a connection", error);
-        Ok(Subscriber {
-            subscription: self.redis.endpoint().subscription(&USAGE).map_err(refused)?,
-            channels,
-        })
+    fn new(store: &QueueStore, channels: Vec<String>) -> Result<Self, Error> {
+        let subscription = store.redis.endpoint().subscription(&USAGE);
+        let subscription =
+            subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
+        Ok(Self { subscription, channels })
     }
-}
 
-impl Subscriber {
     /// Calls `handle` at least once in each `interval`, until it returns false or `stop` is set. Reconnects after a
     /// failure, with a backoff. A lost connection, as after a proxy's idle timeout, is no failure unless the next one fails.
     pub(crate) fn listen(
@@ -127,9 +129,10 @@ impl Subscriber {
     ) {
         let mut backoff = BACKOFF;
         let mut subscribed_at = None;
+
         while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
-            let (mut pause, event) = (Duration::ZERO, self.subscription.next(&self.channels, &deadline));
-            let notification = match event {
+            let mut pause = Duration::ZERO;
+            let notification = match self.subscription.next(&self.channels, &deadline) {
                 Ok(PubSubEvent::Subscribed) => {
                     subscribed_at = Some(Instant::now());
                     Notification::Subscribed
@@ -145,7 +148,9 @@ impl Subscriber {
                         backoff.reset();
                     }
                     pause = backoff.next();
-                    if subscribed_at.take().is_some() {
+
+                    let was_subscribed = subscribed_at.take().is_some();
+                    if was_subscribed {
                         log::debug!("subscribing again: {error}");
                         Notification::Nothing
                     } else {
@@ -153,7 +158,11 @@ impl Subscriber {
                     }
                 }
             };
-            if stop.is_set() || !handle(notification) || !pause.is_zero() && stop.wait(pause) {
+
+            if stop.is_set() || !handle(notification) {
+                return;
+            }
+            if !pause.is_zero() && stop.wait(pause) {
                 return;
             }
         }

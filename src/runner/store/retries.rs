@@ -13,6 +13,7 @@ use super::keys::unique_lock;
 use super::pack::Packer;
 use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
+use super::settle::command::eval_ending;
 use super::{BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script};
 use crate::base::millis;
 use crate::base::text::counted;
@@ -98,8 +99,11 @@ impl RetryStore<'_> {
         let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
         let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
         let own = Vec::from_iter(locks);
-        let mut eval =
-            self.session.store.eval_ending(SCHEDULE_RETRIES, &Vec::from_iter(own.iter().map(String::as_str)));
+        let mut eval = eval_ending(
+            self.session.store,
+            SCHEDULE_RETRIES,
+            &Vec::from_iter(own.iter().map(String::as_str)),
+        );
         let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         let channel = if is_soon { keys.retries_channel() } else { String::new() };
         eval.arg(channel);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use redis::{Value, cmd};
 use sha1::{Digest, Sha1};
 
+use super::locks::LockRequest;
 use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
 use super::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
@@ -155,11 +156,13 @@ impl ScheduleStore<'_> {
             let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
             let lock = UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest);
             task.unique_lock_value = lock.value.clone().into();
-            let request = self.session.store.lock_request(&lock, lasts);
+            let request = LockRequest::for_stored_task(self.session.keys, &lock, lasts);
             if keys.is_cluster {
                 let limit = fence.unfenced_limit(&self.session)?;
-                match request
-                    .take(self.session.connection, limit)
+                match self
+                    .session
+                    .locks()
+                    .take(&request, limit)
                     .map_err(|error| Error::call(action(), error))?
                 {
                     Some(taken) => task.unique_key = taken.lock.name.into(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use super::keys::beside;
-use super::limits::inspect::parse_limits;
+use super::limits::inspect::{StoredLimits, parse_limits};
 use super::registry::Registry;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
 use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
@@ -162,7 +162,7 @@ fn parse(
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
     let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
     let [failing, limits, outbox] = <[Value; 3]>::try_from(retries).ok()?;
-    let (limited, limits) = parse_limits(limits)?;
+    let StoredLimits { held_back: limited, in_force: limits } = parse_limits(limits)?;
     let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = *backlog;
     let instances = InstanceCount::of(store, &parse_instances(instances)?);
     let timings = parse_timings(&store.keys, metrics)?;

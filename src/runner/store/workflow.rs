@@ -25,7 +25,9 @@
 //! name in hex. The other parts are in lower-case base32.
 
 pub(super) mod batches;
+mod deliver;
 pub(super) mod follow_up;
+mod message;
 pub(super) mod outbox;
 pub(super) mod records;
 pub(super) mod runs;

@@ -14,7 +14,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
 };
-use crate::runner::store::{Admission, StartRequest, fits_script};
+use crate::runner::store::{Admission, StartReply, StartRequest, fits_script};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -115,7 +115,7 @@ fn try_charge_later(task: &HeldTask<'_>) -> bool {
 fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     let HeldTask { instance, queue, fetched, .. } = task;
     let mut connection = instance.worker_connection(queue);
-    let (admission, timer) = match queue.store.session(&mut connection).limits().admit(request) {
+    let StartReply { admission, timer } = match queue.store.session(&mut connection).limits().admit(request) {
         Ok(reply) => reply,
         Err(error) => {
             hand_back_unchecked(task, error);

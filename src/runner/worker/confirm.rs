@@ -5,7 +5,7 @@ use super::queue::QueueState;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::EntryBatch;
-use crate::runner::store::{BoundedConnection, HeartbeatRequest, Holding, on_one_server};
+use crate::runner::store::{BoundedConnection, HeartbeatRequest, Holding, WithCancelled, on_one_server};
 
 /// Sends heartbeats for these batches, and marks the entries that this instance has lost.
 ///
@@ -81,7 +81,7 @@ fn send_heartbeats(
                 has_started: batch.has_started(index),
                 could_expire: batch.could_expire(index),
             });
-        let (holdings, cancelled) =
+        let WithCancelled { reply: holdings, cancelled } =
             queue.store.session(connection).pending().heartbeat(consumer, requests)?;
         queue.fetched.cancel(&cancelled);
 

@@ -11,7 +11,7 @@ use super::queue::QueueState;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{BoundedConnection, RepairCursor};
+use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun};
 
 /// How often an instance declares its limits and checks permits, while the queue has limited tasks.
 const DECLARE_EVERY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(super) fn charge_starts<'a>(
 
 /// Admits the tasks whose time has come. Returns when to call again.
 pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
-    let (was_due, next) = queue.store.session(connection).limits().run_timers(&[])?;
+    let TimerRun { was_due, next } = queue.store.session(connection).limits().run_timers(&[])?;
     match next {
         Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(timer_at(next)),
         // There is no timer, or another instance was faster and keeps it.
@@ -98,7 +98,7 @@ impl LimitUpkeep {
 
         // The limits are declared even after a failed repair, or they would lapse.
         let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
-        if let (_, Some(next)) = store.session(connection).limits().run_timers(&declared)? {
+        if let Some(next) = store.session(connection).limits().run_timers(&declared)?.next {
             set_timer(queue, next);
         }
 

@@ -23,7 +23,7 @@ use crate::runner::model::{Entry, LONGEST_OFFER_MS, RetryLimits, first_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, Topic,
-    may_lack_group, on_one_server,
+    WithCancelled, may_lack_group, on_one_server,
 };
 
 /// The longest time between two looks, in case a notification is lost.
@@ -164,14 +164,9 @@ impl<'a> Reclaimer<'a> {
 
         let consumer = Arc::clone(&self.consumer);
         let Taken { count, has_more, pause, last_batch } = self.take(connection, |connection| {
-            let claimant = Claimant { consumer: &consumer, running_for: queue.custody.since.elapsed() };
-            queue.store.session(connection).pending().claim(
-                claimant,
-                room,
-                longest_pause,
-                last_attempt,
-                known.clone(),
-            )
+            let running_for = queue.custody.since.elapsed();
+            let claimant = Claimant { consumer: &consumer, running_for, longest_pause, last_attempt };
+            queue.store.session(connection).pending().claim(claimant, room, known.clone())
         })?;
         if let Some(batch) = last_batch
             && room.takes_extra
@@ -249,12 +244,9 @@ impl<'a> Reclaimer<'a> {
             }
 
             let asked = claimed.len().min(self.sizes.next() as usize);
-            let (entries, cancelled) = match queue
-                .store
-                .session(connection)
-                .pending()
-                .read_claimed(&self.consumer, &claimed[..asked])
-            {
+            let read =
+                queue.store.session(connection).pending().read_claimed(&self.consumer, &claimed[..asked]);
+            let WithCancelled { reply: entries, cancelled } = match read {
                 Ok(reply) => reply,
                 // The reply may have been too large to arrive in time. The read is repeated with fewer entries.
                 Err(error) if error.outcome() == Outcome::Unknown => {

@@ -45,27 +45,28 @@ fn keep_up_queue(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<Duration, Error> {
-    let has_records = queue.store.session(connection).records().needs_upkeep()?;
+    let mut session = queue.store.session(connection);
+    let has_records = session.records().needs_upkeep()?;
     queue.has_records.store(has_records, Ordering::Relaxed);
     if !has_records {
         return Ok(IDLE_CHECK_EVERY);
     }
-    let (expired, has_more) = queue.store.session(connection).records().prune()?;
-    for id in expired {
+
+    let pruned = session.records().prune()?;
+    for id in pruned.expired_batches {
         let what = format!(
             "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
              was deleted, waited for 30 days, or ran on a Go or older instance"
         );
         instance.callbacks.report_of(Some(&"expired batches".into()), Error::new(ErrorKind::Lost, what));
     }
+
     // First, so that a unique follow-up finds its lock free.
-    let has_locks = queue.store.session(connection).locks().release_ended(FORWARD_FOR);
+    let has_locks = session.locks().release_ended(FORWARD_FOR);
     let report = |error| instance.report_unless(&instance.exiting, error);
-    let has_messages = queue.store.session(connection).outbox().forward(
-        &mut locked(&queue.forwarder),
-        FORWARD_FOR,
-        report,
-    )?;
-    let has_more = queue.store.session(connection).records().prune_finished()? || has_more;
-    Ok(if has_locks? || has_more || has_messages { Duration::ZERO } else { UPKEEP_EVERY })
+    let has_messages = session.outbox().forward(&mut locked(&queue.forwarder), FORWARD_FOR, report)?;
+    let has_finished = session.finished().prune()?;
+
+    let has_more = has_locks? || pruned.has_more || has_finished || has_messages;
+    Ok(if has_more { Duration::ZERO } else { UPKEEP_EVERY })
 }

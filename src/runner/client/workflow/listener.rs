@@ -49,7 +49,7 @@ impl EndListener {
         let mut waiters = self.waiters();
         if !waiters.has_thread {
             let (listener, subscriber, stop) =
-                (Arc::clone(self), store.result_subscriber()?, Arc::clone(stop));
+                (Arc::clone(self), Subscriber::to_results(store)?, Arc::clone(stop));
             let thread = thread::Builder::new().name("tr-results".to_owned());
             thread
                 .spawn(move || listener.listen(subscriber, &stop))

@@ -10,6 +10,7 @@ use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::release_command;
 use crate::runner::store::reply::{list, text, unsigned};
 use crate::runner::store::script::fits_script;
+use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::settle::end_runs::EndRequest;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -171,7 +172,7 @@ impl DeadLetterStore<'_> {
         let lock_key = lock.map(|lock| unique_lock(&lock.name));
         let (index, dead_keys) = (keys.dead_index(), keys.dead_keys());
         let own = [&keys.dead_letters, &index, &dead_keys].into_iter().chain(&lock_key).map(String::as_str);
-        let mut eval = self.session.store.eval_ending(MOVE_DEAD_LETTER, &Vec::from_iter(own));
+        let mut eval = eval_ending(self.session.store, MOVE_DEAD_LETTER, &Vec::from_iter(own));
         eval.arg(id).arg(deliveries).arg(consumer).arg(error).arg(attempts).arg(tag);
         let reply = self.session.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {

@@ -58,7 +58,8 @@ fn copy_and_delete(
     if let Some(NeededLock { stored, keys, lasts }) = needed_lock(entry, keys) {
         // If the task is not added, the lock stays until it expires, or until the next attempt, which recognises its value.
         let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
-        let Some(taken) = request.take(connection, connection.call_limit())? else {
+        let limit = connection.call_limit();
+        let Some(taken) = store.session(connection).locks().take(&request, limit)? else {
             done.duplicates.push(entry.id.to_string());
             return Ok(());
         };

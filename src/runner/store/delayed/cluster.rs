@@ -13,8 +13,10 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::dispatch::ADD_MOVED;
+use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
+use crate::runner::store::settle::command::is_awaited;
 use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Script, script};
 
 const ADD_DEAD_LETTERS: Script = script!("delayed/add_dead_letters");
@@ -84,7 +86,8 @@ impl DelayedStore<'_> {
                 Some(_) if is_unanswered => MoveResult::Refused,
                 Some((lock, lasts)) => {
                     let limit = fence.unfenced_limit(&self.session)?;
-                    match self.session.store.lock_request(lock, *lasts).take(self.session.connection, limit) {
+                    let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
+                    match self.session.locks().take(&request, limit) {
                         // If it was not free, it is from an earlier attempt, which may not have added the task.
                         Ok(Some(taken)) => {
                             report.taken.extend(taken.was_free.then_some(lock));
@@ -117,11 +120,8 @@ impl DelayedStore<'_> {
             if limit.is_zero() {
                 return;
             }
-            self.session
-                .store
-                .lock_request(lock, Duration::ZERO)
-                .release(self.session.connection, limit)
-                .ok();
+            let request = LockRequest::for_stored_task(self.session.keys, lock, Duration::ZERO);
+            self.session.locks().give_back(&request, limit).ok();
         }
     }
 
@@ -187,7 +187,7 @@ impl DelayedStore<'_> {
         let source = source_key(keys, moves);
         let mut remove = fence.eval(REMOVE_DELAYED, &[&source]);
         let removed = moves.iter().zip(&report.results).filter(|(planned, result)| match result {
-            MoveResult::Duplicate => !self.session.store.is_awaited(&planned.entry),
+            MoveResult::Duplicate => !is_awaited(self.session.store, &planned.entry),
             result => **result != MoveResult::Refused,
         });
         removed.for_each(|(planned, _)| _ = remove.arg(&planned.entry));

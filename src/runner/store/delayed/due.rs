@@ -13,6 +13,7 @@ use crate::runner::model::{Ending, Entry, FIELD, RETRY_FIELD, UniqueLock};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::reply::{decode, list, malformed, text};
 use crate::runner::store::script::id_seed;
+use crate::runner::store::settle::command::is_awaited;
 use crate::runner::store::{
     BoundedConnection, ChoreError, ChoreFence, DelayedSet, QueueKeys, QueueStore, Script, script,
 };
@@ -187,19 +188,20 @@ impl DelayedStore<'_> {
         let (store, source) = (self.session.store, source_key(self.session.keys, moves));
         for (planned, result) in moves.iter().zip(&mut report.results) {
             let ended = match (*result, &planned.target) {
-                (MoveResult::Duplicate, _) if store.is_awaited(&planned.entry) => self
+                (MoveResult::Duplicate, _) if is_awaited(store, &planned.entry) => self
                     .session
                     .for_queue(&store)
                     .endings()
                     .cancel_member(&source, &planned.entry)
                     .map(drop)
                     .inspect_err(|_| *result = MoveResult::Refused),
-                (MoveResult::Moved, MoveTarget::DeadLetters(why)) if store.is_awaited(&planned.entry) => self
-                    .session
-                    .for_queue(&store)
-                    .endings()
-                    .end_delayed(None, &[&planned.entry], Ending::Dead, why)
-                    .map(drop),
+                (MoveResult::Moved, MoveTarget::DeadLetters(why)) if is_awaited(store, &planned.entry) => {
+                    self.session
+                        .for_queue(&store)
+                        .endings()
+                        .end_delayed(None, &[&planned.entry], Ending::Dead, why)
+                        .map(drop)
+                }
                 _ => continue,
             };
             if let Err(error) = ended {
@@ -226,7 +228,7 @@ impl DelayedStore<'_> {
             let (kind, text, lock) = match target {
                 MoveTarget::Stream { message, lock: None } => ("plain", message, None),
                 MoveTarget::Stream { message, lock: Some(lock) } => (
-                    if self.session.store.is_awaited(entry) { "awaited" } else { "plain" },
+                    if is_awaited(self.session.store, entry) { "awaited" } else { "plain" },
                     message,
                     Some(lock),
                 ),

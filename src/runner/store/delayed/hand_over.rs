@@ -60,7 +60,7 @@ impl InspectedQueue {
 impl DelayedStore<'_> {
     /// Leaves the tasks that cannot be read, which a leader would make dead letters.
     fn enqueue_all_due(&mut self, set: DelayedSet) -> Result<u64, Error> {
-        let (key, mut moved, mut skipped) = (self.session.keys.delayed_set(set), 0, 0);
+        let (mut moved, mut skipped) = (0, 0);
         let store = self.session.store;
         let plan = |entry: Vec<u8>| {
             let delayed = DelayedMessage::parse(&entry).ok()?;
@@ -76,13 +76,7 @@ impl DelayedStore<'_> {
             if count == 0 {
                 return Ok(moved);
             }
-            let eval = self.session.store.eval_enqueue_due(
-                |script, keys| script.eval_behind(FenceCheck::None, keys),
-                &key,
-                &moves,
-            );
-            let reply = self.session.send(&key, &eval);
-            reply.map_err(|error| Error::call(format!("enqueue the due tasks in {key:?}"), error))?;
+            self.enqueue_unfenced(set, &moves)?;
             (moved, skipped) = (moved + moves.len() as u64, skipped + count - moves.len());
         }
     }

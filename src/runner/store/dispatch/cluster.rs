@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use redis::Value;
 
+use super::TaskAdder;
 use super::parts::{PartSender, error_for_remaining, is_unknown};
 use super::{DispatchStore, duplicate, entry_id};
 use crate::base::Instant;
 use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, PreparedTask};
-use crate::runner::store::locks::LockRequest;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::locks::{LockRequest, TakenLock};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const RECALL: Script = script!("dispatch/recall");
 
@@ -36,14 +37,8 @@ impl DispatchStore<'_> {
             // A dispatch with an idempotency key may repeat its calls, and gets more time for that.
             let call_limits = if prepared.fingerprint.is_some() { 2 } else { 1 };
             let deadline = Instant::now() + self.session.call_limit() * call_limits;
-            let added = UniqueDispatch {
-                store: self.session.store,
-                connection: self.session.connection,
-                replicas,
-                task,
-                deadline,
-            }
-            .run(prepared);
+            let session = self.session.reborrow();
+            let added = UniqueDispatch { session, replicas, task, deadline }.run(prepared);
 
             if let Err(error) = &added {
                 error_of_remaining = error_for_remaining(task, error);
@@ -56,8 +51,7 @@ impl DispatchStore<'_> {
 
 /// The calls that dispatch one unique task.
 struct UniqueDispatch<'a> {
-    store: &'a QueueStore,
-    connection: &'a mut BoundedConnection,
+    session: Session<'a>,
     replicas: u32,
     task: &'a AnyTask,
     /// For all calls together.
@@ -75,13 +69,13 @@ impl UniqueDispatch<'_> {
             return entry_id(task, &prepared, earlier);
         }
 
-        let keys = self.store.keys.lock_keys(&lock.name, lock.scope());
+        let keys = self.session.keys.lock_keys(&lock.name, lock.scope());
         let request = LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: false };
-        let mut taken = request.take(self.connection, self.quarters(2));
+        let mut taken = self.take(&request);
         let may_be_taken = taken.as_ref().is_err_and(|error: &CallError| error.outcome() == Outcome::Unknown);
         if may_be_taken {
             // If the first attempt has taken the lock, the script recognises its value.
-            taken = request.take(self.connection, self.quarters(2));
+            taken = self.take(&request);
         }
 
         let taken = match taken {
@@ -115,12 +109,12 @@ impl UniqueDispatch<'_> {
     /// Looks for an earlier dispatch with the task's idempotency key. Returns the reply, unless there is no such dispatch.
     fn recall(&mut self, prepared: &PreparedTask) -> Option<Reply> {
         let fingerprint = prepared.fingerprint?;
-        let keys = &self.store.keys;
+        let keys = self.session.keys;
         let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
         let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
 
         let end = Instant::now() + self.quarters(2);
-        let mut replies = self.connection.until(end, |connection| {
+        let mut replies = self.session.connection.until(end, |connection| {
             PartSender::new(connection, self.replicas, &keys.stream).send_repeating(
                 &[()],
                 1,
@@ -136,18 +130,24 @@ impl UniqueDispatch<'_> {
 
     /// Adds a task whose lock is taken.
     fn add(&mut self, prepared: &PreparedTask) -> Reply {
-        let store = self.store;
+        let store = self.session.store;
         let end = Instant::now() + self.quarters(3);
-        let mut replies = self.connection.until(end, |connection| {
+        let mut replies = self.session.connection.until(end, |connection| {
             let mut sender = PartSender::new(connection, self.replicas, &store.keys.stream);
-            store.send_by_rules(&mut sender, &[prepared], 1)
+            TaskAdder { store }.send_by_rules(&mut sender, &[prepared], 1)
         });
         replies.swap_remove(0)
     }
 
+    fn take(&mut self, request: &LockRequest<'_>) -> Result<Option<TakenLock>, CallError> {
+        let limit = self.quarters(2);
+        self.session.locks().take(request, limit)
+    }
+
     /// Returns whether the call succeeded. Otherwise the lock stays until it expires.
     fn release(&mut self, request: &LockRequest<'_>) -> bool {
-        request.release(self.connection, self.quarters(4)).is_ok()
+        let limit = self.quarters(4);
+        self.session.locks().give_back(request, limit).is_ok()
     }
 
     /// This many quarters of the remaining time. A step takes fewer than four to leave time for those after it.

@@ -79,6 +79,10 @@ pub(crate) struct ClaimedEntry {
 pub(crate) struct Claimant<'a> {
     pub(crate) consumer: &'a str,
     pub(crate) running_for: Duration,
+    /// The longest time between two of its claims.
+    pub(crate) longest_pause: Duration,
+    /// The last attempt at which any of its tasks runs.
+    pub(crate) last_attempt: u32,
 }
 
 /// How many entries a claim takes.
@@ -102,18 +106,25 @@ pub(crate) struct Claim {
     pub(crate) pause: Option<Duration>,
 }
 
+/// A reply, and the cancellations that were read in the same round trip.
+pub(crate) struct WithCancelled<T> {
+    pub(crate) reply: T,
+    /// The ids of the queue's cancelled tasks and batches.
+    pub(crate) cancelled: HashSet<String>,
+}
+
 /// The entries that the group has delivered and not acknowledged.
 pub(crate) struct PendingStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl PendingStore<'_> {
-    /// Resets the idle time of a consumer's first entries: as many as fit into one call. Also returns the ids of cancelled tasks.
+    /// Resets the idle time of a consumer's first entries: as many as fit into one call.
     pub(crate) fn heartbeat<'a>(
         &mut self,
         consumer: &str,
         entries: impl Iterator<Item = HeartbeatRequest<'a>>,
-    ) -> Result<(Vec<Holding>, HashSet<String>), CallError> {
+    ) -> Result<WithCancelled<Vec<Holding>>, CallError> {
         let keys = self.session.keys;
         let mut eval = HEARTBEAT.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
@@ -137,46 +148,47 @@ impl PendingStore<'_> {
             count += 1;
         }
 
-        let (reply, cancelled) = self.with_cancelled(&eval)?;
+        let WithCancelled { reply, cancelled } = self.with_cancelled(&eval)?;
         let values = list(reply).filter(|values| values.len() == count).ok_or_else(malformed)?;
         let holdings: Option<_> = values.iter().map(Holding::parse).collect();
-        Ok((holdings.ok_or_else(malformed)?, cancelled))
+        Ok(WithCancelled { reply: holdings.ok_or_else(malformed)?, cancelled })
     }
 
-    /// Claims entries that are idle, were handed back, or wait for one of the `known` tasks.
-    /// `last_run` is the last attempt at which any of those tasks runs.
+    /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks.
     pub(crate) fn claim<'a>(
         &mut self,
         claimant: Claimant<'_>,
         room: ClaimRoom,
-        longest_pause: Duration,
-        last_run: u32,
-        known: impl Iterator<Item = &'a str>,
+        known_tasks: impl Iterator<Item = &'a str>,
     ) -> Result<Claim, CallError> {
-        let keys = self.session.keys;
-        let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
-        eval.arg(&keys.group)
-            .arg(claimant.consumer)
-            .arg(millis(self.session.store.options.reclaim_delay))
-            .arg(room.entries);
-        eval.arg(millis(2 * longest_pause)).arg(millis(UNKNOWN_TASK_WAIT)).arg(last_run);
-        let holders: Vec<_> = known.map(|name| keys.waiting_for(name)).chain([keys.returned()]).collect();
-        eval.arg(keys.waiting_for(""))
-            .arg(holders.join("\n"))
-            .arg(room.takes_extra)
-            .arg(keys.returned_channel());
-        eval.arg(if room.takes_suspect { keys.suspects() } else { String::new() });
-        eval.arg(millis(self.session.store.options.reclaim_delay.min(OUTAGE_GRACE)))
-            .arg(millis(claimant.running_for));
+        let Session { store, keys, .. } = self.session;
+        let reclaim_delay = store.options.reclaim_delay;
+        // The consumers whose entries this instance can take without waiting for them to be idle.
+        let holders = Vec::from_iter(known_tasks.map(|name| keys.waiting_for(name)).chain([keys.returned()]));
+        let suspects = if room.takes_suspect { keys.suspects() } else { String::new() };
 
-        let (claimed, deleted, has_more, pause): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
+        let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
+        eval.arg(&keys.group).arg(claimant.consumer).arg(millis(reclaim_delay)).arg(room.entries);
+        eval.arg(millis(2 * claimant.longest_pause))
+            .arg(millis(UNKNOWN_TASK_WAIT))
+            .arg(claimant.last_attempt);
+        eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(room.takes_extra);
+        eval.arg(keys.returned_channel()).arg(suspects);
+        eval.arg(millis(reclaim_delay.min(OUTAGE_GRACE))).arg(millis(claimant.running_for));
+
+        let (claimed, deleted, has_more, pause_ms): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             self.session.query(&keys.stream, &eval)?;
         let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
             id: id.into(),
             deliveries: deliveries.try_into().unwrap_or(u32::MAX),
             has_waited,
         });
-        Ok(Claim { claimed: claimed.collect(), deleted, has_more, pause: pause.map(Duration::from_millis) })
+        Ok(Claim {
+            claimed: claimed.collect(),
+            deleted,
+            has_more,
+            pause: pause_ms.map(Duration::from_millis),
+        })
     }
 
     /// Takes back the first delivery of these entries, which the consumer keeps.
@@ -202,13 +214,13 @@ impl PendingStore<'_> {
             .ok_or_else(malformed)
     }
 
-    /// Reads the first entries, as many as fit into one call, and the ids of cancelled tasks. An entry is `None` if this
-    /// consumer no longer has it, and has no fields if it was deleted.
+    /// Reads the first entries, as many as fit into one call. An entry is `None` if this consumer no longer has it, and
+    /// has no fields if it was deleted.
     pub(crate) fn read_claimed(
         &mut self,
         consumer: &str,
         claimed: &[ClaimedEntry],
-    ) -> Result<(Vec<Option<Entry>>, HashSet<String>), CallError> {
+    ) -> Result<WithCancelled<Vec<Option<Entry>>>, CallError> {
         let keys = self.session.keys;
         let mut eval = READ_CLAIMED.eval(&[&keys.stream]);
         eval.arg(&keys.group).arg(consumer);
@@ -216,7 +228,7 @@ impl PendingStore<'_> {
             eval.arg(&*entry.id);
         }
 
-        let (reply, cancelled) = self.with_cancelled(&eval)?;
+        let WithCancelled { reply, cancelled } = self.with_cancelled(&eval)?;
         let values = list(reply).filter(|values| !values.is_empty()).ok_or_else(malformed)?;
         let entries = values.into_iter().zip(claimed).map(|(value, claimed)| {
             if value == Value::Nil {
@@ -226,7 +238,7 @@ impl PendingStore<'_> {
                 Entry::from_delivery(value).filter(|entry| entry.id == claimed.id).ok_or_else(malformed)?;
             Ok(Some(Entry { deliveries: claimed.deliveries, has_waited: claimed.has_waited, ..entry }))
         });
-        Ok((entries.collect::<Result<_, CallError>>()?, cancelled))
+        Ok(WithCancelled { reply: entries.collect::<Result<_, CallError>>()?, cancelled })
     }
 
     /// Hands a consumer's entries back to the group, and notifies the instances. Returns the ids of those that had been
@@ -298,13 +310,14 @@ impl PendingStore<'_> {
 
     /// Runs a script on the stream, and reads the ids of cancelled tasks in the same round trip. That is a separate
     /// command because a cluster refuses a script with a missing key for as long as its slot migrates.
-    fn with_cancelled(&mut self, eval: &Cmd) -> Result<(Value, HashSet<String>), CallError> {
+    fn with_cancelled(&mut self, eval: &Cmd) -> Result<WithCancelled<Value>, CallError> {
         let read = cmd("ZRANGE").arg(self.session.keys.cancelled()).arg(0).arg(-1).take();
         let mut replies =
             self.session.connection.send_in_any_order(&self.session.keys.stream, [eval, &read]).into_iter();
         let reply = replies.next().ok_or_else(malformed)??;
-        // The next heartbeat reads them again, and `read_cancelled` reports a lasting error.
-        Ok((reply, replies.next().and_then(Result::ok).map(texts).unwrap_or_default()))
+        // The next heartbeat reads them again, and a chore of its thread reports a lasting error.
+        let cancelled = replies.next().and_then(Result::ok).map(texts).unwrap_or_default();
+        Ok(WithCancelled { reply, cancelled })
     }
 }
 
@@ -341,7 +354,7 @@ mod tests {
             .session(&mut store.connection(&Arc::default(), CAP))
             .pending()
             .read_claimed("worker", &claimed);
-        let (entries, _) = read.expect("a reply");
+        let entries = read.expect("a reply").reply;
         let found = Vec::from_iter(entries.iter().map(|entry| Some(&*entry.as_ref()?.id)));
         assert_eq!(found, [None, Some("0-2"), Some("0-3")]);
     }

@@ -10,6 +10,7 @@ use crate::runner::model::{
     DelayedMessage, DelayedTaskInfo, FailingTask, TaskMessage, TaskPage, TaskQuery, TaskState, due_time,
 };
 use crate::runner::store::dead::letter::{MAX_BYTES, delayed, task_name};
+use crate::runner::store::delayed::is_for_other_queue;
 use crate::runner::store::limits::inspect::LIST_LIMITED;
 use crate::runner::store::reply::lossy;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
@@ -95,7 +96,7 @@ impl InspectionStore<'_> {
             // A cut entry could not be cancelled.
             found.extend(self.first_rows(("delayed", &key), limit, u32::MAX as usize / 2, |row| {
                 let member =
-                    delayed(&row.entry).filter(|member| !self.session.store.is_for_other_queue(member))?;
+                    delayed(&row.entry).filter(|member| !is_for_other_queue(self.session.store, member))?;
                 let read = DelayedMessage::parse(member).ok();
                 Some(DelayedTaskInfo {
                     task: read.as_ref().map(|read| read.task.to_string()),

@@ -11,6 +11,7 @@ use super::queue::InspectedQueue;
 use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
+use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{BoundedConnection, Script, script};
 
 const NOTE_PURGE: Script = script!("inspect/note_purge");
@@ -54,7 +55,7 @@ impl InspectedQueue {
         let mut orphans = Orphans::default();
         let mut cursor = Some(Vec::new());
         while let Some(from) = cursor {
-            let mut eval = store.eval_ending(ORPHANS, &[]);
+            let mut eval = eval_ending(store, ORPHANS, &[]);
             eval.arg(action).arg(keys.purged()).arg(millis(ORPHANED_AFTER)).arg(from);
             let (next, count, batches): (Value, u64, Vec<String>) =
                 connection.query(&keys.stream, &eval).map_err(failed)?;

@@ -13,6 +13,7 @@ use crate::runner::model::{Ending, TaskState};
 use crate::runner::settings::Queue;
 use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::reply::{bytes, list, malformed};
+use crate::runner::store::settle::command::{eval_ending, is_awaited};
 use crate::runner::store::{BoundedConnection, Script, script};
 
 const PURGE: Script = script!("settle/purge");
@@ -172,15 +173,15 @@ impl InspectedQueue {
                 let (next, heads): (_, Vec<Vec<u8>>) =
                     connection.query(key, eval.arg(cursor).arg(self.has_other_main).arg(&*store.name))?;
                 let awaited =
-                    Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| store.is_awaited(head)));
+                    Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| is_awaited(store, head)));
                 if !awaited.is_empty() {
                     store.session(connection).endings().end_delayed(None, &awaited, Ending::Cancelled, "")?;
                 }
                 return Ok((next, heads.len() as u64));
             }
-            TaskState::Delayed => store.eval_ending(PURGE, &[key]),
-            TaskState::Failing => store.eval_ending(PURGE, &[key, &keys.retries_index()]),
-            _ => store.eval_ending(PURGE, &[]),
+            TaskState::Delayed => eval_ending(store, PURGE, &[key]),
+            TaskState::Failing => eval_ending(store, PURGE, &[key, &keys.retries_index()]),
+            _ => eval_ending(store, PURGE, &[]),
         };
         // Runners that delete what they acknowledge would never remove skipped entries.
         let keeps = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);

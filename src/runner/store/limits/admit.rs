@@ -9,7 +9,8 @@ use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::settle::command::eval_ending;
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const START: Script = script!("limits/start");
 const CHARGE: Script = script!("limits/charge");
@@ -45,53 +46,66 @@ pub(crate) enum Admission {
     Duplicate,
 }
 
+/// The answer to a [`StartRequest`].
+pub(crate) struct StartReply {
+    pub(crate) admission: Admission,
+    /// The time until the limits' next timer.
+    pub(crate) timer: Option<Duration>,
+}
+
+/// What a run of the timers has found.
+pub(crate) struct TimerRun {
+    /// Whether any timer was due.
+    pub(crate) was_due: bool,
+    /// The time until the next one.
+    pub(crate) next: Option<Duration>,
+}
+
 /// The state of an unfinished search for lost permits.
 #[derive(Default)]
 pub(crate) struct RepairCursor(Vec<u8>);
 
 impl LimitStore<'_> {
+    /// Whether any limit is in use.
     pub(crate) fn exist(&mut self) -> Result<bool, Error> {
         self.call(cmd("EXISTS").arg(self.session.keys.limits()), "read")
     }
 
-    /// Unlike [`has_limits`](Self::has_limits), this also finds records whose limit Redis has lost. It fails while the
-    /// queue's cluster slot moves.
+    /// Unlike [`exist`](Self::exist), this also finds records whose limit Redis has lost. It fails while the queue's
+    /// cluster slot moves.
     pub(crate) fn has_records(&mut self) -> Result<bool, Error> {
-        self.call(cmd("EXISTS").arg(&self.session.keys.limit_keys()[..3]), "read")
+        let keys = self.session.keys;
+        self.call(cmd("EXISTS").arg(keys.limits()).arg(keys.limit_lanes()).arg(keys.limit_tasks()), "read")
     }
 
-    /// Charges a start to a task's limits, or holds the task back. Also returns the time until the next timer.
-    pub(crate) fn admit(
-        &mut self,
-        request: &StartRequest<'_>,
-    ) -> Result<(Admission, Option<Duration>), Error> {
-        let StartRequest { entry, consumer, lanes, expires, may_be_uncharged, may_be_replaced, is_charged } =
-            *request;
-        let is_unstarted = expires && !entry.has_run();
-        let (keys, counts) = (self.session.keys, Counts { is_unstarted, ..entry.counts().without_attempt() });
+    /// Charges a start to a task's limits, or holds the task back.
+    pub(crate) fn admit(&mut self, request: &StartRequest<'_>) -> Result<StartReply, Error> {
+        let Session { store, keys, .. } = self.session;
+        let entry = request.entry;
+        let mut eval = eval_ending(store, START, &[]);
+        eval.arg(&*entry.id).arg(request.consumer).arg(entry.deliveries).arg(entry.task_id());
+        eval.arg(entry.has_run()).arg(request.may_be_uncharged).arg(request.may_be_replaced);
+        eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
+
+        // A task that is held back keeps its own fields, followed by these. This delivery uses no attempt.
+        let is_unstarted = request.expires && !entry.has_run();
+        let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
-        let mut eval = self.session.store.eval_ending(START, &[]);
-        eval.arg(&*entry.id).arg(consumer).arg(entry.deliveries);
-        eval.arg(entry.task_id())
-            .arg(entry.has_run())
-            .arg(may_be_uncharged)
-            .arg(may_be_replaced)
-            .arg(is_charged)
-            .arg(entry.tag().batch.unwrap_or_default())
-            .arg(lanes.as_str())
-            .arg(2 * entry.task_fields().len());
-        eval.arg(counts.to_field().map(|counts| (COUNTS_FIELD, counts)))
-            .arg(RETRY_FIELD)
-            .arg(retried.to_field());
-        let (name, timer): (String, Option<u64>) = self.call(&eval, "check a task against")?;
-        let admission = match &*name {
+        eval.arg(2 * entry.task_fields().len());
+        if let Some(counts) = counts.to_field() {
+            eval.arg(COUNTS_FIELD).arg(counts);
+        }
+        eval.arg(RETRY_FIELD).arg(retried.to_field());
+
+        let (outcome, timer): (String, Option<u64>) = self.call(&eval, "check a task against")?;
+        let admission = match &*outcome {
             "run" => Admission::Run,
             "cancelled" => Admission::Cancelled,
             "replaced" => Admission::Replaced,
             "duplicate" => Admission::Duplicate,
             _ => Admission::Gone,
         };
-        Ok((admission, timer.map(Duration::from_micros)))
+        Ok(StartReply { admission, timer: timer.map(Duration::from_micros) })
     }
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
@@ -100,49 +114,47 @@ impl LimitStore<'_> {
         entries: impl Iterator<Item = &'a Entry>,
     ) -> Result<Option<Duration>, Error> {
         let mut eval = self.session.keys.eval_limits(CHARGE, &[]);
-        entries.for_each(|entry| _ = eval.arg(entry.task_id()).arg(&*entry.id));
+        for entry in entries {
+            eval.arg(entry.task_id()).arg(&*entry.id);
+        }
+
         let timer: Option<u64> = self.call(&eval, "charge started tasks to")?;
         Ok(timer.map(Duration::from_micros))
     }
 
-    /// Admits the tasks whose time has come. Returns whether any timer was due, and the time until the next one.
-    ///
-    /// `declared` has the limits of each task that this instance runs, or nothing.
-    pub(crate) fn run_timers(
-        &mut self,
-        declared: &[(&str, LaneList)],
-    ) -> Result<(bool, Option<Duration>), Error> {
-        let declared =
+    /// Admits the tasks whose time has come. `declared` has the limits of each task that this instance runs, or nothing.
+    pub(crate) fn run_timers(&mut self, declared: &[(&str, LaneList)]) -> Result<TimerRun, Error> {
+        let keys = self.session.keys;
+        let by_task =
             serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
-        let eval = self
-            .session
-            .keys
-            .eval_limits(TIMERS, &[])
-            .arg(&self.session.keys.group)
-            .arg(declared.to_string())
-            .take();
-        let (visited, timer): (u64, Option<u64>) = self.call(&eval, "admit tasks under")?;
-        Ok((visited > 0, timer.map(Duration::from_micros)))
+        let mut eval = keys.eval_limits(TIMERS, &[]);
+        eval.arg(&keys.group).arg(by_task.to_string());
+
+        let (due_count, next_micros): (u64, Option<u64>) = self.call(&eval, "admit tasks under")?;
+        Ok(TimerRun { was_due: due_count > 0, next: next_micros.map(Duration::from_micros) })
     }
 
     /// Moves as many held-back tasks to the stream as there are at first, whatever their limits. Returns how many.
     pub(crate) fn admit_all(&mut self, progress: &mut dyn FnMut(u64)) -> Result<u64, Error> {
-        let (eval, mut admitted, mut total) = (self.session.keys.eval_limits(ADMIT_ALL, &[]), 0, None);
+        let eval = self.session.keys.eval_limits(ADMIT_ALL, &[]);
+        let mut admitted = 0;
+        let mut held_at_first = None;
         loop {
             let counts: Option<(u64, u64)> = self.call(&eval, "admit all tasks under")?;
-            let (before, after) = counts.ok_or_else(|| {
-                Error::options(format!(
+            let Some((held_before, held_after)) = counts else {
+                return Err(Error::options(format!(
                     "could not admit the tasks of queue {:?}: a worker that has their limits is running, or was within \
                      the last 3 s, and would hold them back again; roll back or stop all such workers first",
                     self.session.store.name,
-                ))
-            })?;
-            if after >= before {
+                )));
+            };
+            if held_after >= held_before {
                 return Ok(admitted);
             }
-            admitted += before - after;
+
+            admitted += held_before - held_after;
             progress(admitted);
-            if admitted >= *total.get_or_insert(before) {
+            if admitted >= *held_at_first.get_or_insert(held_before) {
                 return Ok(admitted);
             }
         }
@@ -170,6 +182,7 @@ impl LimitStore<'_> {
         Ok(true)
     }
 
+    /// Sends a command on the limits' keys. An error says "could not `action` the limits of queue ...".
     fn call<T: FromRedisValue>(&mut self, command: &Cmd, action: &str) -> Result<T, Error> {
         self.session.query(&self.session.keys.stream, command).map_err(|error| {
             Error::call(format!("{action} the limits of queue {:?}", self.session.store.name), error)

@@ -1,5 +1,7 @@
 //! Reading limits, and listing the tasks that they hold back.
 
+use std::time::SystemTime;
+
 use redis::Value;
 use serde::Deserialize;
 
@@ -8,7 +10,7 @@ use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Holder, LimitInfo, Line, due_time};
 use crate::runner::store::reply::{pairs, parse_id, text};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
 const LINES: Script = script!("limits/lines");
@@ -19,33 +21,49 @@ const MAX_RUNNING: usize = 500;
 impl LimitStore<'_> {
     /// Reads a sample of the lines, which includes those that wait for these tasks.
     pub(in crate::runner::store) fn read_lines(&mut self, running: &[&str]) -> Result<Vec<Line>, Error> {
-        type HolderReply = (String, String, Option<f64>);
-        type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64);
-        let (keys, limit_keys) = (self.session.keys, self.session.keys.limit_keys());
+        let Session { store, keys, .. } = self.session;
         let index = keys.retries_index();
-        let all = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
-        let eval = LINES.eval_with(&all, &running[..running.len().min(MAX_RUNNING)]);
-        let rows: Vec<LineReply> = self.session.query(&index, &eval).map_err(|error| {
-            Error::call(format!("read the limits of queue {:?}", self.session.store.name), error)
-        })?;
-        let added_at = |entry: &str| from_unix_ms(parse_id(entry)?.0);
-        let line = |(lane, limit, first_entry, admitted, holders, held_until): LineReply| {
-            let holders = holders.into_iter().map(|(id, entry, retry)| {
-                let backoff = || Some(added_at(&entry)?..due_time(retry? / 1000.0)?);
-                Holder { backoff: backoff(), id }
-            });
-            Some(Line {
-                limit: parse_limit(&lane, &limit)?,
-                since: added_at(&first_entry)?,
-                admitted,
-                holders: holders.collect(),
-                held_until: from_unix_ms(held_until / 1000).filter(|_| held_until > 0),
-            })
-        };
-        Ok(rows.into_iter().filter_map(line).collect())
+        let limit_keys = keys.limit_keys();
+        let all_keys = Vec::from_iter([&index].into_iter().chain(&limit_keys).map(String::as_str));
+        let eval = LINES.eval_with(&all_keys, &running[..running.len().min(MAX_RUNNING)]);
+
+        let rows: Vec<LineReply> = self
+            .session
+            .query(&index, &eval)
+            .map_err(|error| Error::call(format!("read the limits of queue {:?}", store.name), error))?;
+        Ok(rows.into_iter().filter_map(parse_line).collect())
     }
 }
 
+/// A row of `lines.lua`. [`parse_line`] names its parts.
+type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64);
+type HolderReply = (String, String, Option<f64>);
+
+/// `None` if the line's limit was removed.
+fn parse_line(row: LineReply) -> Option<Line> {
+    let (lane, limit, first_entry, admitted, holders, held_until_micros) = row;
+    Some(Line {
+        limit: parse_limit(&lane, &limit)?,
+        since: added_at(&first_entry)?,
+        admitted,
+        holders: holders.into_iter().map(parse_holder).collect(),
+        held_until: from_unix_ms(held_until_micros / 1000).filter(|_| held_until_micros > 0),
+    })
+}
+
+fn parse_holder(row: HolderReply) -> Holder {
+    let (id, entry, retry_ms) = row;
+    let retry_at = retry_ms.and_then(|ms| due_time(ms / 1000.0));
+    Holder { id, backoff: added_at(&entry).zip(retry_at).map(|(start, end)| start..end) }
+}
+
+/// When the entry with this id was added to its stream.
+fn added_at(entry: &str) -> Option<SystemTime> {
+    let (ms, _) = parse_id(entry)?;
+    from_unix_ms(ms)
+}
+
+/// A value of the hash of limits.
 #[derive(Deserialize)]
 struct StoredLimit {
     numbers: String,
@@ -70,11 +88,19 @@ pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
     Some(limit.with_coalescing(stored.coalescing.as_deref()))
 }
 
-/// Reads the hash of limits. Returns the number of held-back tasks, and the limits that are in force.
-pub(crate) fn parse_limits(hash: Value) -> Option<(u64, Vec<LimitInfo>)> {
+/// What the hash of limits says.
+pub(crate) struct StoredLimits {
+    /// How many tasks are held back, also by limits that were removed.
+    pub(crate) held_back: u64,
+    /// Sorted by name.
+    pub(crate) in_force: Vec<LimitInfo>,
+}
+
+pub(crate) fn parse_limits(hash: Value) -> Option<StoredLimits> {
     let mut records = pairs(hash)?;
     records.sort_by(|(one, _), (other, _)| text(one).cmp(&text(other)));
-    let limited =
-        records.iter().filter_map(|(_, record)| StoredLimit::parse(record)).map(|limit| limit.waiting).sum();
-    Some((limited, records.iter().filter_map(|(name, record)| parse_limit(text(name)?, record)).collect()))
+
+    let stored = records.iter().filter_map(|(_, record)| StoredLimit::parse(record));
+    let in_force = records.iter().filter_map(|(name, record)| parse_limit(text(name)?, record));
+    Some(StoredLimits { held_back: stored.map(|limit| limit.waiting).sum(), in_force: in_force.collect() })
 }

@@ -10,7 +10,7 @@ use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, bulk_confirmations, bulk_release_commands};
 use crate::runner::store::reply::malformed;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
 
 const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
 
@@ -56,7 +56,7 @@ impl EndingStore<'_> {
             commands.push(xdel());
         }
 
-        commands.extend(self.session.store.unindex_command(ended.clone()));
+        commands.extend(unindex_command(keys, ended.clone()));
         commands.push(cmd("EXISTS").arg(&cancelled_key).take());
 
         // The replies are in the order of the commands.
@@ -106,18 +106,15 @@ impl EndingStore<'_> {
     }
 }
 
-impl QueueStore {
-    /// The command that removes these tasks from the stream's index, if any is in it. Only a task that was delayed or
-    /// retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
-    fn unindex_command<'a>(&self, ended: impl Iterator<Item = &'a Entry>) -> Option<Cmd> {
-        let members = Vec::from_iter(
-            ended.filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id))),
-        );
-        if members.is_empty() {
-            return None;
-        }
-        Some(cmd("ZREM").arg(self.keys.stream_index()).arg(members).take())
+/// The command that removes these tasks from the stream's index, if any is in it. Only a task that was delayed or
+/// retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
+fn unindex_command<'a>(keys: &QueueKeys, ended: impl Iterator<Item = &'a Entry>) -> Option<Cmd> {
+    let members =
+        Vec::from_iter(ended.filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id))));
+    if members.is_empty() {
+        return None;
     }
+    Some(cmd("ZREM").arg(keys.stream_index()).arg(members).take())
 }
 
 /// Takes a command, with these ids as its last arguments.

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
+use super::command::{eval_ending, is_awaited};
 use crate::base::{log, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
+use crate::runner::store::delayed::is_for_other_queue;
 use crate::runner::store::reply::{bytes, malformed, parse_id};
 use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
 
@@ -26,19 +28,20 @@ pub(crate) struct CancellationStore<'a> {
 }
 
 impl CancellationStore<'_> {
+    /// Removes a task that waits, or asks the instance that has it to cancel it.
     pub(crate) fn cancel(&mut self, id: &str) -> Result<Cancellation, Error> {
         if !is_id(id) {
             return Ok(Cancellation::NotFound);
         }
-        let store = self.session.registry().with_registered_options()?;
-        let outcome = self
-            .session
-            .for_queue(&store)
-            .cancellations()
-            .find_and_cancel(id)
-            .map_err(|error| Error::call(format!("cancel the task {id}"), error))?;
+
+        // Only the runners know whether the task has a result to store.
+        let served = self.session.registry().with_registered_options()?;
+        let mut session = self.session.for_queue(&served);
+        let outcome = session.cancellations().find_and_cancel(id);
+        let outcome = outcome.map_err(|error| Error::call(format!("cancel the task {id}"), error))?;
+
         if outcome == Cancellation::Removed
-            && let Err(error) = self.session.for_queue(&store).endings().clean_up_for_client()
+            && let Err(error) = session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
@@ -46,63 +49,77 @@ impl CancellationStore<'_> {
     }
 
     fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
-        let keys = self.session.keys;
-        // First, because a delayed task goes from here to the queue. Its id is never that of an entry.
-        for key in DelayedSet::ALL.map(|set| keys.delayed_set(set)).iter().filter(|_| parse_id(id).is_none())
-        {
-            if self.cancel_by_id(key, id)? {
-                return Ok(Cancellation::Removed);
+        // The delayed sets come first, because tasks move from there to the queue. A delayed task never has an entry's id.
+        let may_be_delayed = parse_id(id).is_none();
+        if may_be_delayed {
+            for set in DelayedSet::ALL {
+                if self.cancel_delayed(set, id)? {
+                    return Ok(Cancellation::Removed);
+                }
             }
         }
+        self.cancel_queued(id)
+    }
+
+    /// Searches the queue in steps. The script replies with the outcome, or with a cursor, which has a space.
+    fn cancel_queued(&mut self, id: &str) -> Result<Cancellation, CallError> {
+        let Session { store, keys, .. } = self.session;
         let mut cursor = String::new();
         loop {
-            let mut eval = self.session.store.eval_ending(CANCEL, &[]);
+            let mut eval = eval_ending(store, CANCEL, &[]);
             eval.arg(id).arg(keys.cancel_channel()).arg(millis(KEPT_FOR)).arg(&cursor);
-            cursor = self.session.query(&keys.stream, &eval)?;
-            match &*cursor {
+
+            let reply: String = self.session.query(&keys.stream, &eval)?;
+            match &*reply {
                 "removed" => return Ok(Cancellation::Removed),
                 "requested" => return Ok(Cancellation::Requested),
                 "none" => return Ok(Cancellation::NotFound),
-                more if more.contains(' ') => {}
+                _ if reply.contains(' ') => cursor = reply,
                 _ => return Err(malformed()),
             }
         }
     }
 
-    /// Cancels a delayed task by its entry. Returns whether it was there.
+    /// Cancels a delayed task by its member of a delayed set. Returns whether it was there.
     pub(crate) fn cancel_entry(&mut self, entry: &str) -> Result<bool, Error> {
-        let store = self.session.registry().with_registered_options()?;
-        let mut cancel = || {
-            for key in DelayedSet::ALL.map(|set| self.session.keys.delayed_set(set)) {
-                if self.session.for_queue(&store).endings().cancel_member(&key, entry.as_bytes())? {
-                    return Ok(true);
-                }
-            }
-            // The entry that a repeat has returned can differ from the first one in all but its id.
-            match DelayedMessage::parse(entry.as_bytes()).ok().filter(|it| it.idempotency_key.is_some()) {
-                Some(task) if is_id(&task.id) => self
-                    .session
-                    .for_queue(&store)
-                    .cancellations()
-                    .cancel_by_id(&store.keys.own_delayed(), &task.id),
-                _ => Ok(false),
-            }
-        };
-        let was_there = cancel().map_err(|error| Error::call("cancel a delayed task", error))?;
+        let served = self.session.registry().with_registered_options()?;
+        let mut session = self.session.for_queue(&served);
+        let was_there = session.cancellations().find_and_cancel_entry(entry.as_bytes());
+        let was_there = was_there.map_err(|error| Error::call("cancel a delayed task", error))?;
+
         if was_there
-            && store.is_awaited(entry.as_bytes())
-            && let Err(error) = self.session.for_queue(&store).endings().clean_up_for_client()
+            && is_awaited(&served, entry.as_bytes())
+            && let Err(error) = session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
         Ok(was_there)
     }
 
-    /// Searches a set of delayed tasks. Returns whether the task was there.
-    fn cancel_by_id(&mut self, set: &str, id: &str) -> Result<bool, CallError> {
-        match scan_for(self.session.connection, set, &format!(r#"{{"id":"{id}"*"#), 1)?.pop() {
-            Some(member) if !self.session.store.is_for_other_queue(&member) => {
-                self.session.endings().cancel_member(set, &member)
+    fn find_and_cancel_entry(&mut self, member: &[u8]) -> Result<bool, CallError> {
+        for set in DelayedSet::ALL {
+            let key = self.session.keys.delayed_set(set);
+            if self.session.endings().cancel_member(&key, member)? {
+                return Ok(true);
+            }
+        }
+
+        // A dispatch that repeats an idempotency key returns an entry that can differ from the stored one in all but its id.
+        match DelayedMessage::parse(member) {
+            Ok(task) if task.idempotency_key.is_some() && is_id(&task.id) => {
+                self.cancel_delayed(DelayedSet::Own, &task.id)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Searches a set of delayed tasks for an id, and cancels that task. Returns whether it was there.
+    fn cancel_delayed(&mut self, set: DelayedSet, id: &str) -> Result<bool, CallError> {
+        let key = self.session.keys.delayed_set(set);
+        let pattern = format!(r#"{{"id":"{id}"*"#);
+        match scan_for(&mut self.session, &key, &pattern, 1)?.pop() {
+            Some(member) if !is_for_other_queue(self.session.store, &member) => {
+                self.session.endings().cancel_member(&key, &member)
             }
             _ => Ok(false),
         }
@@ -115,27 +132,30 @@ fn is_id(id: &str) -> bool {
     (1..=100).contains(&id.len()) && id.bytes().all(is_plain) && queue_of_batch(id).is_none()
 }
 
-/// Scans a sorted set until at least `enough` members match.
+/// Scans a sorted set until at least `enough` members match, and returns them in lexical order.
 pub(crate) fn scan_for(
-    connection: &mut BoundedConnection,
+    session: &mut Session<'_>,
     key: &str,
     pattern: &str,
     enough: usize,
 ) -> Result<Vec<Vec<u8>>, CallError> {
     // The server copies each member before it matches it, so a sample tells how many it can take.
     let (_, sample): (String, Vec<Value>) =
-        connection.query(key, cmd("ZSCAN").arg(key).arg(0).arg("COUNT").arg(8))?;
+        session.query(key, cmd("ZSCAN").arg(key).arg(0).arg("COUNT").arg(8))?;
     let largest = sample.into_iter().filter_map(bytes).map(|member| member.len()).max().unwrap_or(0);
     let count = (SCANNED_BYTES / largest.max(1)).clamp(1, SCANNED_AT_ONCE);
-    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+
+    let mut found = BTreeSet::new();
+    let mut cursor = "0".to_owned();
     loop {
         let mut scan = cmd("ZSCAN");
         scan.arg(key).arg(&cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(count);
-        let with_scores: Vec<Value>;
-        (cursor, with_scores) = connection.query(key, &scan)?;
-        found.extend(with_scores.into_iter().step_by(2).filter_map(bytes));
-        if cursor == "0" || found.len() >= enough {
+        let (next_cursor, members_and_scores): (String, Vec<Value>) = session.query(key, &scan)?;
+
+        found.extend(members_and_scores.into_iter().step_by(2).filter_map(bytes));
+        if next_cursor == "0" || found.len() >= enough {
             return Ok(Vec::from_iter(found));
         }
+        cursor = next_cursor;
     }
 }

@@ -5,14 +5,17 @@ use std::collections::{HashMap, HashSet};
 use redis::{Cmd, Value, cmd};
 
 use super::cancel::CancellationStore;
+use super::command::eval_ending;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
 
 const END_CANCELLED: Script = script!("settle/end_cancelled");
 
 /// The places that a pass searches, in the order in which tasks move.
 const PLACES: [&str; 5] = ["delayed", "limited", "failing", "stream", "handed back"];
+/// How many batches one call reports as swept.
+const MAX_REPORTED: usize = 200;
 
 /// One search through a queue. Every step is atomic and safe for any instance to run, so none is fenced.
 #[derive(Default)]
@@ -38,11 +41,11 @@ impl CancellationStore<'_> {
     /// The ids of the cancelled tasks and batches, and when each was last cancelled, in Unix ms.
     pub(crate) fn read_times(&mut self) -> Result<HashMap<String, f64>, Error> {
         let key = self.session.keys.cancelled();
-        let reply: Result<Vec<_>, _> =
-            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1).arg("WITHSCORES"));
-        Ok(HashMap::from_iter(
-            reply.map_err(|error| Error::call(format!("read the cancelled tasks in {key:?}"), error))?,
-        ))
+        let times: Vec<(String, f64)> = self
+            .session
+            .query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1).arg("WITHSCORES"))
+            .map_err(|error| Error::call(format!("read the cancelled tasks in {key:?}"), error))?;
+        Ok(HashMap::from_iter(times))
     }
 
     pub(crate) fn read_ids(&mut self) -> Result<HashSet<String>, Error> {
@@ -51,35 +54,47 @@ impl CancellationStore<'_> {
 
     /// Does the next step of a pass. Returns how many tasks it has ended.
     pub(crate) fn end_cancelled(&mut self, pass: &mut CancelledPass) -> Result<u64, Error> {
-        let (keys, place) = (self.session.keys, PLACES[pass.place]);
+        let Session { store, keys, .. } = self.session;
+        let place = PLACES[pass.place];
         let mut eval = match place {
-            "delayed" => {
-                self.session.store.eval_ending(END_CANCELLED, &[&keys.delayed_set(DelayedSet::Workflow)])
-            }
-            "failing" => {
-                self.session.store.eval_ending(END_CANCELLED, &[&keys.retries(), &keys.retries_index()])
-            }
-            _ => self.session.store.eval_ending(END_CANCELLED, &[]),
+            "delayed" => eval_ending(store, END_CANCELLED, &[&keys.delayed_set(DelayedSet::Workflow)]),
+            "failing" => eval_ending(store, END_CANCELLED, &[&keys.retries(), &keys.retries_index()]),
+            _ => eval_ending(store, END_CANCELLED, &[]),
         };
-        let (next, count, seen) = self.send_cancelled(eval.arg(place).arg(&pass.cursor))?;
-        pass.seen.extend(seen);
-        (pass.place, pass.cursor) =
-            bytes(next).map_or((pass.place + 1, Vec::new()), |next| (pass.place, next));
-        Ok(count)
+        let step = self.send_step(eval.arg(place).arg(&pass.cursor))?;
+
+        pass.seen.extend(step.batches);
+        if step.cursor.is_none() {
+            pass.place += 1;
+        }
+        pass.cursor = step.cursor.unwrap_or_default();
+        Ok(step.ended)
     }
 
     /// Tells batches that this queue has none of their members left. Once all queues have, the rest count as cancelled.
     pub(crate) fn report_swept(&mut self, batches: &[&String]) -> Result<(), Error> {
-        batches.chunks(200).try_for_each(|batches| {
-            self.send_cancelled(self.session.store.eval_ending(END_CANCELLED, &[]).arg("report").arg(batches))
-                .map(drop)
-        })
+        for batches in batches.chunks(MAX_REPORTED) {
+            let mut eval = eval_ending(self.session.store, END_CANCELLED, &[]);
+            self.send_step(eval.arg("report").arg(batches))?;
+        }
+        Ok(())
     }
 
-    fn send_cancelled(&mut self, eval: &Cmd) -> Result<(Value, u64, Vec<String>), Error> {
-        let failed = |error| {
-            Error::call(format!("end the cancelled tasks of queue {:?}", self.session.store.name), error)
-        };
-        self.session.query(&self.session.keys.stream, eval).map_err(failed)
+    fn send_step(&mut self, eval: &Cmd) -> Result<CancelledStep, Error> {
+        let store = self.session.store;
+        let (cursor, ended, batches) = self.session.query(&store.keys.stream, eval).map_err(|error| {
+            Error::call(format!("end the cancelled tasks of queue {:?}", store.name), error)
+        })?;
+        Ok(CancelledStep { cursor: bytes(cursor), ended, batches })
     }
+}
+
+/// The reply of `end_cancelled.lua`.
+struct CancelledStep {
+    /// `None` at the end of its place.
+    cursor: Option<Vec<u8>>,
+    /// How many tasks it has ended.
+    ended: u64,
+    /// The cancelled batches of which it has seen members.
+    batches: Vec<String>,
 }

@@ -7,6 +7,7 @@ use std::slice;
 use std::time::Duration;
 
 use super::EndingStore;
+use super::command::eval_ending;
 use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
@@ -80,7 +81,7 @@ pub(crate) fn endings_per_call<'a>(
         work += if is_slow { SLOW_TASK_WORK } else { 1 };
         work += effects.follow_up_work;
         bytes += effects.size();
-        if store.needs_message(ending) {
+        if needs_message(store, ending) {
             work += 1;
             bytes += kept_message(entry).len();
         }
@@ -117,14 +118,14 @@ impl EndingStore<'_> {
             let id = task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number));
             (task.consumer, id)
         });
-        let values = self.session.store.pack_tasks(&tasks);
+        let values = pack_tasks(self.session.store, &tasks);
         // A task with a dead letter is the only task of its call.
         let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
 
         let dead_keys = keys.dead_keys();
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
-        let mut eval = self.session.store.eval_ending(END_RUNS, &extra_keys);
+        let mut eval = eval_ending(self.session.store, END_RUNS, &extra_keys);
         eval.arg(values.0).arg(needs_memory).arg(dead_letter_id);
         for lock in script_locks {
             eval.arg(&lock.name).arg(&lock.value);
@@ -157,26 +158,6 @@ impl EndingStore<'_> {
     }
 }
 
-impl QueueStore {
-    /// Packs the tasks as one list, which `end_runs.lua` describes.
-    fn pack_tasks(&self, tasks: &[EndRequest<'_>]) -> Packer {
-        let mut values = Packer::default();
-        values.list(VALUES_PER_TASK * tasks.len());
-
-        let mut previous_consumer = None;
-        for task in tasks {
-            task.pack(self, previous_consumer, &mut values);
-            previous_consumer = Some(task.consumer);
-        }
-        values
-    }
-
-    /// Whether the script needs a task's message: to keep the finished task, or to count a replaced one under its name.
-    fn needs_message(&self, ending: Ending) -> bool {
-        self.options.finished.is_some() || ending == Ending::Replaced
-    }
-}
-
 impl EndRequest<'_> {
     /// Writes this task's values, which the first comment of `end_runs.lua` lists in order. Its consumer is `false` if
     /// the task before it has the same.
@@ -191,7 +172,7 @@ impl EndRequest<'_> {
         values.text(entry.task_id()).text_or_false(only_lane).number(self.is_uncharged.into());
         self.pack_effects(store, values);
 
-        if store.needs_message(self.ending) {
+        if needs_message(store, self.ending) {
             values.list(2).text(kept_message(entry)).text(self.describe_run());
         } else {
             values.text_or_false(None::<&str>);
@@ -226,6 +207,24 @@ impl EndRequest<'_> {
             None => self.entry.counts().without_attempt().attempts.to_string(),
         }
     }
+}
+
+/// Packs the tasks as one list, which `end_runs.lua` describes.
+fn pack_tasks(store: &QueueStore, tasks: &[EndRequest<'_>]) -> Packer {
+    let mut values = Packer::default();
+    values.list(VALUES_PER_TASK * tasks.len());
+
+    let mut previous_consumer = None;
+    for task in tasks {
+        task.pack(store, previous_consumer, &mut values);
+        previous_consumer = Some(task.consumer);
+    }
+    values
+}
+
+/// Whether the script needs a task's message: to keep the finished task, or to count a replaced one under its name.
+fn needs_message(store: &QueueStore, ending: Ending) -> bool {
+    store.options.finished.is_some() || ending == Ending::Replaced
 }
 
 /// Writes the follow-ups of a task in this queue as a list: their number, and then their parts.

@@ -1,13 +1,16 @@
 //! Changing and reading a batch, in the queue of its final task.
 
+use redis::Cmd;
+
 use super::records::RecordName;
 use crate::base::log;
-use crate::redis::Request;
+use crate::redis::{Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
 use crate::runner::store::reply::{lossy, text};
 use crate::runner::store::settle::cancel::scan_for;
+use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
 
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
@@ -24,66 +27,106 @@ pub(crate) enum BatchChange {
     Retire,
 }
 
+impl BatchChange {
+    /// The change's name in `change_batch.lua`, and in errors.
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Open(_) => "open",
+            Self::Seal(_) => "seal",
+            Self::Cancel => "cancel",
+            Self::Abandon(_) => "abandon",
+            Self::Retire => "retire",
+        }
+    }
+
+    /// What the script needs besides the name: the packed final task, the number of members, or nothing.
+    fn value(&self) -> Vec<u8> {
+        match self {
+            Self::Open(task) => {
+                let mut fields = Packer::default();
+                fields.texts(&task.fields_and_lanes());
+                fields.0
+            }
+            Self::Seal(members) | Self::Abandon(Some(members)) => members.to_string().into(),
+            Self::Cancel | Self::Abandon(None) | Self::Retire => Vec::new(),
+        }
+    }
+
+    fn cancels(&self) -> bool {
+        matches!(self, Self::Cancel | Self::Abandon(_) | Self::Retire)
+    }
+}
+
 /// The batches whose final tasks are for a queue.
 pub(crate) struct BatchStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl BatchStore<'_> {
-    /// Returns whether the batch was unfinished, or `None` if there is no such batch.
+    /// Returns whether the batch was unfinished, or `None` if there is no such batch. The change counts as made once
+    /// this many `replicas` have it.
     pub(crate) fn change(
         &mut self,
         replicas: u32,
         id: &str,
         change: &BatchChange,
     ) -> Result<Option<bool>, Error> {
-        let (action, value) = match change {
-            BatchChange::Open(task) => {
-                let mut fields = Packer::default();
-                fields.texts(&task.fields_and_lanes());
-                ("open", fields.0)
-            }
-            BatchChange::Seal(members) => ("seal", members.to_string().into()),
-            BatchChange::Cancel => ("cancel", Vec::new()),
-            BatchChange::Retire => ("retire", Vec::new()),
-            BatchChange::Abandon(members) => {
-                ("abandon", members.map(|count| count.to_string()).unwrap_or_default().into())
-            }
-        };
-        let cancels = matches!(change, BatchChange::Cancel | BatchChange::Abandon(_) | BatchChange::Retire);
-        let mut others = if cancels { self.session.inspection().queue_names()? } else { Vec::new() };
-        others.retain(|name| *name != *self.session.store.name);
-        let mut eval = self.session.store.eval_ending(CHANGE_BATCH, &[]);
-        eval.arg(action).arg(id).arg(value).arg(self.session.keys.cancel_channel()).arg(&others);
-        let key = &self.session.keys.stream;
-        let reply = match replicas {
-            0 => self.session.send(key, &eval),
-            _ => self
-                .session
-                .connection
-                .send_durably(&Request::one(key, &eval), replicas, |replies| replies)
-                .swap_remove(0),
-        };
-        let reply = reply.map_err(|error| Error::call(format!("{action} batch {id}"), error))?;
+        let Session { store, keys, .. } = self.session;
+
+        // Any queue can have members of the batch, so each has to hear of a cancellation.
+        let mut other_queues = Vec::new();
+        if change.cancels() {
+            other_queues = self.session.inspection().queue_names()?;
+            other_queues.retain(|name| *name != *store.name);
+        }
+
+        let mut eval = eval_ending(store, CHANGE_BATCH, &[]);
+        eval.arg(change.name()).arg(id).arg(change.value()).arg(keys.cancel_channel()).arg(&other_queues);
+        let reply = self
+            .send_to_replicas(&eval, replicas)
+            .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))?;
+
         if text(&reply) == Some("cancelled") {
             // The members that were added since it was cancelled have to end too, in whichever queue.
-            return self.change(replicas, id, &BatchChange::Cancel).map(|_| Some(true));
+            self.change(replicas, id, &BatchChange::Cancel)?;
+            return Ok(Some(true));
         }
-        if !others.is_empty()
+        // The other queues hear of it through the outbox.
+        if !other_queues.is_empty()
             && let Err(error) = self.session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
-        Ok(text(&reply).filter(|reply| *reply != "missing").map(|reply| reply == "done"))
+
+        Ok(match text(&reply) {
+            None | Some("missing") => None,
+            Some(outcome) => Some(outcome == "done"),
+        })
     }
 
+    fn send_to_replicas(&mut self, eval: &Cmd, replicas: u32) -> Reply {
+        let key = &self.session.keys.stream;
+        if replicas == 0 {
+            return self.session.send(key, eval);
+        }
+        self.session
+            .connection
+            .send_durably(&Request::one(key, eval), replicas, |replies| replies)
+            .swap_remove(0)
+    }
+
+    /// Reads at most `limit` unfinished batches. Only those still have a record of their final task.
     pub(crate) fn list_unfinished(&mut self, limit: usize) -> Result<Vec<BatchInfo>, Error> {
-        let names = scan_for(self.session.connection, &self.session.keys.expiries(), "final:*", limit);
-        let names = names.map_err(|error| {
-            Error::call(format!("list the batches of queue {:?}", self.session.store.name), error)
-        })?;
-        let read = |name: &Vec<u8>| self.read(&lossy(&name["final:".len()..])).transpose();
-        names.iter().take(limit).filter_map(read).collect()
+        let Session { store, keys, .. } = self.session;
+        let names = scan_for(&mut self.session, &keys.expiries(), "final:*", limit)
+            .map_err(|error| Error::call(format!("list the batches of queue {:?}", store.name), error))?;
+
+        let mut batches = Vec::new();
+        for name in names.iter().take(limit) {
+            let id = lossy(&name["final:".len()..]);
+            batches.extend(self.read(&id)?);
+        }
+        Ok(batches)
     }
 
     pub(crate) fn read(&mut self, id: &str) -> Result<Option<BatchInfo>, Error> {

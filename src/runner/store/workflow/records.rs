@@ -11,8 +11,8 @@ use crate::runner::store::reply::{bytes, lossy, malformed, texts};
 use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 
 pub(in crate::runner::store) const READ: Script = script!("workflow/read_record");
-const PRUNE: Script = script!("workflow/prune");
-const PRUNED_AT_ONCE: usize = 1000;
+pub(in crate::runner::store) const PRUNE: Script = script!("workflow/prune");
+pub(in crate::runner::store) const PRUNED_AT_ONCE: usize = 1000;
 
 /// The name of a record, from the id of its task or batch.
 #[derive(Clone, Copy)]
@@ -35,6 +35,13 @@ impl fmt::Display for RecordName<'_> {
     }
 }
 
+/// What one step of pruning has found.
+pub(crate) struct PrunedRecords {
+    /// The ids of the batches that have expired unfinished.
+    pub(crate) expired_batches: Vec<String>,
+    pub(crate) has_more: bool,
+}
+
 impl QueueKeys {
     /// The command that runs a script on the two keys of the records, and perhaps a third.
     pub(super) fn eval_records(&self, script: Script, other: Option<&str>) -> Cmd {
@@ -50,55 +57,48 @@ pub(crate) struct RecordStore<'a> {
 impl RecordStore<'_> {
     /// Whether the queue has any records or finished tasks, messages in its outbox, or locks to release.
     pub(crate) fn needs_upkeep(&mut self) -> Result<bool, Error> {
-        let [_, finished] = self.session.keys.finished();
-        let keys = [
-            self.session.keys.expiries(),
-            self.session.keys.outbox(),
-            self.session.keys.ended_locks(),
-            finished,
-        ];
+        let keys = self.session.keys;
+        let [_, finished_expiries] = keys.finished();
+        let checked = [keys.expiries(), keys.outbox(), keys.ended_locks(), finished_expiries];
+
         // A cluster refuses a command with several missing keys while their slot migrates.
-        let commands = keys
-            .chunks(if self.session.keys.is_cluster { 1 } else { keys.len() })
-            .map(|keys| cmd("EXISTS").arg(keys).take());
-        let counts: Result<Vec<_>, _> =
-            self.session.connection.send_all(&self.session.keys.stream, commands).into_iter().collect();
-        let counts = counts.map_err(|error| Error::call(format!("read {:?}", keys[0]), error))?;
+        let keys_per_command = if keys.is_cluster { 1 } else { checked.len() };
+        let commands = checked.chunks(keys_per_command).map(|keys| cmd("EXISTS").arg(keys).take());
+        let replies = self.session.connection.send_all(&keys.stream, commands);
+
+        let counts: Vec<Value> = Result::from_iter(replies)
+            .map_err(|error| Error::call(format!("read {:?}", checked[0]), error))?;
         Ok(counts.iter().any(|count| *count != Value::Int(0)))
     }
 
-    /// Deletes some expired records. Returns the ids of the unfinished batches among them, and whether there are more.
-    pub(crate) fn prune(&mut self) -> Result<(Vec<String>, bool), Error> {
-        let reply = self
-            .session
-            .send(&self.session.keys.stream, self.session.keys.eval_records(PRUNE, None).arg(PRUNED_AT_ONCE));
-        let action = || format!("delete the expired results of queue {:?}", self.session.store.name);
-        let names: Vec<_> = texts(reply.map_err(|error| Error::call(action(), error))?);
-        let batches = names.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
-        Ok((batches.collect(), names.len() == PRUNED_AT_ONCE))
+    /// Deletes some expired records.
+    pub(crate) fn prune(&mut self) -> Result<PrunedRecords, Error> {
+        let Session { store, keys, .. } = self.session;
+        let reply =
+            self.session.send(&keys.stream, keys.eval_records(PRUNE, None).arg(PRUNED_AT_ONCE)).map_err(
+                |error| Error::call(format!("delete the expired results of queue {:?}", store.name), error),
+            )?;
+
+        let deleted: Vec<String> = texts(reply);
+        let expired_batches =
+            deleted.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
+        Ok(PrunedRecords {
+            expired_batches: expired_batches.collect(),
+            has_more: deleted.len() == PRUNED_AT_ONCE,
+        })
     }
 
-    /// Deletes some finished tasks that have expired. Returns whether there are more.
-    pub(crate) fn prune_finished(&mut self) -> Result<bool, Error> {
-        let [hash, expiries] = &self.session.keys.finished();
-        let ids = self
-            .session
-            .connection
-            .query::<Vec<Value>>(hash, PRUNE.eval(&[hash, expiries]).arg(PRUNED_AT_ONCE));
-        let action = || format!("delete the oldest finished tasks of queue {:?}", self.session.store.name);
-        Ok(ids.map_err(|error| Error::call(action(), error))?.len() == PRUNED_AT_ONCE)
-    }
-
+    /// `None` if there is no such record, or it has expired. One that `parse` cannot read is an error.
     pub(super) fn read<T>(
         &mut self,
         name: RecordName<'_>,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, CallError> {
-        let reply = self.session.send(
-            &self.session.keys.stream,
-            self.session.keys.eval_records(READ, None).arg(name.to_string()),
-        )?;
-        bytes(reply).map(|record| parse(&lossy(&record)).ok_or_else(malformed)).transpose()
+        let keys = self.session.keys;
+        let reply = self.session.send(&keys.stream, keys.eval_records(READ, None).arg(name.to_string()))?;
+
+        let Some(record) = bytes(reply) else { return Ok(None) };
+        parse(&lossy(&record)).map(Some).ok_or_else(malformed)
     }
 
     pub(crate) fn read_result(&mut self, id: &str) -> Result<Option<Completion<String>>, Error> {

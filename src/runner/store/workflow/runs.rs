@@ -10,7 +10,7 @@ use crate::runner::model::{
     CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
 };
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, MAX_IDS, QueueStore, Script, Session, script};
+use crate::runner::store::{BoundedConnection, MAX_IDS, QueueKeys, QueueStore, Script, Session, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
@@ -34,18 +34,22 @@ pub(crate) struct RunStore<'a> {
 impl RunStore<'_> {
     /// Returns false, and stores nothing, if this delivery no longer holds the entry.
     pub(crate) fn save(&mut self, entry: &Entry, consumer: &str, update: RunUpdate) -> Result<bool, Error> {
+        // The script replaces one line of the record, or none for 0.
         let (line, what, value) = match update {
             RunUpdate::Start => (0, "start", String::new()),
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
             RunUpdate::Checkpoint(json) => (2, "checkpoint", json),
         };
+
+        let keys = self.session.keys;
         let id = entry.task_id();
-        let mut eval = self.session.keys.eval_records(SAVE_RUN, Some(&self.session.keys.stream));
-        eval.arg(&self.session.keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
+        let mut eval = keys.eval_records(SAVE_RUN, Some(&keys.stream));
+        eval.arg(&keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value);
-        let reply = self.session.send(&self.session.keys.stream, &eval);
-        Ok(reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?
-            == Value::Int(1))
+
+        let reply = self.session.send(&keys.stream, &eval);
+        let reply = reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?;
+        Ok(reply == Value::Int(1))
     }
 
     /// Adds to a suspect's crash record, if this consumer still holds its entry.
@@ -55,11 +59,11 @@ impl RunStore<'_> {
         consumer: &str,
         record: CrashRecord,
     ) -> Result<(), Error> {
-        let reply = self
-            .session
-            .send(&self.session.keys.stream, &self.session.store.eval_save_crashes(entry, consumer, record));
+        let keys = self.session.keys;
         let action = || format!("record that task {} is one of several suspects", entry.task_id());
-        reply.map(drop).map_err(|error| Error::call(action(), error))
+        let eval = eval_save_crashes(keys, entry, consumer, record);
+        self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+        Ok(())
     }
 
     /// Adds to a suspect's crash record that it starts on this host.
@@ -69,13 +73,14 @@ impl RunStore<'_> {
         consumer: &str,
         host: &str,
     ) -> Result<(), Error> {
-        let mut eval = self.session.store.eval_save_crashes(entry, consumer, CrashRecord::default());
-        let reply = self
-            .session
-            .send(&self.session.keys.stream, eval.arg(entry.counts().crashes).arg(host.replace('\n', " ")));
-        reply
-            .map(drop)
-            .map_err(|error| Error::call(format!("record where task {} starts", entry.task_id()), error))
+        let keys = self.session.keys;
+        let mut eval = eval_save_crashes(keys, entry, consumer, CrashRecord::default());
+        // Each start has one line of the record.
+        eval.arg(entry.counts().crashes).arg(host.replace('\n', " "));
+
+        let action = || format!("record where task {} starts", entry.task_id());
+        self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+        Ok(())
     }
 
     pub(crate) fn read_crashes(&mut self, id: &str) -> Result<CrashRecord, Error> {
@@ -86,13 +91,17 @@ impl RunStore<'_> {
 
     /// Says on which hosts a suspect was running at its latest crashes.
     pub(in crate::runner::store) fn add_crashed_hosts(&mut self, task: &mut TaskInfo) -> Result<(), Error> {
-        if task.crashes > MIN_CRASHES {
-            let record = self.crash_record(&task.id)?;
-            let starts = record.lines().skip(1).filter_map(|line| line.split_once(' '));
-            let crashed = starts
-                .filter(|(earlier, _)| earlier.parse().is_ok_and(|earlier: u32| earlier < task.crashes));
-            task.crashed_on = crashed.map(|(_, host)| host.to_owned()).collect();
+        if task.crashes <= MIN_CRASHES {
+            return Ok(());
         }
+
+        // After the first line, each has a start: the number of crashes before it, and its host.
+        let record = self.crash_record(&task.id)?;
+        let starts = record.lines().skip(1).filter_map(|line| line.split_once(' '));
+        let has_crashed_since =
+            |earlier: &str| earlier.parse().is_ok_and(|earlier: u32| earlier < task.crashes);
+        let hosts = starts.filter(|(earlier, _)| has_crashed_since(earlier)).map(|(_, host)| host.to_owned());
+        task.crashed_on = hosts.collect();
         Ok(())
     }
 
@@ -132,25 +141,27 @@ impl RunStore<'_> {
         reply.map_err(|error| Error::call(format!("read the checkpoint of task {id}"), error))
     }
 
+    /// The progress and the checkpoint that the task has saved, if any.
     pub(crate) fn read(&mut self, id: &str) -> Result<SavedRun, Error> {
-        let reply = self.run_record(id)?;
+        let record = self.run_record(id)?;
         let (progress, checkpoint) =
-            text(&reply).and_then(|record| record.split_once('\n')).unwrap_or_default();
-        let parse = |(done, total): (&str, &str)| {
-            Some(Progress { done: done.parse().ok()?, total: total.parse().ok()? })
-        };
+            text(&record).and_then(|record| record.split_once('\n')).unwrap_or_default();
         Ok(SavedRun {
-            progress: progress.split_once(' ').and_then(parse),
+            progress: parse_progress(progress),
             checkpoint: (!checkpoint.is_empty()).then(|| checkpoint.to_owned()),
         })
     }
 }
 
-impl QueueStore {
-    fn eval_save_crashes(&self, entry: &Entry, consumer: &str, record: CrashRecord) -> Cmd {
-        let mut eval = self.keys.eval_records(SAVE_CRASHES, Some(&self.keys.stream));
-        eval.arg(&self.keys.group).arg(&*entry.id).arg(consumer);
-        eval.arg(RecordName::Crashes(entry.task_id()).to_string()).arg(record.shared).arg(record.excused);
-        eval
-    }
+fn eval_save_crashes(keys: &QueueKeys, entry: &Entry, consumer: &str, record: CrashRecord) -> Cmd {
+    let mut eval = keys.eval_records(SAVE_CRASHES, Some(&keys.stream));
+    eval.arg(&keys.group).arg(&*entry.id).arg(consumer);
+    eval.arg(RecordName::Crashes(entry.task_id()).to_string()).arg(record.shared).arg(record.excused);
+    eval
+}
+
+/// Reads `<done> <total>`.
+fn parse_progress(line: &str) -> Option<Progress> {
+    let (done, total) = line.split_once(' ')?;
+    Some(Progress { done: done.parse().ok()?, total: total.parse().ok()? })
 }

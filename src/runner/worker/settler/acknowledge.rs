@@ -11,7 +11,7 @@ use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{Acknowledged, is_denied};
+use crate::runner::store::{Acknowledged, is_denied, locks_per_call};
 use crate::runner::worker::settlement::Acknowledgement;
 
 impl Operation for Acknowledgement {
@@ -113,7 +113,7 @@ pub(super) fn report_left_in_stream(context: &OperationContext<'_>, count: usize
 /// Releases the locks that could not be released together with their tasks.
 impl Operation for UniqueLock {
     fn per_call<'a>(context: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
-        context.queue.store.locks_per_call()
+        locks_per_call(&context.queue.store)
     }
 
     fn send(locks: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {

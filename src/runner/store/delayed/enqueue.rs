@@ -1,0 +1,67 @@
+//! Moving due tasks by the script that enqueues follow-ups, which can also reach other queues and count in batches.
+
+use redis::Cmd;
+
+use super::DelayedStore;
+use super::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
+use crate::runner::error::Error;
+use crate::runner::model::DelayedMessage;
+use crate::runner::store::pack::Packer;
+use crate::runner::store::script::FenceCheck;
+use crate::runner::store::settle::command::eval_ending_by;
+use crate::runner::store::workflow::follow_up::EnqueuedTask;
+use crate::runner::store::{ChoreError, ChoreFence, DelayedSet, Script, script};
+
+const ENQUEUE_DUE: Script = script!("workflow/enqueue_due");
+
+impl DelayedStore<'_> {
+    /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
+    pub(super) fn enqueue_due(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        moves: &[PlannedMove],
+    ) -> Result<MoveReport, ChoreError> {
+        let set = self.session.keys.delayed_set(DelayedSet::Workflow);
+        let eval = self.enqueue_command(|keys| fence.eval(ENQUEUE_DUE, keys), &set, moves);
+        let action = || format!("enqueue the due follow-ups and batch members in {set:?}");
+        fence.send(&mut self.session, &set, &eval, action)?;
+
+        Ok(MoveReport {
+            results: vec![MoveResult::Moved; moves.len()],
+            error: None,
+            is_error_isolated: false,
+        })
+    }
+
+    /// The same for a client, and for any set in the stream's slot. It needs no fence, since the script is atomic.
+    pub(super) fn enqueue_unfenced(&mut self, set: DelayedSet, moves: &[PlannedMove]) -> Result<(), Error> {
+        let set = self.session.keys.delayed_set(set);
+        let eval = self.enqueue_command(|keys| ENQUEUE_DUE.eval_behind(FenceCheck::None, keys), &set, moves);
+        self.session
+            .send(&set, &eval)
+            .map_err(|error| Error::call(format!("enqueue the due tasks in {set:?}"), error))?;
+        Ok(())
+    }
+
+    /// `start` begins the command from its keys.
+    fn enqueue_command(&self, start: impl FnOnce(&[&str]) -> Cmd, set: &str, moves: &[PlannedMove]) -> Cmd {
+        let store = self.session.store;
+        let mut eval = eval_ending_by(store, start, &[set]);
+
+        for planned in moves {
+            let MoveTarget::Stream { message, lock } = &planned.target else { continue };
+            let target_queue = DelayedMessage::parse(&planned.entry).ok().and_then(|task| task.target);
+            let no_lanes = "";
+            let task = EnqueuedTask {
+                fields_and_lanes: [planned.fields(message), vec![no_lanes]].concat(),
+                queue: target_queue.as_deref().unwrap_or(&store.name),
+                lock: lock.as_ref(),
+            };
+
+            let mut packed = Packer::default();
+            task.pack(&store.name, &mut packed);
+            eval.arg(&planned.entry).arg(packed.0);
+        }
+        eval
+    }
+}

@@ -1,0 +1,72 @@
+//! The command for a script that can end tasks, and which delayed tasks need one.
+
+use redis::Cmd;
+use serde_json::json;
+
+use crate::base::millis;
+use crate::runner::model::{DelayedMessage, Tag};
+use crate::runner::store::script::id_seed;
+use crate::runner::store::{DelayedSet, QueueStore, Script};
+
+const YEAR_MS: u64 = 365 * 86_400_000;
+
+/// The command that runs a script which includes `end.lua`. The caller appends the script's own arguments.
+///
+/// Those and the `extra_keys` come after what makes up the script's table `queue`: the keys in the stream's slot, a
+/// seed for ids, the group, whether acknowledged entries are deleted, a JSON object with the ms for which each task's
+/// result is kept (empty if none is), and the [retention of finished tasks](finished_retention).
+pub(in crate::runner::store) fn eval_ending(store: &QueueStore, script: Script, extra_keys: &[&str]) -> Cmd {
+    eval_ending_by(store, |keys| script.eval(keys), extra_keys)
+}
+
+/// Like [`eval_ending`], but `eval` starts the command from its keys, so it can add a fence.
+pub(in crate::runner::store) fn eval_ending_by(
+    store: &QueueStore,
+    eval: impl FnOnce(&[&str]) -> Cmd,
+    extra_keys: &[&str],
+) -> Cmd {
+    let keys = &store.keys;
+    let limit_keys = keys.limit_keys();
+    let [finished, finished_expiries] = keys.finished();
+    let shared_keys = [
+        keys.stream_index(),
+        keys.cancelled(),
+        keys.records(),
+        keys.expiries(),
+        keys.outbox(),
+        keys.ended_locks(),
+        keys.delayed_set(DelayedSet::Workflow),
+        keys.retries(),
+        keys.retries_index(),
+        keys.history(),
+        finished,
+        finished_expiries,
+    ];
+    let queue_keys = [&keys.stream].into_iter().chain(&limit_keys).chain(&shared_keys).map(String::as_str);
+    let mut command = eval(&Vec::from_iter(queue_keys.chain(extra_keys.iter().copied())));
+
+    let results = &store.options.results;
+    let results = if results.is_empty() { String::new() } else { json!(results).to_string() };
+    command.arg(id_seed()).arg(&keys.group).arg(store.options.delete_on_ack);
+    command.arg(results).arg(finished_retention(store));
+    command
+}
+
+/// Whether the end of this delayed task has to be recorded, for example as a result, in its batch or as a finished task.
+pub(in crate::runner::store) fn is_awaited(store: &QueueStore, member: &[u8]) -> bool {
+    if store.options.finished.is_some() {
+        return true;
+    }
+
+    let Ok(message) = DelayedMessage::parse(member) else { return false };
+    let has_result = store.options.results.contains_key(&*message.task);
+    message.headers.contains_key(Tag::HEADER) || message.target.is_some() || has_result
+}
+
+/// The ms for which finished tasks are kept, a space, and any limit on their number. Empty if none are kept.
+fn finished_retention(store: &QueueStore) -> String {
+    let Some(retention) = store.options.finished else { return String::new() };
+    let max_age_ms = retention.max_age.map_or(YEAR_MS, millis).clamp(1, YEAR_MS);
+    let max_count = retention.max_count.map(|count| count.min(u32::MAX.into()).to_string());
+    format!("{max_age_ms} {}", max_count.unwrap_or_default())
+}

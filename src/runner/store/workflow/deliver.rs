@@ -1,0 +1,137 @@
+//! Delivering the messages of an outbox to their target queue.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use redis::{Value, cmd};
+
+use super::message::{Delivery, OutboxMessage};
+use super::outbox::OutboxStore;
+use crate::base::millis;
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::settings::Queue;
+use crate::runner::store::keys::unique_lock;
+use crate::runner::store::locks::LockRequest;
+use crate::runner::store::settle::command::eval_ending;
+use crate::runner::store::{QueueStore, Script, Session, script};
+
+const DELIVER: Script = script!("workflow/deliver");
+
+/// For how long after a cancellation a batch's unique follow-up waits for its lock.
+const WAIT_FOR_LOCK: Duration = Duration::from_secs(10);
+
+impl OutboxStore<'_> {
+    /// Delivers messages with the same target. `targets` has the queues whose registered options were read before.
+    pub(super) fn deliver(
+        &mut self,
+        messages: &[OutboxMessage],
+        targets: &mut HashMap<String, QueueStore>,
+    ) -> Result<Delivery, Error> {
+        let source = self.session.store;
+        let from = &*source.name;
+        let to = &messages[0].queue;
+        let Ok(unregistered) = source.sibling(&Queue::named(to)) else {
+            // Clients check the names, so another program has written this one.
+            log::warn!("a task in queue {from:?} named the invalid batch {:?}", messages[0].batch);
+            return Ok(Delivery::Done);
+        };
+
+        // Only the target's runners know which of its tasks have results. A count does not depend on that.
+        let needs_options = !messages.iter().all(OutboxMessage::is_count);
+        if needs_options && !targets.contains_key(to) {
+            let limit = self.session.call_limit();
+            let mut session = self.session.for_queue(&unregistered);
+            if from != to && messages.iter().any(OutboxMessage::is_task) {
+                // First, so that a cancellation finds the queue even if no runner serves it.
+                session.registry().register(limit).ok();
+            }
+            targets.insert(to.clone(), session.registry().with_registered_options()?);
+        }
+
+        let target = self.session.for_queue(targets.get(to).unwrap_or(&unregistered));
+        let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
+        Inbox { session: target, source }.receive(messages).map_err(|error| Error::call(action(), error))
+    }
+}
+
+/// A queue that receives the messages of another queue's outbox, or of its own.
+struct Inbox<'a> {
+    session: Session<'a>,
+    source: &'a QueueStore,
+}
+
+impl Inbox<'_> {
+    /// A unique task comes alone. It takes its lock first, and is dropped if another task holds that.
+    fn receive(&mut self, messages: &[OutboxMessage]) -> Result<Delivery, CallError> {
+        let first = &messages[0];
+        let Some((lock, lasts)) = &first.lock else {
+            self.apply(messages, "")?;
+            return Ok(Delivery::Done);
+        };
+
+        let limit = self.session.call_limit();
+        let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
+        let mut taken = self.session.locks().take(&request, limit)?;
+        if taken.is_none() && !first.batch.is_empty() {
+            // Its batch may replace a cancelled one, whose tasks are still being ended.
+            if self.has_cancelled_just_before(first)? {
+                return Ok(Delivery::WaitsForLock);
+            }
+            self.session.locks().release_ended(limit).ok();
+            taken = self.session.locks().take(&request, limit)?;
+        }
+
+        let Some(taken) = taken else {
+            log::debug!("a follow-up is dropped: another task with the lock {:?} has not ended", lock.name);
+            self.apply(messages, "duplicate")?;
+            return Ok(Delivery::Done);
+        };
+        let is_new = self.apply(messages, &unique_lock(&taken.lock.name))?;
+        if !is_new && taken.was_free {
+            // The task was delivered before, and has ended since.
+            self.session.locks().give_back(&request, limit)?;
+        }
+        Ok(Delivery::Done)
+    }
+
+    /// Whether something was cancelled here before this message was written, less than [`WAIT_FOR_LOCK`] ago, and has not ended.
+    fn has_cancelled_just_before(&mut self, message: &OutboxMessage) -> Result<bool, CallError> {
+        let key = self.session.keys.cancelled();
+        let earliest_ms = self.session.server_millis()?.saturating_sub(millis(WAIT_FOR_LOCK));
+        let written_ms = message.number / 1000;
+
+        let mut range = cmd("ZRANGE");
+        range.arg(&key).arg(earliest_ms).arg(written_ms).arg("BYSCORE");
+        let ids: Vec<String> = self.session.query(&key, &range)?;
+        Ok(ids.iter().any(|id| *id != message.batch))
+    }
+
+    /// Runs the script, and returns whether any message was new. `lock` is the key that a unique task has taken,
+    /// `duplicate` if it could not take one, or empty.
+    fn apply(&mut self, messages: &[OutboxMessage], lock: &str) -> Result<bool, CallError> {
+        let Session { store, keys, .. } = self.session;
+        let cancelled = self.cancelled_at_source(messages)?;
+
+        let mut eval = eval_ending(store, DELIVER, &[]);
+        eval.arg(&*self.source.name).arg(keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
+        for message in messages {
+            eval.arg(&message.packed);
+        }
+        Ok(self.session.send(&keys.stream, &eval)? == Value::Int(1))
+    }
+
+    /// The batches of these messages that the source knows to be cancelled. This queue may not have heard of that yet.
+    fn cancelled_at_source(&mut self, messages: &[OutboxMessage]) -> Result<Vec<String>, CallError> {
+        let has_members = messages.iter().any(|message| message.is_task() && !message.batch.is_empty());
+        if !has_members || self.source.name == self.session.store.name {
+            return Ok(Vec::new());
+        }
+
+        let key = self.source.keys.cancelled();
+        let mut cancelled: Vec<String> = self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
+        let batches = HashSet::<&String>::from_iter(messages.iter().map(|message| &message.batch));
+        cancelled.retain(|id| batches.contains(id));
+        Ok(cancelled)
+    }
+}
