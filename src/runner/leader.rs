@@ -15,26 +15,31 @@ mod periodic;
 mod planner;
 mod pruner;
 mod queues;
+mod refused;
 mod sweeper;
 pub(crate) mod term;
 #[cfg(test)]
 mod tests;
+mod threads;
+mod timings;
 mod upcoming;
 
 use std::sync::Arc;
 use std::time::Duration;
 use std::{iter, thread};
 
-use self::capacity::{CollectedTimings, PublishedCapacity};
+use self::capacity::PublishedCapacity;
 use self::delayed::DelayedScheduler;
 use self::migrator::Migrator;
-use self::queues::{QueueChores, QueueThreads};
+use self::queues::QueueChores;
 use self::term::{Chores, LeaderTerm};
+use self::threads::QueueThreads;
+use self::timings::CollectedTimings;
 use super::error::{Error, ErrorKind};
 use super::settings::Settings;
 use super::shared::chores::{Chore, ChoreLoop, WakeReason};
 use super::shared::timings::{RunTimes, TimingReporter};
-use super::store::{BoundedConnection, DelayedSet, Topic};
+use super::store::{ChoreError, DelayedSet, Session, Topic};
 use crate::base::Instant;
 use crate::election::Leadership;
 
@@ -48,15 +53,12 @@ impl Chores {
     /// one.
     pub(crate) fn run(&self, leadership: &Leadership) {
         let mut connection = self.store.connection(&self.exiting, self.settings.call_limit);
-        let times = RunTimes::default();
+        let schedule_times = RunTimes::default();
         thread::scope(|scope| {
-            self.run_term(
-                leadership,
-                &mut connection,
-                &times,
-                QueueThreads::new(scope, self, leadership, &times),
-            );
+            let threads = QueueThreads::new(scope, self, leadership, &schedule_times);
+            self.run_term(leadership, self.store.session(&mut connection), &schedule_times, threads);
         });
+
         if leadership.is_valid() && connection.is_refused_for(CONNECT_LIMIT) {
             return self.give_up(leadership);
         }
@@ -75,35 +77,37 @@ impl Chores {
     }
 
     /// Does the chores until the term ends, or the system has refused a connection for too long.
-    fn run_term(
-        &self,
-        leadership: &Leadership,
-        connection: &mut BoundedConnection,
-        schedule_times: &RunTimes,
+    fn run_term<'a>(
+        &'a self,
+        leadership: &'a Leadership,
+        session: Session<'a>,
+        schedule_times: &'a RunTimes,
         threads: QueueThreads<'_, '_>,
     ) {
-        let ((_, id), term) = (self.identity.wait(), LeaderTerm::new(self, &self.store, leadership));
+        let (_, id) = self.identity.wait();
         let mut state = TermState {
-            main: QueueChores::new(&term, connection, schedule_times),
+            main: QueueChores::new(LeaderTerm::new(self, session, leadership), schedule_times),
             threads,
             delayed: DelayedScheduler::of(DelayedSet::Shared),
             schedule_name: self.store.keys.schedule_timing().into(),
             // A new reporter in each term, since it numbers its reports from 1.
-            reporter: TimingReporter::new(format!("{}:{}", id.as_str(), term.fence.token)),
+            reporter: TimingReporter::new(format!("{}:{}", id.as_str(), leadership.token())),
             collected: CollectedTimings::default(),
             published: PublishedCapacity::default(),
             migrator: Migrator::default(),
         };
+
         let Self { settings, wakeups, callbacks, exiting, .. } = self;
         let mut chores = ChoreLoop { chores: TermState::chores(settings), wakeups, callbacks, exiting };
-        while leadership.is_valid() && !state.main.connection.is_refused_for(CONNECT_LIMIT) {
+        while leadership.is_valid() && !state.main.term.session.connection.is_refused_for(CONNECT_LIMIT) {
             chores.run_all_due(&mut state);
             if !matches!(chores.wait(leadership.lost()), WakeReason::Chore) {
                 break;
             }
         }
-        state.main.pruner.report(&term);
-        state.migrator.log_progress(&term);
+
+        state.main.report_pruned();
+        state.migrator.log_progress(self);
     }
 }
 
@@ -129,30 +133,45 @@ impl<'a> AsMut<QueueChores<'a>> for TermState<'a, '_, '_> {
 impl TermState<'_, '_, '_> {
     /// The chores of a term that begins now, in the order in which they run.
     fn chores(settings: &Settings) -> Vec<Chore<Self>> {
-        let (now, chore) = (Instant::now(), Chore::<Self>::new);
+        let now = Instant::now();
         let first = [
-            chore(now, |Self { main, delayed, .. }| {
-                delayed.run(main.term, main.connection, main.schedule_times)
-            })
-            .woken_by(Topic::DelayedAdded),
-            chore(now, |Self { main, threads, .. }| threads.start_missing(main.connection))
-                .woken_by(Topic::QueuesChanged),
+            Chore::new(now, Self::move_shared_delayed).woken_by(Topic::DelayedAdded),
+            Chore::new(now, Self::start_threads).woken_by(Topic::QueuesChanged),
         ];
         let last = [
-            chore(now, |Self { main, collected, published, .. }| {
-                capacity::decide(main.term, main.connection, collected.average, published)
-            }),
-            chore(now + settings.measure_every, |Self { main, collected, .. }| {
-                capacity::measure(main.term, main.connection, collected)?;
-                Ok(Instant::now() + main.term.chores.settings.measure_every)
-            }),
-            chore(now + REPORT_EVERY, |Self { main, reporter, schedule_name, .. }| {
-                let times = iter::once((&*schedule_name, main.schedule_times));
-                reporter.report(main.term.store(), main.connection, times)?;
-                Ok(Instant::now() + REPORT_EVERY)
-            }),
-            chore(now, |Self { main, migrator, .. }| migrator.run(main.term, main.connection)),
+            Chore::new(now, Self::decide_capacity),
+            Chore::new(now + settings.measure_every, Self::measure),
+            Chore::new(now + REPORT_EVERY, Self::report_schedule_times),
+            Chore::new(now, Self::migrate),
         ];
         first.into_iter().chain(QueueChores::chores()).chain(last).collect()
+    }
+
+    fn move_shared_delayed(&mut self) -> Result<Instant, ChoreError> {
+        self.delayed.run(&mut self.main.term, self.main.schedule_times)
+    }
+
+    fn start_threads(&mut self) -> Result<Instant, ChoreError> {
+        self.threads.start_missing(&mut self.main.term.session)
+    }
+
+    fn decide_capacity(&mut self) -> Result<Instant, ChoreError> {
+        capacity::decide(&mut self.main.term, self.collected.average, &mut self.published)
+    }
+
+    fn measure(&mut self) -> Result<Instant, ChoreError> {
+        timings::measure(&mut self.main.term, &mut self.collected)?;
+        Ok(Instant::now() + self.main.term.chores.settings.measure_every)
+    }
+
+    /// Reports the time spent moving delayed tasks as if that were a task.
+    fn report_schedule_times(&mut self) -> Result<Instant, ChoreError> {
+        let times = iter::once((&self.schedule_name, self.main.schedule_times));
+        self.reporter.report(&mut self.main.term.session, times)?;
+        Ok(Instant::now() + REPORT_EVERY)
+    }
+
+    fn migrate(&mut self) -> Result<Instant, ChoreError> {
+        self.migrator.run(&mut self.main.term)
     }
 }

@@ -64,8 +64,10 @@ pub(crate) use connection::{BoundedConnection, on_one_server};
 pub(crate) use dead::add::{Moved, PendingDeadLetter};
 pub(crate) use dead::retention::PruneCursor;
 pub(crate) use delayed::DueTime;
-pub(crate) use delayed::due::{DueEntries, MoveResult, MoveTarget, PlannedMove, Postponed};
-pub(crate) use delayed::plan::{entry_fields, plan_task};
+pub(crate) use delayed::due::{DueEntries, DueWindow, Postponed, Postponement};
+pub(crate) use delayed::moves::{MoveResult, MoveTarget, PlannedMove};
+pub(crate) use delayed::plan::{EntryFields, plan_task};
+pub(crate) use delayed::sets::set_for_plain_tasks;
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, ChoreFence};
 pub(crate) use fetch::pending::WithCancelled;
@@ -81,11 +83,12 @@ pub(crate) use keys::{DelayedSet, QueueKeys};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
 pub(crate) use limits::admit::{StartReply, TimerRun};
 pub(crate) use locks::locks_per_call;
-pub(crate) use migration::keys::Migration;
+pub(crate) use migration::MigrationStore;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};
-pub(crate) use registry::Registry;
-pub(crate) use registry::poll::PollRequest;
+pub(crate) use registry::instances::{InstanceCount, InstanceReport};
+pub(crate) use registry::poll::{PollRequest, poll_interval, unless_polled};
+pub(crate) use registry::queues::{Registry, registration};
 pub(crate) use reply::{is_denied, may_lack_group};
 pub(crate) use retries::refused::{RefusedCursor, StoredRetry};
 pub(crate) use retries::{RetryRequest, retries_per_call};
@@ -97,14 +100,15 @@ pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, LastRun, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
 pub(crate) use stats::history::EndedRuns;
-pub(crate) use stats::timings::{ReportedTimes, TimingCollection, TimingField};
+pub(crate) use stats::timings::RefusedTimes;
+pub(crate) use stats::timings::{ReportedTimes, TimingCollection};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;
 pub(crate) use workflow::records::RecordName;
 pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]
-pub(crate) use delayed::due::{MAX_ENTRIES, MoveReport};
+pub(crate) use delayed::{due::MAX_ENTRIES, moves::MoveReport};
 #[cfg(test)]
 pub(crate) use dispatch::ADD_MOVED;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::handle::Client;
 use crate::runner::error::Error;
-use crate::runner::store::{LegacyQueue, Migrated, Migration, is_denied};
+use crate::runner::store::{LegacyQueue, Migrated, is_denied};
 
 impl Client {
     /// Reports what this group has left in `default:queue`, the default stream of format 1.
@@ -14,10 +14,10 @@ impl Client {
     ///
     /// The same as [`stats`](Self::stats).
     pub fn legacy_queue(&self) -> Result<Option<LegacyQueue>, Error> {
-        let Some(migration) = Migration::new(self.store()?) else { return Ok(None) };
-        let left = self.with_store(|_, connection| match migration.may_access(connection)? {
-            true => Ok(migration.survey(connection)?.left),
-            false => Ok(None),
+        let left = self.with_store(|store, connection| {
+            let mut session = store.session(connection);
+            let Some(mut migration) = session.migration() else { return Ok(None) };
+            if migration.may_access()? { Ok(migration.survey()?.left) } else { Ok(None) }
         });
         left.or_else(|error| if is_denied(&error) { Ok(None) } else { Err(error) })
     }
@@ -39,8 +39,11 @@ impl Client {
             ));
         }
         let mut done = Migrated::default();
-        let Some(migration) = Migration::new(self.store()?) else { return Ok(done) };
-        match self.with_store(|_, connection| migration.migrate_all(connection, &mut done)) {
+        let migrated = self.with_store(|store, connection| match store.session(connection).migration() {
+            Some(mut migration) => migration.migrate_all(&mut done),
+            None => Ok(()),
+        });
+        match migrated {
             Ok(()) => Ok(done),
             Err(error) if done == Migrated::default() => Err(error),
             Err(error) => Err(error.and(&format!(" ({done} were migrated)"))),

@@ -12,7 +12,9 @@ use crate::runner::model::{
     AnyTask, BatchInfo, Cancellation, Completion, DelayedDraft, PreparedTask, UniqueLock,
 };
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BatchChange, BoundedConnection, DelayedSet, DueTime, QueueStore, Registry};
+use crate::runner::store::{
+    BatchChange, BoundedConnection, DelayedSet, DueTime, QueueStore, Registry, set_for_plain_tasks,
+};
 use crate::runner::threads::StopSignal;
 
 /// How often a client renews the registration of a queue while it dispatches to it.
@@ -237,7 +239,7 @@ impl DelayedDispatch<'_> {
         let suits_any_leader =
             !self.has_headers && !self.has_message_options && !self.task.limits().coalesces();
         if suits_any_leader {
-            store.set_for_plain_tasks(registry, self.is_main_queue)
+            set_for_plain_tasks(store, registry, self.is_main_queue)
         } else if self.is_member && self.has_headers {
             DelayedSet::Workflow
         } else {

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::delayed::PAUSE_FACTOR;
-use super::term::Chores;
+use super::refused::PAUSE_FACTOR;
+use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::predicted_wait;
 use crate::runner::settings::Queue;
-use crate::runner::store::BoundedConnection;
+use crate::runner::store::{InstanceCount, Registry, Session};
 
 #[derive(Default)]
 pub(super) struct GroupBacklog {
@@ -30,82 +30,115 @@ pub(super) enum CountedQueues {
     Runnable,
 }
 
-/// When to read each queue again that has failed, so that a node that hangs takes little of the leader's time.
+/// What one queue adds to a [`GroupBacklog`].
+struct QueueBacklog {
+    length: u64,
+    is_estimate: bool,
+    predicted_wait: Duration,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct BacklogReader(HashMap<String, Instant>);
+pub(super) struct BacklogReader {
+    /// When to read each queue again that has failed, so that a node that hangs takes little of the leader's time.
+    retry_at: HashMap<String, Instant>,
+}
 
 impl BacklogReader {
-    /// Reports the queues that cannot be read, and leaves them out. Fails if none can be read.
+    /// Reports the queues that cannot be read, and leaves them out. Fails if none can be read. `average` is the time that
+    /// a task takes.
     pub(super) fn read(
         &mut self,
-        chores: &Chores,
-        connection: &mut BoundedConnection,
+        term: &mut LeaderTerm<'_>,
         average: Duration,
         counted: CountedQueues,
     ) -> Result<GroupBacklog, Error> {
-        let (main, mut queues) = (&chores.store, HashMap::new());
-        let instances = main.session(connection).instances().count()?;
+        let instances = term.session.instances().count()?;
         let mut total =
             GroupBacklog { instances: instances.count, workers: instances.workers, ..Default::default() };
+
         // Another chore reports a registry that cannot be read.
-        let registry = main
-            .session(connection)
-            .registry()
-            .read()
-            .inspect_err(|_| total.is_estimate = true)
-            .unwrap_or_default();
-        // The options of whoever serves a queue come last, and win.
-        let (served, unserved): (Vec<_>, _) =
-            chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
-        let counts = |queue: &Queue| {
-            counted == CountedQueues::All || registry.retention(&queue.name_in(&main.keys.group)).is_some()
-        };
-        for queue in unserved.into_iter().chain(registry.queues().filter(counts)).chain(served) {
-            queues.insert(queue.name_in(&main.keys.group), queue);
-        }
-        self.0.retain(|name, retry_at| *retry_at > Instant::now() && queues.remove(name).is_some());
+        let registry = term.session.registry().read();
+        total.is_estimate = registry.is_err();
+        let mut queues = counted_queues(term, &registry.unwrap_or_default(), counted);
+
+        // A queue that has failed lately is left out.
+        self.retry_at.retain(|name, at| *at > Instant::now() && queues.contains_key(name));
+        queues.retain(|name, _| !self.retry_at.contains_key(name));
+
         let mut errors = Vec::new();
         for (name, queue) in &queues {
             let began = Instant::now();
-            let read = main.sibling(queue).and_then(|store| {
-                let mut backlog = store.session(connection).stats().read_backlog()?;
-                if counted == CountedQueues::Runnable
-                    && backlog.length > 0
-                    && store.session(connection).consumer_group().is_paused()?
-                {
-                    backlog.length = 0;
-                }
-                let is_needed = store.name != main.name && backlog.length > 0;
-                Ok((
-                    backlog,
-                    if is_needed { store.session(connection).instances().count()? } else { instances },
-                ))
-            });
-            match read {
-                Ok((backlog, instances)) => {
+            match read_queue(&mut term.session, queue, counted, average, instances) {
+                Ok(backlog) => {
                     total.length += backlog.length;
                     total.is_estimate |= backlog.is_estimate;
-                    total.predicted_wait =
-                        total.predicted_wait.max(backlog.predicted_wait(average, instances));
+                    total.predicted_wait = total.predicted_wait.max(backlog.predicted_wait);
                 }
                 Err(error) => {
-                    self.0.insert(name.clone(), began + began.elapsed() * PAUSE_FACTOR);
+                    self.retry_at.insert(name.clone(), began + began.elapsed() * PAUSE_FACTOR);
                     errors.push(error);
                 }
             }
         }
+
+        // If all have failed, the chore's own backoff takes over.
         if errors.len() == queues.len()
             && let Some(error) = errors.pop()
         {
-            self.0.clear();
+            self.retry_at.clear();
             return Err(error);
         }
-        errors
-            .into_iter()
-            .filter(|_| !chores.exiting.is_set())
-            .for_each(|error| chores.callbacks.report(error));
-        total.is_estimate |= !self.0.is_empty();
+        for error in errors {
+            term.chores.report_unless_exiting(error);
+        }
+
+        total.is_estimate |= !self.retry_at.is_empty();
         total.predicted_wait = total.predicted_wait.max(predicted_wait(average, total.length, total.workers));
         Ok(total)
     }
+}
+
+/// The queues that are configured here, and the registered ones that count, by name.
+fn counted_queues(
+    term: &LeaderTerm<'_>,
+    registry: &Registry,
+    counted: CountedQueues,
+) -> HashMap<String, Queue> {
+    let group = &term.session.keys.group;
+    let (served, unserved): (Vec<_>, _) =
+        term.chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
+    let registered = registry
+        .queues()
+        .filter(|queue| counted == CountedQueues::All || registry.was_served(&queue.name_in(group)));
+
+    // The options of whoever serves a queue come last, and win.
+    let queues = unserved.into_iter().chain(registered).chain(served);
+    queues.map(|queue| (queue.name_in(group), queue)).collect()
+}
+
+/// `main_instances` are those of the leader's main queue, which is the session's.
+fn read_queue(
+    main: &mut Session<'_>,
+    queue: &Queue,
+    counted: CountedQueues,
+    average: Duration,
+    main_instances: InstanceCount,
+) -> Result<QueueBacklog, Error> {
+    let store = main.store.sibling(queue)?;
+    let is_main = store.name == main.store.name;
+    let mut session = main.for_queue(&store);
+
+    let mut backlog = session.stats().read_backlog()?;
+    if counted == CountedQueues::Runnable && backlog.length > 0 && session.consumer_group().is_paused()? {
+        backlog.length = 0;
+    }
+
+    // Another queue can have other workers. For an empty one, that is not worth a call.
+    let instances =
+        if is_main || backlog.length == 0 { main_instances } else { session.instances().count()? };
+    Ok(QueueBacklog {
+        length: backlog.length,
+        is_estimate: backlog.is_estimate,
+        predicted_wait: backlog.predicted_wait(average, instances),
+    })
 }

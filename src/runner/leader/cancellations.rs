@@ -9,7 +9,7 @@ use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::queue_of_batch;
-use crate::runner::store::{BoundedConnection, CancelledPass, Forwarder, QueueStore};
+use crate::runner::store::{CancelledPass, Forwarder, Session};
 
 /// How often the cancellations are read, in case a notification was lost or the queue has no instance here.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -46,81 +46,113 @@ struct Search {
 
 impl Cancellations {
     /// Does one step. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-    ) -> Result<Instant, Error> {
-        let (store, began) = (term.store(), Instant::now());
-        let (batches, tasks) = store
-            .session(connection)
-            .cancellations()
-            .read_times()?
-            .into_iter()
-            .partition(|(id, _)| queue_of_batch(id).is_some());
-        self.batches.begin_if_due(batches, true, began);
-        self.tasks.begin_if_due(tasks, false, began);
-        let mut has_more = false;
-        for search in [&mut self.batches, &mut self.tasks].into_iter().filter(|search| search.pass.is_some())
-        {
-            // Set first, since a reply can be lost.
-            let was_needed = std::mem::replace(&mut self.needs_clean_up, true);
-            self.needs_clean_up = search.step(store, connection)? || was_needed;
-            // Also after the last step, since something may have been cancelled during the pass.
-            has_more = true;
-        }
-        // A batch that finishes leaves messages in its queue's outbox.
-        if self.needs_clean_up || !term.is_served() && store.session(connection).outbox().has_messages()? {
-            let report = |error| term.chores.callbacks.report(error);
-            let has_locks = store.session(connection).locks().release_ended(CLEAN_UP_FOR).map_err(report);
-            has_more |=
-                store.session(connection).outbox().forward(&mut self.forwarder, CLEAN_UP_FOR, report)?
-                    || has_locks == Ok(true);
-            self.needs_clean_up =
-                has_locks != Ok(false) || store.session(connection).outbox().has_messages()?;
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, Error> {
+        let began = Instant::now();
+        let cancelled = term.session.cancellations().read_times()?;
+        let (batches, tasks) = cancelled.into_iter().partition(|(id, _)| queue_of_batch(id).is_some());
+        self.batches.begin_if_due(batches, CancelledPass::for_batches, began);
+        self.tasks.begin_if_due(tasks, CancelledPass::for_tasks, began);
+
+        // Even after the last step of a pass it runs again, since something may have been cancelled meanwhile.
+        let mut has_more = self.step_searches(&mut term.session)?;
+        // A batch that finishes leaves messages in its queue's outbox, and without an instance here nobody may forward them.
+        if self.needs_clean_up || !term.is_served() && term.session.outbox().has_messages()? {
+            has_more |= self.clean_up(term)?;
         }
         if has_more {
             // This leaves the server half its time.
             return Ok(Instant::now() + began.elapsed());
         }
-        let look_at = began + if self.needs_clean_up { LOOK_EVERY } else { term.unless_polled(LOOK_EVERY) };
-        Ok([self.batches.repeat_at, self.tasks.repeat_at].into_iter().flatten().fold(look_at, Instant::min))
+
+        let pause = if self.needs_clean_up { LOOK_EVERY } else { term.unless_polled(LOOK_EVERY) };
+        let repeats = [self.batches.repeat_at, self.tasks.repeat_at].into_iter().flatten();
+        Ok(repeats.fold(began + pause, Instant::min))
+    }
+
+    /// Does one step of each pass that is under way. Returns whether there was any.
+    fn step_searches(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
+        let mut has_stepped = false;
+        for search in [&mut self.batches, &mut self.tasks] {
+            if search.pass.is_none() {
+                continue;
+            }
+
+            // Set first, since a step whose reply is lost may have changed something.
+            let was_needed = std::mem::replace(&mut self.needs_clean_up, true);
+            let has_changed = search.step(session)?;
+            self.needs_clean_up = was_needed || has_changed;
+            has_stepped = true;
+        }
+        Ok(has_stepped)
+    }
+
+    /// Releases the locks of ended tasks and forwards the outbox, each for a moment. Returns whether to go on at once.
+    fn clean_up(&mut self, term: &mut LeaderTerm<'_>) -> Result<bool, Error> {
+        let report = |error| term.chores.callbacks.report(error);
+        let released = term.session.locks().release_ended(CLEAN_UP_FOR);
+        let has_locks = matches!(released, Ok(true));
+        let has_failed = released.is_err();
+        if let Err(error) = released {
+            report(error);
+        }
+
+        let has_messages = term.session.outbox().forward(&mut self.forwarder, CLEAN_UP_FOR, report)?;
+        self.needs_clean_up = has_locks || has_failed || term.session.outbox().has_messages()?;
+        Ok(has_locks || has_messages)
     }
 }
 
 impl Search {
-    fn begin_if_due(&mut self, cancelled: HashMap<String, f64>, is_for_batches: bool, now: Instant) {
+    /// Begins a pass if there is a new cancellation, or if it is time to repeat the last one.
+    fn begin_if_due(
+        &mut self,
+        cancelled: HashMap<String, f64>,
+        new_pass: fn() -> CancelledPass,
+        now: Instant,
+    ) {
         if cancelled.is_empty() {
-            return *self = Self::default();
+            *self = Self::default();
+            return;
         }
+
         let is_known = |id: &String| self.cancelled.get(id) == cancelled.get(id);
         let has_new = !cancelled.keys().all(is_known);
-        if self.pass.is_none() && (has_new || self.repeat_at.is_none_or(|at| at <= now)) {
-            self.unseen.retain(is_known);
-            self.pause = if has_new { Duration::ZERO } else { self.pause };
-            (self.cancelled, self.pass) = (cancelled, Some((CancelledPass::new(is_for_batches), now)));
+        let is_due = has_new || self.repeat_at.is_none_or(|at| at <= now);
+        if self.pass.is_some() || !is_due {
+            return;
         }
+
+        self.unseen.retain(is_known);
+        if has_new {
+            self.pause = Duration::ZERO;
+        }
+        self.cancelled = cancelled;
+        self.pass = Some((new_pass(), now));
     }
 
-    /// Returns whether it has changed anything.
-    fn step(&mut self, store: &QueueStore, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let Some((pass, since)) = &mut self.pass else { return Ok(false) };
+    /// Does the next step of the pass, or concludes it. Returns whether that has changed anything.
+    fn step(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
+        let Some((pass, began)) = &mut self.pass else { return Ok(false) };
         if !pass.is_finished() {
-            return Ok(store.session(connection).cancellations().end_cancelled(pass)? > 0);
+            return Ok(session.cancellations().end_cancelled(pass)? > 0);
         }
-        let is_unseen = |id: &&String| queue_of_batch(id).is_some() && !pass.seen.contains(*id);
-        let unseen = HashSet::from_iter(self.cancelled.keys().filter(is_unseen).cloned());
-        // One pass can miss a member that moves. The report is repeated, since release 9215a0f drops it when forwarding.
+
+        // One pass can miss a member that moves, so a batch counts as swept only if two in a row have seen none. The
+        // report is repeated, since release 9215a0f drops it when forwarding.
+        let batches = self.cancelled.keys().filter(|id| queue_of_batch(id).is_some());
+        let unseen = HashSet::from_iter(batches.filter(|id| !pass.seen.contains(*id)).cloned());
         let swept = Vec::from_iter(unseen.intersection(&self.unseen));
-        store.session(connection).cancellations().report_swept(&swept)?;
+        session.cancellations().report_swept(&swept)?;
         let has_reported = !swept.is_empty();
+
         self.pause = if pass.seen.is_empty() {
             (self.pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
         } else {
             SHORTEST_PAUSE
         };
-        self.repeat_at = Some(Instant::now() + self.pause.max(since.elapsed() * PAUSE_FACTOR));
-        (self.unseen, self.pass) = (unseen, None);
+        self.repeat_at = Some(Instant::now() + self.pause.max(began.elapsed() * PAUSE_FACTOR));
+        self.unseen = unseen;
+        self.pass = None;
         Ok(has_reported)
     }
 }

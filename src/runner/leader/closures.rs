@@ -43,10 +43,20 @@ impl ClosureThread {
     /// Evaluates a lazy iterator on the thread. It must catch the panics of user code.
     pub(super) fn start<T: Send + 'static>(
         &self,
-        mut calls: impl ExactSizeIterator<Item = T> + Send + 'static,
+        calls: impl ExactSizeIterator<Item = T> + Send + 'static,
     ) -> PendingResults<T> {
-        let ((sender, results), left, now) = (unbounded(), calls.len(), Instant::now());
-        let job: ClosureJob = Box::new(move || _ = calls.try_for_each(|result| sender.send(result)));
+        let left = calls.len();
+        let (sender, results) = unbounded();
+        let job: ClosureJob = Box::new(move || {
+            for result in calls {
+                // The chore has dropped the results.
+                if sender.send(result).is_err() {
+                    return;
+                }
+            }
+        });
+
+        let now = Instant::now();
         PendingResults {
             unsent: Some((self.jobs.clone(), job)),
             results,
@@ -70,9 +80,12 @@ pub(super) struct PendingResults<T> {
 impl<T> PendingResults<T> {
     /// Takes the results that have arrived, in order. It blocks only briefly after the start.
     pub(super) fn take(&mut self) -> Vec<T> {
-        if let Some((jobs, job)) = self.unsent.take() {
-            self.unsent = jobs.try_send(job).err().map(|refused| (jobs, refused.into_inner()));
+        if let Some((jobs, job)) = self.unsent.take()
+            && let Err(refused) = jobs.try_send(job)
+        {
+            self.unsent = Some((jobs, refused.into_inner()));
         }
+
         let mut results = Vec::new();
         while self.left > 0 {
             match self.results.recv_timeout(self.wait_until.saturating_duration_since(Instant::now())) {
@@ -96,11 +109,13 @@ impl<T> PendingResults<T> {
     /// An error to report, once a minute, if the current call is taking too long.
     pub(super) fn overrun(&mut self, closure: &str, consequence: &str) -> Option<Error> {
         let now = Instant::now();
-        (self.report_at <= now).then(|| {
-            self.report_at = now + REPORT_EVERY;
-            let what =
-                format!("{closure} has not returned within {REPORT_AFTER:?}; until it does, {consequence}");
-            Error::new(ErrorKind::Overrun, what)
-        })
+        if now < self.report_at {
+            return None;
+        }
+
+        self.report_at = now + REPORT_EVERY;
+        let what =
+            format!("{closure} has not returned within {REPORT_AFTER:?}; until it does, {consequence}");
+        Some(Error::new(ErrorKind::Overrun, what))
     }
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use super::closures::CHECK_EVERY;
 use super::planner::{MovePlanner, Router};
-use super::term::{Chores, LeaderTerm};
+use super::refused::{PAUSE_FACTOR, RefusedKind};
+use super::term::LeaderTerm;
 use super::upcoming::UpcomingTasks;
-use crate::base::{Backoff, Instant};
-use crate::runner::backoff::BACKOFF;
+use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{
-    BoundedConnection, ChoreError, DelayedSet, MoveResult, MoveTarget, PlannedMove, Postponed,
+    ChoreError, DelayedSet, DueWindow, MoveResult, MoveTarget, PlannedMove, Postponed, Postponement,
 };
 
 /// How many bytes one call reads or writes. A single entry can have more.
@@ -27,8 +27,6 @@ const MAX_HALVINGS: u32 = 6;
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// For how long entries that stay are skipped. Then others may have come before them, or some of them may be gone.
 const SKIPPED_FOR: Duration = Duration::from_secs(1);
-/// A call that took some time and failed is repeated after this many times that time, since other tasks wait meanwhile.
-pub(super) const PAUSE_FACTOR: u32 = 10;
 /// How often a task that is too large for any call is postponed before it becomes a dead letter. Each leader counts
 /// from 0.
 pub(super) const MAX_POSTPONEMENTS: usize = 5;
@@ -61,164 +59,100 @@ pub(super) struct DelayedScheduler {
     others: BTreeMap<Arc<str>, RefusedKind>,
 }
 
-/// A kind of entries that the server may refuse to move while it moves all others.
-#[derive(Debug)]
-struct RefusedKind {
-    /// When to try again, if the server refused them.
-    retry_at: Option<Instant>,
-    backoff: Backoff,
-    /// The rest of this pass skips them.
-    is_skipped: bool,
-}
-
-impl Default for RefusedKind {
-    fn default() -> Self {
-        Self { retry_at: None, backoff: BACKOFF, is_skipped: false }
-    }
-}
-
-impl RefusedKind {
-    /// Begins a pass. Returns whether it tries again what was refused.
-    fn begin(&mut self, now: Instant) -> bool {
-        self.is_skipped = self.retry_at.is_some_and(|retry_at| retry_at > now);
-        if self.retry_at.is_none() {
-            self.backoff.reset();
-        }
-        !self.is_skipped && self.retry_at.take().is_some()
-    }
-
-    /// Moves entries of this kind, and reports a failure instead of returning it. Returns how many stay.
-    fn move_entries(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        moves: &[PlannedMove],
-    ) -> Result<usize, ChoreError> {
-        if self.is_skipped {
-            return Ok(moves.len());
-        }
-        let began = Instant::now();
-        let (left, error) = match term.store().session(connection).delayed().move_entries(&term.fence, moves)
-        {
-            Ok(report) => {
-                report_moves(term, moves, &report.results);
-                (report.left(), report.error)
-            }
-            Err(ChoreError::Failed(error)) => {
-                // The other ones would fail, too, and each call might take as long.
-                self.is_skipped = true;
-                (moves.len(), Some(error))
-            }
-            Err(ChoreError::NotLeader) => return Err(ChoreError::NotLeader),
-        };
-        if let Some(error) = error {
-            self.report(term.chores, began, error);
-        }
-        Ok(left)
-    }
-
-    /// The server refused them, in an attempt that began at `began`. Reports this once in a pass.
-    fn report(&mut self, chores: &Chores, began: Instant, error: Error) {
-        if self.refused(began, Instant::now()) && !chores.exiting.is_set() {
-            chores.callbacks.report(error);
-        }
-    }
-
-    /// The server refused them. Returns whether this is the first time in this pass.
-    fn refused(&mut self, began: Instant, now: Instant) -> bool {
-        if self.retry_at.is_some() {
-            return false;
-        }
-        let pause = now.saturating_duration_since(began) * PAUSE_FACTOR;
-        self.retry_at = Some(now + self.backoff.next().max(pause));
-        true
-    }
-}
-
 impl DelayedScheduler {
     pub(super) fn of(set: DelayedSet) -> Self {
         Self { set, ..Self::default() }
     }
 
     /// Moves one part of what is due. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        times: &RunTimes,
-    ) -> Result<Instant, ChoreError> {
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
         // A read now would delay the next move, whose own read finds any new task.
         if let Some(at) = self.upcoming.imminent_move(Instant::now()) {
             return Ok(at);
         }
-        match self.move_due(term, connection, times) {
+        match self.move_due(term, times) {
             Ok(next) => {
                 self.halvings = self.halvings.saturating_sub(1);
                 Ok(next)
             }
             Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Unknown => {
                 self.halvings = (self.halvings + 1).min(MAX_HALVINGS);
-                Err(self.postpone(term, connection, error).into())
+                Err(self.postpone(term, error).into())
             }
             Err(error) => Err(error),
         }
     }
 
-    fn move_due(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        times: &RunTimes,
-    ) -> Result<Instant, ChoreError> {
+    fn move_due(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
         let began = Instant::now();
         // Before the read, which would otherwise return these entries again.
-        let late = self.planner.take_late(term.chores);
-        self.key_pause = (self.key_pause * 2).clamp(CHECK_EVERY, SKIPPED_FOR);
-        if !late.is_empty() {
-            // The entries that were skipped for their keys get their turn.
-            (self.is_midway, self.skipped_until, self.key_pause) = (false, None, CHECK_EVERY);
-            self.move_all(term, connection, late)?;
-        }
+        self.move_late(term)?;
         self.begin(began);
-        let max_bytes = self.max_bytes();
-        let due = self.upcoming.move_and_read(term, connection, (self.set, self.skipped), max_bytes)?;
-        let count = due.entries.len();
-        let moves = match count {
-            0 => Vec::new(),
-            _ => self.planner.plan_all(term.chores, Router::new(term, connection, self.set)?, due.entries),
-        };
-        let left = count - moves.len() + self.move_all(term, connection, moves)?;
-        if left < count || due.has_moved {
+
+        let window = self.window();
+        let due = self.upcoming.move_and_read(term, window)?;
+        let due_count = due.entries.len();
+        let left = self.plan_and_move(term, due.entries)?;
+        if left < due_count || due.has_moved {
             times.add(began.elapsed());
         }
         self.end(left, !due.has_more);
-        let mut longest = if due.has_more { Duration::ZERO } else { term.unless_polled(LONGEST_PAUSE) };
+
+        let mut pause = if due.has_more { Duration::ZERO } else { term.unless_polled(LONGEST_PAUSE) };
         if self.planner.is_waiting() {
-            longest = longest.min(self.key_pause);
+            pause = pause.min(self.key_pause);
         } else {
             self.key_pause = Duration::ZERO;
         }
-        Ok((began + longest).min(due.next).min(self.retry_at()))
+        Ok((began + pause).min(due.next).min(self.retry_at()))
+    }
+
+    /// Moves the entries whose unique keys were slow to compute, and have arrived since the last part.
+    fn move_late(&mut self, term: &mut LeaderTerm<'_>) -> Result<(), ChoreError> {
+        let late = self.planner.take_late(term.chores);
+        if late.is_empty() {
+            self.key_pause = (self.key_pause * 2).clamp(CHECK_EVERY, SKIPPED_FOR);
+            return Ok(());
+        }
+
+        // A new pass gives their turn to the entries that were skipped for their keys.
+        self.is_midway = false;
+        self.skipped_until = None;
+        self.key_pause = CHECK_EVERY;
+        self.move_all(term, late)?;
+        Ok(())
+    }
+
+    /// Returns how many of these entries stay: those that are refused, and those whose unique keys are not known yet.
+    fn plan_and_move(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        entries: Vec<Vec<u8>>,
+    ) -> Result<usize, ChoreError> {
+        if entries.is_empty() {
+            return Ok(0);
+        }
+
+        let count = entries.len();
+        let router = Router::new(term, self.set)?;
+        let moves = self.planner.plan_all(term.chores, router, entries);
+        let unplanned = count - moves.len();
+        Ok(unplanned + self.move_all(term, moves)?)
     }
 
     /// Moves entries to their targets. Returns how many stay.
-    fn move_all(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        moves: Vec<PlannedMove>,
-    ) -> Result<usize, ChoreError> {
-        let (moves, others) =
-            moves.into_iter().partition::<Vec<_>, _>(|planned| planned.other_queue.is_none());
-        let (unreadable, readable): (Vec<_>, Vec<_>) =
-            moves.into_iter().partition(PlannedMove::is_unreadable);
-        let mut left = self.move_to_other_queues(term, connection, others)?;
+    fn move_all(&mut self, term: &mut LeaderTerm<'_>, moves: Vec<PlannedMove>) -> Result<usize, ChoreError> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            moves.into_iter().partition(|planned| planned.other_queue.is_none());
+        let (unreadable, readable): (Vec<_>, Vec<_>) = own.into_iter().partition(PlannedMove::is_unreadable);
+
+        let mut left = self.move_to_other_queues(term, others)?;
         for moves in chunks(readable, self.max_bytes()) {
-            left += self.move_readable(term, connection, moves)?;
+            left += self.move_readable(term, moves)?;
         }
         // Last, so that they cannot delay other tasks.
         for moves in chunks(unreadable, self.max_bytes()) {
-            left += self.unreadable.move_entries(term, connection, &moves)?;
+            left += move_or_back_off(term, &mut self.unreadable, &moves)?;
         }
         Ok(left)
     }
@@ -226,26 +160,27 @@ impl DelayedScheduler {
     /// Moves entries of the shared set that belong to other queues. Returns how many stay.
     fn move_to_other_queues(
         &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
+        term: &mut LeaderTerm<'_>,
         mut moves: Vec<PlannedMove>,
     ) -> Result<usize, ChoreError> {
-        let (mut left, max_bytes) = (0, self.max_bytes());
+        let max_bytes = self.max_bytes();
+        let mut left = 0;
+
+        // One call has one target. So each round takes the entries that go where the first one does.
         while let Some(queue) = moves.first().and_then(|first| first.other_queue.clone()) {
-            let (is_unreadable, alike) = (moves[0].is_unreadable(), std::mem::take(&mut moves));
-            let (alike, rest) = alike.into_iter().partition(|planned| {
-                planned.is_unreadable() == is_unreadable
-                    && planned.other_queue.iter().all(|it| it.name == queue.name)
+            let is_unreadable = moves[0].is_unreadable();
+            let (alike, rest) = moves.into_iter().partition(|planned| {
+                let has_same_queue =
+                    planned.other_queue.as_ref().is_some_and(|other| other.name == queue.name);
+                has_same_queue && planned.is_unreadable() == is_unreadable
             });
-            let term = LeaderTerm { chores: term.chores, store: &queue, fence: term.fence.for_queue(&queue) };
-            for chunk in chunks(alike, max_bytes) {
-                left += self
-                    .others
-                    .entry(Arc::clone(&queue.name))
-                    .or_default()
-                    .move_entries(&term, connection, &chunk)?;
-            }
             moves = rest;
+
+            let kind = self.others.entry(Arc::clone(&queue.name)).or_default();
+            let mut term = term.for_queue(&queue);
+            for chunk in chunks(alike, max_bytes) {
+                left += move_or_back_off(&mut term, kind, &chunk)?;
+            }
         }
         Ok(left)
     }
@@ -256,8 +191,11 @@ impl DelayedScheduler {
             return;
         }
         self.others.retain(|_, kind| kind.retry_at.is_some());
-        let kinds = [&mut self.unreadable, &mut self.unique].into_iter().chain(self.others.values_mut());
-        let is_retrying = kinds.fold(false, |is_any, kind| kind.begin(now) | is_any);
+        let mut is_retrying = false;
+        for kind in [&mut self.unreadable, &mut self.unique].into_iter().chain(self.others.values_mut()) {
+            is_retrying |= kind.begin(now);
+        }
+
         if is_retrying || self.skipped_until.is_none_or(|until| until <= now) {
             self.skipped = 0;
             self.skipped_until = Some(now + SKIPPED_FOR);
@@ -270,6 +208,11 @@ impl DelayedScheduler {
         if !is_last {
             self.skipped += left;
         }
+    }
+
+    /// The entries that the next part handles.
+    fn window(&self) -> DueWindow {
+        DueWindow { set: self.set, skipped: self.skipped, max_bytes: self.max_bytes() }
     }
 
     fn max_bytes(&self) -> usize {
@@ -290,8 +233,7 @@ impl DelayedScheduler {
     /// Moves entries to the stream. Returns how many stay.
     fn move_readable(
         &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
+        term: &mut LeaderTerm<'_>,
         mut moves: Vec<PlannedMove>,
     ) -> Result<usize, ChoreError> {
         let count = moves.len();
@@ -303,14 +245,16 @@ impl DelayedScheduler {
             return Ok(skipped);
         }
         let began = Instant::now();
-        let report = term.store().session(connection).delayed().move_entries(&term.fence, &moves)?;
+        let report = term.session.delayed().move_entries(&term.fence, &moves)?;
         report_moves(term, &moves, &report.results);
         let left = skipped + report.left();
         match report.error {
             // Only the node of this lock refuses it.
             Some(error) if report.is_error_isolated => {
                 self.unique.is_skipped |= error.kind() != ErrorKind::Permanent;
-                self.unique.report(term.chores, began, error);
+                if self.unique.refused(began, Instant::now()) {
+                    term.chores.report_unless_exiting(error);
+                }
             }
             Some(error) => return Err(error.into()),
             None => {}
@@ -321,30 +265,25 @@ impl DelayedScheduler {
     /// Postpones the first entry that is due, if it is large: after a call without a reply, it may be too large for any
     /// call within the call limit, and all others wait behind it. It is tried again after a pause that is long compared
     /// with the call, and in the end the server moves it to the dead letters. Returns the error to report.
-    fn postpone(&mut self, term: &LeaderTerm<'_>, connection: &mut BoundedConnection, error: Error) -> Error {
-        let call_limit = connection.call_limit();
+    fn postpone(&mut self, term: &mut LeaderTerm<'_>, error: Error) -> Error {
+        let call_limit = term.session.call_limit();
         let pause = call_limit * PAUSE_FACTOR;
         let why = format!(
             "it could not be moved within the call limit of {call_limit:?}; raise call_limit, or store the data elsewhere and \
              put its name into the payload"
         );
-        let too_often = self.postponed_too_often();
-        let postponed = term.store().session(connection).delayed().postpone(
-            &term.fence,
-            (self.set, self.skipped),
-            self.max_bytes(),
-            pause,
-            &why,
-            too_often,
-        );
+        let postponement = Postponement { pause, given_up: &self.postponed_too_often(), why: &why };
+        let postponed = term.session.delayed().postpone(&term.fence, self.window(), &postponement);
         // If this fails, the next part of the pass reports why.
         let Ok(Some(Postponed { size, beginning, is_dead_letter })) = postponed else { return error };
+
         if is_dead_letter {
             self.postponed.retain(|other| *other != beginning);
             let list = term.store().keys.dead_letter_command("list");
             let what = format!("a delayed task of {size} bytes is a dead letter now, see `{list}`: {why}");
             return Error::with(ErrorKind::Lost, what, error);
         }
+
         self.postponed.push_back(beginning);
         if self.postponed.len() > MAX_REMEMBERED {
             self.postponed.pop_front();
@@ -356,10 +295,44 @@ impl DelayedScheduler {
     /// The beginnings of the tasks that become dead letters instead of being postponed again.
     fn postponed_too_often(&self) -> Vec<Vec<u8>> {
         let mut times = BTreeMap::new();
-        self.postponed.iter().for_each(|beginning| *times.entry(beginning).or_insert(0) += 1);
+        for beginning in &self.postponed {
+            *times.entry(beginning).or_insert(0) += 1;
+        }
         let too_often = times.into_iter().filter(|(_, times)| *times >= MAX_POSTPONEMENTS);
         too_often.map(|(beginning, _)| beginning.clone()).collect()
     }
+}
+
+/// Moves entries of one kind. After a failure, it reports that and backs off from the kind. Returns how many stay.
+fn move_or_back_off(
+    term: &mut LeaderTerm<'_>,
+    kind: &mut RefusedKind,
+    moves: &[PlannedMove],
+) -> Result<usize, ChoreError> {
+    if kind.is_skipped {
+        return Ok(moves.len());
+    }
+
+    let began = Instant::now();
+    let (left, error) = match term.session.delayed().move_entries(&term.fence, moves) {
+        Ok(report) => {
+            report_moves(term, moves, &report.results);
+            (report.left(), report.error)
+        }
+        Err(ChoreError::Failed(error)) => {
+            // The other ones would fail, too, and each call might take as long.
+            kind.is_skipped = true;
+            (moves.len(), Some(error))
+        }
+        Err(ChoreError::NotLeader) => return Err(ChoreError::NotLeader),
+    };
+
+    if let Some(error) = error
+        && kind.refused(began, Instant::now())
+    {
+        term.chores.report_unless_exiting(error);
+    }
+    Ok(left)
 }
 
 /// Divides moves into parts of at most `max_bytes`, or of a single entry.
@@ -409,33 +382,6 @@ mod tests {
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
-    }
-
-    #[test]
-    fn what_is_refused_is_reported_once_in_a_pass_and_tried_again_later_and_later() {
-        let (mut kind, mut now) = (RefusedKind::default(), Instant::now());
-        assert!(!kind.begin(now) && !kind.is_skipped);
-        assert!(kind.refused(now, now) && !kind.refused(now, now));
-        for pause in [50, 100, 200, 400, 800, 1000, 1000] {
-            assert!(!kind.begin(now + ms(pause - 1)) && kind.is_skipped);
-            now = now + ms(pause);
-            assert!(kind.begin(now) && !kind.is_skipped);
-            assert!(kind.refused(now, now) && !kind.refused(now, now));
-        }
-        // It was not refused once, and is tried by every pass again.
-        now = now + ms(1000);
-        assert!(kind.begin(now));
-        assert!(!kind.begin(now) && !kind.is_skipped);
-        assert!(kind.refused(now, now));
-        assert_eq!(kind.retry_at, Some(now + ms(50)));
-    }
-
-    /// A node that hangs may take a tenth of the time of all others, and not more.
-    #[test]
-    fn what_takes_long_to_be_refused_is_not_tried_again_soon() {
-        let (mut kind, now) = (RefusedKind::default(), Instant::now());
-        assert!(kind.refused(now, now + ms(2000)));
-        assert_eq!(kind.retry_at, Some(now + ms(22_000)));
     }
 
     #[test]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::term::LeaderTerm;
+use super::term::{Chores, LeaderTerm};
 use crate::base::{Instant, log};
-use crate::runner::error::ErrorKind;
-use crate::runner::store::{BoundedConnection, ChoreError, LegacyQueue, Migrated, Migration, is_denied};
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::store::{ChoreError, ChoreFence, LegacyQueue, Migrated, MigrationStore, is_denied};
 
 /// How often to check while old instances or producers are active.
 const CHECK_ACTIVE_EVERY: Duration = Duration::from_secs(1);
@@ -34,69 +34,67 @@ pub(super) struct Migrator {
 
 impl Migrator {
     /// Migrates one batch, so that a backlog delays no other chore. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-    ) -> Result<Instant, ChoreError> {
-        let chores = term.chores;
-        let Some(migration) = Migration::new(&chores.store) else {
-            return Ok(Instant::NEVER);
-        };
-        let pause = match self.step(&migration, term, connection) {
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
+        let LeaderTerm { chores, fence, session } = term;
+        let Some(mut migration) = session.migration() else { return Ok(Instant::NEVER) };
+
+        let pause = match self.step(chores, &mut migration, fence) {
             Ok(pause) => pause,
+            Err(ChoreError::Failed(error)) => self.pause_after(chores, error)?,
             Err(ChoreError::NotLeader) => return Err(ChoreError::NotLeader),
-            Err(ChoreError::Failed(error)) if self.is_relevant && !is_denied(&error) => {
-                return Err(error.into());
-            }
-            Err(ChoreError::Failed(error)) if is_denied(&error) && !self.is_relevant => {
-                log::debug!("{error}");
-                CHECK_DENIED_EVERY
-            }
-            Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
-                chores.callbacks.report(error);
-                CHECK_ABSENT_EVERY
-            }
-            // On a cluster, this can be an outage of a node that the group does not otherwise need.
-            Err(ChoreError::Failed(error)) => {
-                log::debug!("{error}");
-                if error.kind() == ErrorKind::Unknown { CHECK_ABSENT_EVERY } else { CHECK_IDLE_EVERY }
-            }
         };
         Ok(Instant::now() + pause)
     }
 
+    /// How long to wait after an error. Most groups have no legacy queue, so the chore itself fails only if this one has.
+    fn pause_after(&self, chores: &Chores, error: Error) -> Result<Duration, Error> {
+        if self.is_relevant && !is_denied(&error) {
+            return Err(error);
+        }
+        if !self.is_relevant && is_denied(&error) {
+            log::debug!("{error}");
+            return Ok(CHECK_DENIED_EVERY);
+        }
+        if error.kind() == ErrorKind::Permanent {
+            chores.callbacks.report(error);
+            return Ok(CHECK_ABSENT_EVERY);
+        }
+
+        // On a cluster, this can be an outage of a node that the group does not otherwise need.
+        log::debug!("{error}");
+        Ok(if error.kind() == ErrorKind::Unknown { CHECK_ABSENT_EVERY } else { CHECK_IDLE_EVERY })
+    }
+
+    /// Surveys the legacy queue and migrates one batch. Returns the pause before the next step.
     fn step(
         &mut self,
-        migration: &Migration<'_>,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
+        chores: &Chores,
+        migration: &mut MigrationStore<'_>,
+        fence: &ChoreFence<'_>,
     ) -> Result<Duration, ChoreError> {
-        if !self.is_relevant {
-            if !std::mem::take(&mut self.was_absent) && !migration.may_access(connection)? {
-                return Ok(CHECK_ABSENT_EVERY);
-            }
-            self.was_absent = migration.is_absent(connection)?;
-            if self.was_absent {
-                return Ok(CHECK_ABSENT_EVERY);
-            }
+        if !self.is_relevant && !self.is_worth_a_survey(migration)? {
+            return Ok(CHECK_ABSENT_EVERY);
         }
+
+        let survey = migration.survey();
         // Operators remove the stream from the ACL once it is drained.
-        let survey =
-            migration.survey(connection).inspect_err(|error| self.is_relevant &= !is_denied(error))?;
+        if survey.as_ref().is_err_and(|error| is_denied(error)) {
+            self.is_relevant = false;
+        }
+        let survey = survey?;
         self.is_relevant = survey.has_group || survey.left.is_some();
-        if migration.migrate_owned(
-            &mut term.store().session(connection),
-            &term.fence,
-            &survey,
-            &mut self.unlogged,
-        )? {
+
+        let has_more = migration.migrate_owned(fence, &survey, &mut self.unlogged)?;
+        if has_more {
             return Ok(Duration::ZERO);
         }
+
         if !self.has_recent_progress() {
-            self.log_progress(term);
+            self.log_progress(chores);
         }
-        survey.left.iter().for_each(|left| self.log_waiting(term, left));
+        if let Some(left) = &survey.left {
+            self.log_waiting(chores, left);
+        }
         Ok(match survey.left {
             _ if !self.is_relevant => CHECK_ABSENT_EVERY,
             Some(left) if left.command.is_none() => CHECK_ACTIVE_EVERY,
@@ -105,32 +103,47 @@ impl Migrator {
         })
     }
 
+    /// Whether this user may read the legacy keys, and any of them may exist. That is cheaper to ask than a survey.
+    fn is_worth_a_survey(&mut self, migration: &mut MigrationStore<'_>) -> Result<bool, Error> {
+        let had_access = std::mem::take(&mut self.was_absent);
+        if !had_access && !migration.may_access()? {
+            return Ok(false);
+        }
+        self.was_absent = migration.is_absent()?;
+        Ok(!self.was_absent)
+    }
+
     fn has_recent_progress(&self) -> bool {
         self.progress_logged_at.is_some_and(|at| at.elapsed() < LOG_EVERY)
     }
 
     /// Logs what was migrated since the last message.
-    pub(super) fn log_progress(&mut self, term: &LeaderTerm<'_>) {
-        let (done, keys) = (std::mem::take(&mut self.unlogged), &term.chores.store.keys);
+    pub(super) fn log_progress(&mut self, chores: &Chores) {
+        let done = std::mem::take(&mut self.unlogged);
         if done != Migrated::default() {
+            let keys = &chores.store.keys;
             log::info!("group {:?}: migrated {done} from \"default:queue\" to {:?}", keys.group, keys.stream);
             self.progress_logged_at = Some(Instant::now());
         }
     }
 
-    fn log_waiting(&mut self, term: &LeaderTerm<'_>, left: &LegacyQueue) {
-        let (group, is_unclear) = (&term.chores.store.keys.group, left.command.is_some());
-        if self
+    /// Logs why something is left, unless it has lately logged the same reason.
+    fn log_waiting(&mut self, chores: &Chores, left: &LegacyQueue) {
+        let is_unclear = left.command.is_some();
+        let is_repeat = self
             .waiting_logged
-            .is_some_and(|(at, was_unclear)| was_unclear == is_unclear && at.elapsed() < LOG_EVERY)
-        {
+            .is_some_and(|(at, was_unclear)| was_unclear == is_unclear && at.elapsed() < LOG_EVERY);
+        let is_under_way = !is_unclear && left.used_by.is_none();
+        if is_repeat || is_under_way {
             return;
         }
-        match &left.used_by {
-            None if !is_unclear => return,
-            // Normal during a rolling upgrade, and worth a warning only if it lasts.
-            Some(_) if !is_unclear && self.waiting_logged.is_none() => log::info!("group {group:?}: {left}"),
-            _ => log::warn!("group {group:?}: {left}"),
+
+        // An instance that still uses it is normal during a rolling upgrade, and worth a warning only if that lasts.
+        let group = &chores.store.keys.group;
+        if !is_unclear && self.waiting_logged.is_none() {
+            log::info!("group {group:?}: {left}");
+        } else {
+            log::warn!("group {group:?}: {left}");
         }
         self.waiting_logged = Some((Instant::now(), is_unclear));
     }

@@ -13,7 +13,7 @@ use crate::base::{Backoff, Instant, log, millis};
 use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::StoredSchedule;
-use crate::runner::store::{BoundedConnection, ChoreError, ScheduleRun, ScheduleStep};
+use crate::runner::store::{ChoreError, ScheduleRun, ScheduleStep};
 use crate::schedule::Missed;
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.
@@ -34,6 +34,8 @@ const MAX_TASKS: usize = 100;
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long, in ms, a leader removes none: after a long pause of the whole group, instances first have to declare theirs.
 pub(super) const REMOVES_NONE_FOR: u64 = 5 * 60_000;
+/// The time in the timetable of a schedule that needs a look now.
+const AT_ONCE: u64 = 0;
 
 /// What the leader remembers about the schedules during its term.
 #[derive(Debug, Default)]
@@ -69,177 +71,221 @@ pub(super) struct CatchUp {
 
 impl PeriodicScheduler {
     /// Adds the tasks that are due. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-    ) -> Result<Instant, ChoreError> {
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        let reconcile_at = self.reconciled_at.map_or(began, |at| at + RECONCILE_PAUSE);
-        let mut next = if began < reconcile_at {
-            // The end of an instance may have prompted this look, so the check is only put off.
-            reconcile_at.saturating_duration_since(began)
-        } else {
-            self.applied_at =
-                term.store().session(connection).schedules().reconcile(&term.fence, self.is_overwritten)?;
-            self.is_overwritten = false;
-            self.reconciled_at = Some(Instant::now());
-            Duration::MAX
-        };
-        let now = term
-            .store()
-            .session(connection)
-            .server_millis()
-            .map_err(|error| Error::call("read the server's time", error))?;
-        let schedules = self.read_due(term, connection, now)?;
-        let is_newer = |schedule: &StoredSchedule| {
-            !schedule.is_retired && self.applied_at.is_some_and(|at| schedule.declared_at > at / 1000)
-        };
-        self.is_overwritten |= schedules.iter().any(is_newer);
-        if self.is_overwritten {
-            next = next.min(RECONCILE_PAUSE);
-        }
-        let leads_since = *self.leads_since.get_or_insert(now);
+        let mut pause = self.reconcile_if_due(term, began)?;
+        let now =
+            term.session.server_millis().map_err(|error| Error::call("read the server's time", error))?;
+        let schedules = self.read_due(term, now)?;
 
+        self.is_overwritten |= schedules.iter().any(|schedule| self.is_declared_directly(schedule));
+        if self.is_overwritten {
+            pause = pause.min(RECONCILE_PAUSE);
+        }
+
+        let leads_since = *self.leads_since.get_or_insert(now);
         for schedule in &schedules {
-            let look_at = if schedule.is_retired || schedule.is_paused {
-                self.catching_up.remove(&schedule.name);
-                self.paused.extend(schedule.is_paused.then(|| schedule.name.clone()));
-                let expires_at =
-                    schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR)
-                        + 1;
-                match schedule.is_retired {
-                    true if expires_at <= now => remove(term, connection, schedule).map(|()| None)?,
-                    true => Some(expires_at),
-                    false => None,
-                }
-            } else {
-                match self.run_schedule(term, connection, schedule, leads_since, now) {
-                    // It delays no other schedule.
-                    Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
-                        term.chores.callbacks.report(error);
-                        Some(now + millis(RETRY_AFTER))
-                    }
-                    due => due?,
-                }
-            };
+            let look_at = self.look_at(term, schedule, leads_since, now)?;
             self.timetable.insert(schedule.name.clone(), look_at.unwrap_or(u64::MAX));
         }
-        next = next.min(match self.timetable.values().min().map(|at| at.saturating_sub(now)) {
-            Some(0) => Duration::ZERO,
-            Some(ms) => Duration::from_millis(ms) + MARGIN,
-            None => Duration::MAX,
-        });
+
+        pause = pause.min(self.until_next_due(now));
         // The clocks drift apart during a long sleep, so it ends early and is followed by a short one.
-        if next > 2 * LONGEST_PAUSE {
-            next -= LONGEST_PAUSE;
+        if pause > 2 * LONGEST_PAUSE {
+            pause -= LONGEST_PAUSE;
         }
         let longest = if self.timetable.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
         // Counted from before the read, so that no task is late for the time that this took.
-        Ok(began + next.min(term.unless_polled(longest)))
+        Ok(began + pause.min(term.unless_polled(longest)))
     }
 
-    /// Reads the schedules that need a look at this time.
-    fn read_due(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        now: u64,
-    ) -> Result<Vec<StoredSchedule>, Error> {
-        let store = term.store();
-        let as_of = self.applied_at.map(|at| (at, store.interruptions()));
+    /// Has the server apply the declarations, unless it has just done so. Returns how soon that has to be made up for,
+    /// which is never if it was done.
+    fn reconcile_if_due(&mut self, term: &mut LeaderTerm<'_>, now: Instant) -> Result<Duration, Error> {
+        let due_at = self.reconciled_at.map_or(now, |at| at + RECONCILE_PAUSE);
+        if now < due_at {
+            // The end of an instance may have prompted this look, so the check is only put off.
+            return Ok(due_at.saturating_duration_since(now));
+        }
+
+        self.applied_at = term.session.schedules().reconcile(&term.fence, self.is_overwritten)?;
+        self.is_overwritten = false;
+        self.reconciled_at = Some(Instant::now());
+        Ok(Duration::MAX)
+    }
+
+    /// Whether an older release has written this schedule since the declarations were last applied.
+    fn is_declared_directly(&self, schedule: &StoredSchedule) -> bool {
+        !schedule.is_retired && self.applied_at.is_some_and(|micros| schedule.declared_at > micros / 1000)
+    }
+
+    /// The time until the first schedule needs a look.
+    fn until_next_due(&self, now: u64) -> Duration {
+        match self.timetable.values().min() {
+            Some(at) if *at <= now => Duration::ZERO,
+            Some(at) => Duration::from_millis(at - now) + MARGIN,
+            None => Duration::MAX,
+        }
+    }
+
+    /// Reads the schedules that need a look at this time: all of them if their definitions may have changed.
+    fn read_due(&mut self, term: &mut LeaderTerm<'_>, now: u64) -> Result<Vec<StoredSchedule>, Error> {
+        let as_of = self.applied_at.map(|at| (at, term.store().interruptions()));
+        let mut store = term.session.schedules();
         if as_of.is_none() || as_of != self.read_as_of {
-            let all = store.session(connection).schedules().read(None)?;
-            self.timetable = all.iter().map(|schedule| (schedule.name.clone(), 0)).collect();
-            (self.paused, self.read_as_of) = (HashSet::new(), as_of);
+            let all = store.read_all()?;
+            self.timetable = all.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)).collect();
+            self.paused.clear();
+            self.read_as_of = as_of;
             return Ok(all);
         }
-        let paused = store
-            .session(connection)
-            .schedules()
-            .paused_among(&Vec::from_iter(self.paused.iter().map(String::as_str)))?;
-        self.timetable.extend(self.paused.extract_if(|name| !paused.contains(name)).map(|name| (name, 0)));
 
-        self.checked = if self.checked < self.timetable.len() { self.checked } else { 0 };
-        self.timetable.values_mut().skip(self.checked).take(SPOT_CHECKS).for_each(|at| *at = 0);
-        self.checked += SPOT_CHECKS;
-        let due = Vec::from_iter(
-            self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str()),
-        );
-        let schedules = store.session(connection).schedules().read(Some(&due))?;
+        let still_paused = store.paused_among(&Vec::from_iter(self.paused.iter().map(String::as_str)))?;
+        for resumed in self.paused.extract_if(|name| !still_paused.contains(name)) {
+            self.timetable.insert(resumed, AT_ONCE);
+        }
+        self.add_spot_checks();
+
+        let due = self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str());
+        let schedules = store.read(&Vec::from_iter(due))?;
         // Those that no longer exist are forgotten.
         self.timetable.retain(|_, at| *at > now);
-        self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), 0)));
+        self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)));
         Ok(schedules)
+    }
+
+    /// Makes the next few schedules due for a look, so that in time all are read.
+    fn add_spot_checks(&mut self) {
+        if self.checked >= self.timetable.len() {
+            self.checked = 0;
+        }
+        for look_at in self.timetable.values_mut().skip(self.checked).take(SPOT_CHECKS) {
+            *look_at = AT_ONCE;
+        }
+        self.checked += SPOT_CHECKS;
+    }
+
+    /// Runs a schedule, unless it is paused or retired. Returns when to look at it again, in Unix ms.
+    fn look_at(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        schedule: &StoredSchedule,
+        leads_since: u64,
+        now: u64,
+    ) -> Result<Option<u64>, ChoreError> {
+        if schedule.is_paused || schedule.is_retired {
+            self.catching_up.remove(&schedule.name);
+            if schedule.is_paused {
+                self.paused.insert(schedule.name.clone());
+            }
+            return if schedule.is_retired {
+                remove_if_expired(term, schedule, leads_since, now)
+            } else {
+                Ok(None)
+            };
+        }
+
+        match self.run_schedule(term, schedule, leads_since, now) {
+            // It delays no other schedule.
+            Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
+                term.chores.callbacks.report(error);
+                Ok(Some(now + millis(RETRY_AFTER)))
+            }
+            next => next,
+        }
     }
 
     /// Adds the tasks of one schedule that are due, or some of them if there are many. Returns when to look at it again.
     pub(super) fn run_schedule(
         &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
+        term: &mut LeaderTerm<'_>,
         schedule: &StoredSchedule,
         leads_since: u64,
         now: u64,
     ) -> Result<Option<u64>, ChoreError> {
-        let (name, timing, mut task) = (&schedule.name, schedule.timing()?, schedule.task()?);
+        let name = &schedule.name;
+        let timing = schedule.timing()?;
+        let mut task = schedule.task()?;
+
         let missed_until = match self.catching_up.get(name) {
             Some(catch_up) => catch_up.missed_until,
             None => Missed::until(leads_since.max(schedule.revived_at), now),
         };
         // Each run of a unique task has a lock of its own.
-        let most = if task.unique { 1 } else { MAX_TASKS };
-        let (due, done_until) = timing.plan(schedule.missed, schedule.done_until, missed_until, now, most);
+        let max_tasks = if task.unique { 1 } else { MAX_TASKS };
+        let (due, done_until) =
+            timing.plan(schedule.missed, schedule.done_until, missed_until, now, max_tasks);
         let next = timing.next_after(done_until);
+
         if done_until != schedule.done_until {
             if !due.is_empty() {
-                // The leader's scripts would add them to a full server too.
-                if let Err(error) = term.store().session(connection).check_memory() {
-                    if error.is_out_of_memory() {
-                        self.leads_since = Some(now);
-                    }
-                    return Err(Error::call(format!("run the schedule {name:?}"), error).into());
-                }
+                self.check_memory(term, name, now)?;
             }
+
+            // If every missed occurrence has to run, a unique one waits for the one before it.
             let was_missed = due.first().is_some_and(|due| *due <= missed_until);
             let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;
+            let new_catch_up = CatchUp { missed_until, backoff: BACKOFF };
+
             let step = ScheduleStep { due, done_until, waits_for_lock };
-            let fresh = CatchUp { missed_until, backoff: BACKOFF };
-            match term.store().session(connection).schedules().run(&term.fence, schedule, &mut task, step)? {
+            match term.session.schedules().run(&term.fence, schedule, &mut task, step)? {
                 ScheduleRun::Changed => return Ok(Some(now)),
                 ScheduleRun::Locked if waits_for_lock => {
-                    let catch_up = self.catching_up.entry(name.clone()).or_insert(fresh);
+                    let catch_up = self.catching_up.entry(name.clone()).or_insert(new_catch_up);
                     return Ok(Some(now + millis(catch_up.backoff.next())));
                 }
-                ScheduleRun::Locked => {
-                    let what = format!(
-                        "the periodic task {:?} of schedule {name:?} was not dispatched: another one with its unique key \
-                         has not ended",
-                        task.task_name,
-                    );
-                    term.chores.callbacks.report(Error::new(ErrorKind::Duplicate, what));
+                ScheduleRun::Locked => term.chores.callbacks.report(duplicate_run(name, &task.task_name)),
+                ScheduleRun::Done if waits_for_lock => {
+                    self.catching_up.insert(name.clone(), new_catch_up);
                 }
-                ScheduleRun::Done if waits_for_lock => _ = self.catching_up.insert(name.clone(), fresh),
                 ScheduleRun::Done => {}
             }
         }
-        if next.is_none_or(|next| next > now) {
+
+        let has_caught_up = next.is_none_or(|next| next > now);
+        if has_caught_up {
             self.catching_up.remove(name);
         }
         Ok(next)
     }
+
+    /// Fails if the server is full, since the leader's scripts would add tasks there too. What is due until then counts
+    /// as missed.
+    fn check_memory(&mut self, term: &mut LeaderTerm<'_>, schedule: &str, now: u64) -> Result<(), Error> {
+        let Err(error) = term.session.check_memory() else { return Ok(()) };
+        if error.is_out_of_memory() {
+            self.leads_since = Some(now);
+        }
+        Err(Error::call(format!("run the schedule {schedule:?}"), error))
+    }
 }
 
-fn remove(
-    term: &LeaderTerm<'_>,
-    connection: &mut BoundedConnection,
+/// Removes a retired schedule that has been kept for long enough. Otherwise returns when it will have, in Unix ms.
+fn remove_if_expired(
+    term: &mut LeaderTerm<'_>,
     schedule: &StoredSchedule,
-) -> Result<(), ChoreError> {
-    let (group, name) = (&term.store().keys.group, &schedule.name);
-    if term.store().session(connection).schedules().remove(&term.fence, schedule)? {
+    leads_since: u64,
+    now: u64,
+) -> Result<Option<u64>, ChoreError> {
+    let kept_until =
+        schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR);
+    if now <= kept_until {
+        return Ok(Some(kept_until.saturating_add(1)));
+    }
+
+    if term.session.schedules().remove(&term.fence, schedule)? {
+        let (group, name) = (&term.session.keys.group, &schedule.name);
         log::warn!(
             "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"
         );
     }
-    Ok(())
+    Ok(None)
+}
+
+/// The error for an occurrence that was skipped because of its lock.
+fn duplicate_run(schedule: &str, task: &str) -> Error {
+    let what = format!(
+        "the periodic task {task:?} of schedule {schedule:?} was not dispatched: another one with its unique key has not ended"
+    );
+    Error::new(ErrorKind::Duplicate, what)
 }

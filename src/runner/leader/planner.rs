@@ -7,9 +7,7 @@ use super::closures::PendingResults;
 use super::term::{Chores, LeaderTerm};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedMessage, TasksByName};
-use crate::runner::store::{
-    BoundedConnection, DelayedSet, MoveTarget, PlannedMove, QueueStore, entry_fields, plan_task,
-};
+use crate::runner::store::{DelayedSet, EntryFields, MoveTarget, PlannedMove, QueueStore, plan_task};
 
 /// Plans moves, and keeps track of the one batch that is waiting for closures.
 #[derive(Default)]
@@ -28,17 +26,21 @@ impl MovePlanner {
         mut router: Router,
         entries: Vec<Vec<u8>>,
     ) -> Vec<PlannedMove> {
+        // Most groups have none, and then no entry is parsed twice.
         let has_closures = chores.tasks.values().any(AnyTask::has_key_closure);
-        let (mut planned, mut keyed, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut planned = Vec::new();
+        let mut keyed = Vec::new();
+        let mut names = Vec::new();
         for (position, entry) in entries.into_iter().enumerate() {
-            let task = has_closures.then(|| chores.tasks.get(&*DelayedMessage::parse(&entry).ok()?.task));
-            if let Some(task) = task.flatten().filter(|task| task.has_key_closure()) {
+            if has_closures && let Some(task) = task_with_closure(&chores.tasks, &entry) {
                 names.push(Arc::clone(task.name()));
                 keyed.push((position, entry));
             } else {
                 planned.push((position, router.plan(&chores.tasks, entry)));
             }
         }
+
+        // The closures run on another thread, one batch at a time. Those that return at once keep their entries' places.
         if !keyed.is_empty() && !self.is_waiting() {
             let tasks = Arc::clone(&chores.tasks);
             let calls =
@@ -59,51 +61,59 @@ impl MovePlanner {
         self.pending.is_some()
     }
 
+    /// Takes the results that have arrived, and reports a closure that has been running for too long.
     fn take(&mut self, chores: &Chores) -> Vec<(usize, PlannedMove)> {
         let Some(pending) = &mut self.pending else { return Vec::new() };
         let planned = pending.take();
-        if let Some(name) = self.names.get(self.names.len() - pending.left()) {
-            let closure = format!("the closure for the unique key of task {name:?}");
-            if let Some(error) = pending.overrun(&closure, "delayed tasks that need such a closure wait") {
-                chores.callbacks.report(error);
-            }
-        } else {
+        if pending.left() == 0 {
             self.pending = None;
+            return planned;
+        }
+
+        let running = &self.names[self.names.len() - pending.left()];
+        let closure = format!("the closure for the unique key of task {running:?}");
+        if let Some(error) = pending.overrun(&closure, "delayed tasks that need such a closure wait") {
+            chores.callbacks.report(error);
         }
         planned
     }
+}
+
+/// The task of an entry, if a closure of the user's makes its unique key.
+fn task_with_closure<'a>(tasks: &'a TasksByName<AnyTask>, entry: &[u8]) -> Option<&'a AnyTask> {
+    let message = DelayedMessage::parse(entry).ok()?;
+    tasks.get(&*message.task).filter(|task| task.has_key_closure())
 }
 
 /// Finds the queue of each entry of one set.
 pub(super) struct Router {
     set: DelayedSet,
     main: Arc<QueueStore>,
-    /// The name and the stream of the queue whose chore reads the set.
-    own: (Arc<str>, String),
+    /// The queue whose chore reads the set.
+    own_name: Arc<str>,
+    own_stream: String,
     /// The queue of the entries that name none.
     default: Arc<str>,
     others: HashMap<String, Arc<QueueStore>>,
 }
 
 impl Router {
-    pub(super) fn new(
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        set: DelayedSet,
-    ) -> Result<Self, Error> {
-        let (store, mut router) = (term.store(), Self::of(term.chores, term.store(), set));
+    /// For the shared set, this may take a call, to find the queue that older producers mean.
+    pub(super) fn new(term: &mut LeaderTerm<'_>, set: DelayedSet) -> Result<Self, Error> {
+        let mut router = Self::of(term.chores, term.store(), set);
         if set == DelayedSet::Shared {
-            router.default = store.session(connection).registry().queue_of_older_producers()?;
+            router.default = term.session.registry().queue_of_older_producers()?;
         }
         Ok(router)
     }
 
+    /// A router for which an entry that names no queue belongs to `store`.
     pub(super) fn of(chores: &Chores, store: &QueueStore, set: DelayedSet) -> Self {
-        let own = (Arc::clone(&store.name), store.keys.stream.clone());
         Self {
             set,
             main: Arc::clone(&chores.store),
-            own,
+            own_name: Arc::clone(&store.name),
+            own_stream: store.keys.stream.clone(),
             default: Arc::clone(&store.name),
             others: HashMap::new(),
         }
@@ -111,26 +121,37 @@ impl Router {
 
     /// Decides where to move an entry. The message is built here, since a script would change numbers in the payload.
     pub(super) fn plan(&mut self, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
-        let (mut retry, mut headers, mut other_queue) = (String::new(), String::new(), None);
+        let mut fields = EntryFields::default();
+        let mut other_queue = None;
         let is_workflow = self.set == DelayedSet::Workflow;
+
+        // An entry for which any of this fails becomes a dead letter, in the queue that was found for it by then.
         let target = DelayedMessage::parse(&entry).and_then(|delayed| {
-            (retry, headers) = entry_fields(&delayed);
+            fields = EntryFields::of(&delayed);
             let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
             other_queue = self.other_queue(queue).map_err(|error| error.to_string())?;
-            let stream = other_queue.as_ref().map_or(&self.own.1, |queue| &queue.keys.stream);
+            let stream = other_queue.as_ref().map_or(&self.own_stream, |queue| &queue.keys.stream);
             plan_task(stream, tasks, &delayed, &entry, is_workflow).map_err(|error| error.to_string())
         });
-        let target = target.unwrap_or_else(MoveTarget::DeadLetters);
-        // A follow-up reaches another queue through the outbox.
-        let other_queue = other_queue.filter(|_| !is_workflow);
-        PlannedMove { entry, source: self.set, other_queue, headers, retry, target }
+
+        PlannedMove {
+            target: target.unwrap_or_else(MoveTarget::DeadLetters),
+            entry,
+            source: self.set,
+            // A follow-up reaches another queue through the outbox.
+            other_queue: other_queue.filter(|_| !is_workflow),
+            headers: fields.headers,
+            retry: fields.retry,
+        }
     }
 
+    /// The queue that an entry names, unless that is the one whose chore reads the set.
     fn other_queue(&mut self, name: &str) -> Result<Option<Arc<QueueStore>>, Error> {
         let name = if name.is_empty() { &self.default } else { name };
-        if self.set == DelayedSet::Own || name == &*self.own.0 {
+        if self.set == DelayedSet::Own || name == &*self.own_name {
             return Ok(None);
         }
+
         if !self.others.contains_key(name) {
             self.others.insert(name.to_owned(), Arc::new(self.main.sibling(&name.into())?));
         }

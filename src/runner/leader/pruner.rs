@@ -8,7 +8,7 @@ use crate::base::Instant;
 use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Retention;
-use crate::runner::store::{BoundedConnection, ChoreError, PruneCursor};
+use crate::runner::store::{ChoreError, PruneCursor};
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
 /// How often spared letters are counted again. Until then, each one that somebody deletes raises the limit by one.
@@ -37,31 +37,26 @@ impl Pruner {
 
     pub(super) fn set_retention(&mut self, retention: Retention) {
         if retention != self.retention {
-            (self.retention, self.cursor) = (retention, PruneCursor::default());
+            self.retention = retention;
+            self.cursor = PruneCursor::default();
         }
     }
 
     /// Deletes one batch, and reports all batches after the last. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-    ) -> Result<Instant, ChoreError> {
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         if self.retention == Retention::unlimited() {
             return Ok(Instant::NEVER);
         }
-        let (has_more, tasks) = term.store().session(connection).dead_letters().prune(
-            &term.fence,
-            self.retention,
-            &mut self.cursor,
-        )?;
-        for task in tasks.iter().map(String::as_str) {
-            let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(task);
-            *self.deleted.entry(if is_named { task } else { "" }.to_owned()).or_default() += 1;
+
+        let pruned = term.session.dead_letters().prune(&term.fence, self.retention, &mut self.cursor)?;
+        for task in pruned.tasks {
+            let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(&task);
+            *self.deleted.entry(if is_named { task } else { String::new() }).or_default() += 1;
         }
-        if has_more {
+        if pruned.has_more {
             return Ok(Instant::now());
         }
+
         self.report(term);
         if self.cursor.spared > 0 && Instant::now() >= self.recount_at {
             *self = Self::new(self.retention);

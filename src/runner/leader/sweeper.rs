@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::term::LeaderTerm;
 use crate::base::Instant;
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, SweepCursor};
+use crate::runner::store::{ChoreError, SweepCursor};
 
 const BETWEEN_PASSES: Duration = Duration::from_secs(5 * 60);
 /// The pause after a batch without stale entries, which keeps the cost of a large, healthy index low.
@@ -16,12 +16,8 @@ pub(super) struct Sweeper(SweepCursor);
 
 impl Sweeper {
     /// Checks one batch. Returns when to run again.
-    pub(super) fn run(
-        &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-    ) -> Result<Instant, ChoreError> {
-        let pause = match term.store().session(connection).indexes().sweep(&term.fence, &mut self.0)? {
+    pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
+        let pause = match term.session.indexes().sweep(&term.fence, &mut self.0)? {
             _ if self.0.is_finished() => BETWEEN_PASSES,
             0 => BETWEEN_BATCHES,
             _ => Duration::ZERO,

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::closures::ClosureThread;
 use crate::election::{Group, InstanceId, Leadership};
+use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, Load, TasksByName};
-use crate::runner::settings::Settings;
+use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::wakeups::Wakeups;
-use crate::runner::store::{ChoreFence, QueueStore};
+use crate::runner::store::{ChoreFence, QueueStore, Session, unless_polled};
 use crate::runner::threads::StopSignal;
 
 /// What the leader's chores need, in every term.
@@ -33,37 +34,62 @@ pub(crate) struct Chores {
     pub(crate) identity: Arc<OnceLock<(Group, InstanceId)>>,
 }
 
+impl Chores {
+    /// A stop interrupts calls, and their errors are no news.
+    pub(super) fn report_unless_exiting(&self, error: Error) {
+        if !self.exiting.is_set() {
+            self.callbacks.report(error);
+        }
+    }
+}
+
 /// Decides how many workers each instance runs.
 pub(crate) type CapacityPolicy = dyn Fn(&Load) -> u32 + Send + Sync;
 
-/// One term of this leader, for one queue.
+/// One term of this leader, for one queue and on one thread.
 pub(super) struct LeaderTerm<'a> {
     pub(super) chores: &'a Chores,
-    pub(super) store: &'a QueueStore,
     pub(super) fence: ChoreFence<'a>,
+    pub(super) session: Session<'a>,
 }
 
 impl<'a> LeaderTerm<'a> {
-    pub(super) fn new(chores: &'a Chores, store: &'a QueueStore, leadership: &'a Leadership) -> Self {
+    pub(super) fn new(chores: &'a Chores, session: Session<'a>, leadership: &'a Leadership) -> Self {
         let (group, id) = chores.identity.wait();
-        Self { chores, store, fence: ChoreFence::new(store, leadership, group, id) }
+        Self { chores, fence: ChoreFence::new(session.store, leadership, group, id), session }
+    }
+
+    /// The same term and connection, for another queue of the group.
+    pub(super) fn for_queue<'b>(&'b mut self, store: &'b QueueStore) -> LeaderTerm<'b> {
+        LeaderTerm {
+            chores: self.chores,
+            fence: self.fence.for_queue(store),
+            session: self.session.for_queue(store),
+        }
     }
 
     pub(super) fn store(&self) -> &'a QueueStore {
-        self.store
+        self.session.store
     }
 
-    /// Whether this instance serves the queue.
+    /// Whether this instance's settings name the queue.
+    pub(super) fn is_configured(&self) -> bool {
+        self.configurations().next().is_some()
+    }
+
+    /// Whether this instance runs the queue's tasks.
     pub(super) fn is_served(&self) -> bool {
-        let store = self.store();
-        self.chores
-            .settings
-            .queues()
-            .any(|queue| queue.weight > 0 && queue.name_in(&store.keys.group) == *store.name)
+        self.configurations().any(|queue| queue.weight > 0)
     }
 
     /// How long a chore without work sleeps. The instance's poll covers only the main queue.
     pub(super) fn unless_polled(&self, pause: Duration) -> Duration {
-        if self.store().name == self.chores.store.name { self.store().unless_polled(pause) } else { pause }
+        let is_main = self.store().name == self.chores.store.name;
+        if is_main { unless_polled(self.store(), pause) } else { pause }
+    }
+
+    fn configurations(&self) -> impl Iterator<Item = &Queue> {
+        let store = self.store();
+        self.chores.settings.queues().filter(|queue| queue.name_in(&store.keys.group) == *store.name)
     }
 }

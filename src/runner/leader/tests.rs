@@ -18,7 +18,7 @@ use crossbeam_channel::Receiver;
 use redis::Value;
 use sha1::{Digest, Sha1};
 
-use super::capacity::{self, CollectedTimings, PublishedCapacity};
+use super::capacity::{self, PublishedCapacity};
 use super::closures::ClosureThread;
 use super::delayed::{DelayedScheduler, MAX_POSTPONEMENTS};
 use super::periodic::{self, PeriodicScheduler};
@@ -26,6 +26,7 @@ use super::planner;
 use super::pruner::Pruner;
 use super::queues::move_retries;
 use super::term::{CapacityPolicy, Chores, LeaderTerm};
+use super::timings::{CollectedTimings, measure};
 use crate::base::{Instant, millis};
 use crate::election::{Elector, Leadership, MemoryStore, RedisStore};
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
@@ -39,7 +40,7 @@ use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{
-    ADD_MOVED, BoundedConnection, ChoreError, ChoreFence, DELETE_TIMINGS, DelayedSet, MAX_ENTRIES,
+    ADD_MOVED, BoundedConnection, ChoreError, ChoreFence, DELETE_TIMINGS, DelayedSet, DueWindow, MAX_ENTRIES,
     MoveReport, MoveResult, PlannedMove, QueueStore,
 };
 use crate::runner::task_runner::TaskRunner;
@@ -132,21 +133,17 @@ impl Leader {
         self
     }
 
-    fn with<T>(&mut self, chore: impl FnOnce(&LeaderTerm<'_>, &mut BoundedConnection) -> T) -> T {
+    fn with<T>(&mut self, chore: impl FnOnce(&mut LeaderTerm<'_>) -> T) -> T {
         self.with_term(false, chore)
     }
 
     /// The same, in a cluster or not.
-    fn with_term<T>(
-        &mut self,
-        is_cluster: bool,
-        chore: impl FnOnce(&LeaderTerm<'_>, &mut BoundedConnection) -> T,
-    ) -> T {
+    fn with_term<T>(&mut self, is_cluster: bool, chore: impl FnOnce(&mut LeaderTerm<'_>) -> T) -> T {
         let (group, id) = self.elector.identity();
         self.chores.store = Arc::new(self.chores.store.with_cluster_rules(is_cluster));
-        let fenced = ChoreFence::new(&self.chores.store, &self.leadership, group, id);
-        let term = LeaderTerm { chores: &self.chores, store: &self.chores.store, fence: fenced };
-        chore(&term, &mut self.connection)
+        let fence = ChoreFence::new(&self.chores.store, &self.leadership, group, id);
+        let session = self.chores.store.session(&mut self.connection);
+        chore(&mut LeaderTerm { chores: &self.chores, fence, session })
     }
 
     /// Is from now on this user, with these rights.
@@ -165,32 +162,25 @@ impl Leader {
     /// The same, in a cluster or not.
     fn run_in(&mut self, is_cluster: bool) -> Result<Option<Instant>, Error> {
         let (times, mut scheduler) = (std::mem::take(&mut self.times), std::mem::take(&mut self.scheduler));
-        let next = self.with_term(is_cluster, |term, connection| scheduler.run(term, connection, &times));
+        let next = self.with_term(is_cluster, |term| scheduler.run(term, &times));
         (self.times, self.scheduler) = (times, scheduler);
         answered(next)
     }
 
     /// Moves what is due, all of which can be read or none, and calls `between` between the read and the move.
     fn move_due(&mut self, is_cluster: bool, between: impl FnOnce()) -> Option<Vec<MoveResult>> {
-        let report = self.with_term(is_cluster, |term, connection| {
-            let due = term
-                .chores
-                .store
-                .session(connection)
-                .delayed()
-                .read_due((DelayedSet::Shared, 0), 1 << 20)
-                .expect("an answer")
-                .entries;
+        let report = self.with_term(is_cluster, |term| {
+            let due = term.session.delayed().read_due(FIRST_DUE).expect("an answer").entries;
             let moves: Vec<_> = due.into_iter().map(|due| plan(term.chores, due)).collect();
             between();
-            term.store().session(connection).delayed().move_entries(&term.fence, &moves)
+            term.session.delayed().move_entries(&term.fence, &moves)
         });
         answered(report).expect("an answer").map(|report| report.results)
     }
 
     /// Measures, and returns what was found; none if it does not lead.
     fn measure(&mut self, collected: &mut CollectedTimings) -> Option<BTreeMap<String, (u64, u64)>> {
-        let measured = self.with(|term, connection| capacity::measure(term, connection, collected));
+        let measured = self.with(|term| measure(term, collected));
         answered(measured).expect("the server answers")?;
         let found = self.events.try_iter().find_map(|event| match event {
             CallbackEvent::Measured(found) => Some(found),
@@ -208,6 +198,8 @@ impl Leader {
         errors.collect()
     }
 }
+
+const FIRST_DUE: DueWindow = DueWindow { set: DelayedSet::Shared, skipped: 0, max_bytes: 1 << 20 };
 
 const DELAYED: &str = "taskrunner:group:delayed_tasks";
 const METRICS: &str = "taskrunner:group:metrics";

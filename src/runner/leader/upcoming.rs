@@ -10,7 +10,7 @@ use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::DelayedMessage;
-use crate::runner::store::{BoundedConnection, DelayedSet, DueEntries, PlannedMove};
+use crate::runner::store::{DueEntries, DueWindow, PlannedMove};
 
 /// How far a read looks ahead: this long, and this many round trips.
 const AHEAD: Duration = Duration::from_millis(2);
@@ -61,44 +61,48 @@ impl UpcomingTasks {
         (now < at && at < now + self.round_trip).then_some(at)
     }
 
-    /// Moves the entries whose time has come, and reads those that are due after the first `skipped`.
+    /// Moves the entries whose time has come, and reads those that are due in this window.
     pub(super) fn move_and_read(
         &mut self,
-        term: &LeaderTerm<'_>,
-        connection: &mut BoundedConnection,
-        (set, skipped): (DelayedSet, usize),
-        max_bytes: usize,
+        term: &mut LeaderTerm<'_>,
+        window: DueWindow,
     ) -> Result<DueReading, Error> {
         let moves = self.take_due(term);
-        let ahead = match term.store().session(connection).delayed().moves_ahead(set) {
-            true => AHEAD + self.round_trip * ROUND_TRIPS_AHEAD,
-            false => Duration::ZERO,
-        };
+        let can_move_ahead = term.session.delayed().moves_ahead(window.set);
+        let ahead = if can_move_ahead { AHEAD + self.round_trip * ROUND_TRIPS_AHEAD } else { Duration::ZERO };
+
         // Times count from before the call, so that the next one arrives when the task is due.
         let sent = Instant::now();
-        let DueEntries { entries, next, upcoming } = term
-            .store()
-            .session(connection)
-            .delayed()
-            .move_and_read(&term.fence, &moves, (set, skipped), (max_bytes, ahead))?;
-        let took = sent.elapsed().min(LONGEST_ROUND_TRIP);
-        self.round_trip = took.min(self.last_call.replace(took).unwrap_or(took));
-        let margin = self.margin();
+        let DueEntries { entries, next, upcoming } =
+            term.session.delayed().move_and_read(&term.fence, &moves, window, ahead)?;
+        self.record_call(sent.elapsed());
+
         self.entries.extend(upcoming.into_iter().map(|(until, entry)| (sent + until, entry)));
-        if !self.entries.is_empty()
-            && self.router.as_ref().is_none_or(|(_, made)| made.elapsed() > ROUTER_LASTS)
-        {
+        let needs_router = self.router.as_ref().is_none_or(|(_, made)| made.elapsed() > ROUTER_LASTS);
+        if !self.entries.is_empty() && needs_router {
             // The error recurs when the entries are due, and is reported then.
-            self.router = Router::new(term, connection, set).ok().map(|router| (router, sent));
+            self.router = Router::new(term, window.set).ok().map(|router| (router, sent));
         }
-        let pause =
-            |until: Duration| if until > ahead { until - ahead / 2 } else { until }.saturating_add(margin);
+
         Ok(DueReading {
             entries,
             has_more: next == Some(Duration::ZERO),
             has_moved: !moves.is_empty(),
-            next: next.map_or(Instant::NEVER, |until| sent + pause(until)),
+            next: next.map_or(Instant::NEVER, |until| sent + self.pause_for(until, ahead)),
         })
+    }
+
+    fn record_call(&mut self, took: Duration) {
+        let took = took.min(LONGEST_ROUND_TRIP);
+        self.round_trip = took.min(self.last_call.unwrap_or(took));
+        self.last_call = Some(took);
+    }
+
+    /// The pause before the next call, if the next task is due after `until`. A task that the last read has not looked
+    /// `ahead` to gets an earlier call, which reads it.
+    fn pause_for(&self, until: Duration, ahead: Duration) -> Duration {
+        let pause = if until > ahead { until - ahead / 2 } else { until };
+        pause.saturating_add(self.margin())
     }
 
     fn margin(&self) -> Duration {
@@ -107,21 +111,22 @@ impl UpcomingTasks {
 
     /// Forgets all entries, and plans those that are due. It stops at one that needs more than the shortcut, which keeps the order.
     fn take_due(&mut self, term: &LeaderTerm<'_>) -> Vec<PlannedMove> {
-        let (entries, tasks, now) = (std::mem::take(&mut self.entries), &term.chores.tasks, Instant::now());
+        let entries = std::mem::take(&mut self.entries);
         let Some((router, _)) = &mut self.router else { return Vec::new() };
+        let tasks = &term.chores.tasks;
+        let now = Instant::now();
+
         // Planning a task with a key closure would call the user's code on this thread.
         let has_no_closure = |entry: &[u8]| {
-            DelayedMessage::parse(entry)
-                .is_ok_and(|it| tasks.get(&*it.task).is_none_or(|task| !task.has_key_closure()))
+            let Ok(message) = DelayedMessage::parse(entry) else { return false };
+            tasks.get(&*message.task).is_none_or(|task| !task.has_key_closure())
         };
-        entries
-            .into_iter()
-            .take_while(|(at, entry)| *at <= now && has_no_closure(entry))
-            .map(|(_, entry)| router.plan(tasks, entry))
-            .take_while(|planned| {
-                planned.other_queue.is_none() && planned.lock().is_none() && !planned.is_unreadable()
-            })
-            .collect()
+        let is_plain = |planned: &PlannedMove| {
+            planned.other_queue.is_none() && planned.lock().is_none() && !planned.is_unreadable()
+        };
+
+        let due = entries.into_iter().take_while(|(at, entry)| *at <= now && has_no_closure(entry));
+        due.map(|(_, entry)| router.plan(tasks, entry)).take_while(is_plain).collect()
     }
 }
 

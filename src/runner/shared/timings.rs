@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::base::micros;
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, QueueStore, ReportedTimes};
+use crate::runner::store::{RefusedTimes, ReportedTimes, Session};
 
 /// How long the runs of one task took, and how many there were, since the last report.
 #[derive(Debug, Default)]
@@ -86,8 +86,7 @@ impl TimingReporter {
     /// Reports all runs since the last report.
     pub(crate) fn report<'a>(
         &mut self,
-        store: &QueueStore,
-        connection: &mut BoundedConnection,
+        session: &mut Session<'_>,
         timings: impl Iterator<Item = (&'a Arc<str>, &'a RunTimes)> + Clone,
     ) -> Result<(), Error> {
         loop {
@@ -95,8 +94,8 @@ impl TimingReporter {
             if !self.begin(timings.clone()) {
                 return Ok(());
             }
-            let (positions, error) =
-                store.session(connection).timings().report(&self.id, self.number, &self.unconfirmed)?;
+            let RefusedTimes { positions, error } =
+                session.timings().report(&self.id, self.number, &self.unconfirmed)?;
             self.confirm(&positions, timings.clone());
             if let Some(error) = error {
                 return Err(error);

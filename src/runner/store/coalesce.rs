@@ -35,7 +35,7 @@ pub(super) mod refusals;
 
 use super::settle::command::eval_ending;
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
 pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");

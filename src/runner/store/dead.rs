@@ -27,7 +27,7 @@ use super::connection::USAGE;
 use super::keys::unique_lock;
 use super::reply::{list, malformed, parse_id, text, unsigned};
 use super::script::{fits_script, id_seed};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
+use super::{BoundedConnection, QueueKeys, Script, Session, script};
 use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;

@@ -15,7 +15,7 @@ use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::limits::dispatch::limited_script;
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
-use super::{BoundedConnection, QueueStore, Script, Session, script};
+use super::{QueueStore, Script, Session, script};
 use crate::base::{Instant, locked, log, millis};
 use crate::redis::{ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value};
 
 use super::Session;
-use super::connection::BoundedConnection;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
 use super::reply::decode;
@@ -74,9 +73,8 @@ impl<'a> ChoreFence<'a> {
 
     /// The time limit for a call that has no fence, and therefore has to end within the term.
     pub(super) fn unfenced_limit(&self, session: &Session<'_>) -> Result<Duration, ChoreError> {
-        Some(session.call_limit().min(self.remaining()))
-            .filter(|limit| !limit.is_zero())
-            .ok_or(ChoreError::NotLeader)
+        let limit = session.call_limit().min(self.remaining());
+        if limit.is_zero() { Err(ChoreError::NotLeader) } else { Ok(limit) }
     }
 
     /// The command that runs a script on these keys, with the fence in front. The first key decides on the cluster
@@ -122,7 +120,8 @@ impl<'a> ChoreFence<'a> {
         eval: &Cmd,
         action: impl Fn() -> String,
     ) -> Result<T, ChoreError> {
-        Ok(decode(self.send(session, key, eval, &action)?).map_err(|error| Error::call(action(), error))?)
+        let reply = self.send(session, key, eval, &action)?;
+        Ok(decode(reply).map_err(|error| Error::call(action(), error))?)
     }
 
     /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead
@@ -141,7 +140,8 @@ impl<'a> ChoreFence<'a> {
     /// Whether the term was renewed after the fence had refused it. Then there is no later leader, and the key with the
     /// highest token is wrong.
     fn is_refused_wrongly(&self) -> bool {
-        let (now, remaining) = (Instant::now(), self.remaining());
+        let now = Instant::now();
+        let remaining = self.remaining();
         let until = self.refused_until.get().unwrap_or(now + remaining);
         self.refused_until.set(Some(until));
         self.keys.is_cluster && now > until && !remaining.is_zero()

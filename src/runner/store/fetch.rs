@@ -8,8 +8,8 @@ pub(super) mod sizer;
 
 use std::time::Duration;
 
-use super::reply::unsigned;
-use super::{BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script};
+use super::reply::{lossy, unsigned};
+use super::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
 use crate::base::millis;
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::error::Error;
@@ -35,6 +35,13 @@ impl ConsumerGroupStore<'_> {
                 Err(Error::call(format!("create the group {group:?} of the stream {stream:?}"), error))
             }
         }
+    }
+
+    /// The names of the stream's other consumer groups.
+    pub(super) fn others(&mut self) -> Result<Vec<String>, CallError> {
+        let QueueKeys { stream, group, .. } = self.session.keys;
+        let names: Vec<Vec<u8>> = self.session.query(stream, &OTHER_GROUPS.eval_with(&[stream], &[group]))?;
+        Ok(names.iter().map(|name| lossy(name)).collect())
     }
 
     /// Deletes a consumer, unless it has pending entries.

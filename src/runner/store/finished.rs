@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 
 use super::reply::{bytes, lossy, malformed};
 use super::workflow::records::{PRUNE, PRUNED_AT_ONCE, READ};
-use super::{BoundedConnection, QueueKeys, QueueStore, Session};
-use crate::base::{from_unix_ms, millis};
+use super::{QueueKeys, Session};
+use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
 

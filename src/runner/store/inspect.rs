@@ -3,6 +3,7 @@
 pub(super) mod find;
 mod forget;
 pub(super) mod group;
+mod hand_over;
 pub(super) mod index;
 pub(super) mod list;
 mod oldest;

@@ -12,14 +12,15 @@ use redis::{Cmd, Value, cmd};
 use super::connection::USAGE;
 use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
+use super::{QueueKeys, QueueStore, Script, Session, script};
 use crate::base::{Instant, millis};
-use crate::redis::{CallError, ErrorCode, Reply};
+use crate::redis::{CallError, ErrorCode, Outcome, Reply};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, UniqueLock};
 
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");
+const EXTEND_LOCK: Script = script!("locks/extend");
 const RELEASE_ALL: Script = script!("locks/release_all");
 
 /// How many locks one call releases.
@@ -83,6 +84,27 @@ impl LockStore<'_> {
         let [shared, scoped] = &request.keys;
         let unlock = UNLOCK.eval_with(&[shared, scoped], &[request.value]);
         self.session.connection.send_within(limit, shared, &unlock)
+    }
+
+    /// Extends the locks of tasks that wait for their next attempt, one by one, and passes each failure to `report`.
+    ///
+    /// It gives up once a node does not answer. A lock that is not extended expires, and another task can take it: that
+    /// does less harm than a node that delays all others.
+    pub(super) fn extend_for_retries(&mut self, locks: &[&(UniqueLock, Duration)], report: impl Fn(Error)) {
+        for (lock, lasts) in locks {
+            let key = unique_lock(&lock.name);
+            let mut extend = EXTEND_LOCK.eval(&[&key]);
+            let Err(error) = self.session.send(&key, extend.arg(&lock.value).arg(millis(*lasts))) else {
+                continue;
+            };
+
+            let is_unanswered = error.outcome() != Outcome::Refused;
+            let action = format!("extend the lock {:?} of a task that waits for its next attempt", lock.name);
+            report(Error::call(action, error));
+            if is_unanswered {
+                return;
+            }
+        }
     }
 
     /// Whether a failover may have lost this entry and kept its lock, which on a cluster can be on another node.

@@ -4,6 +4,15 @@
 //! itself when ownership is clear, and a client does so on request. No other code touches the legacy queue's keys.
 
 pub(super) mod keys;
-pub(super) mod run;
+mod run;
 pub(super) mod survey;
 pub(super) mod transfer;
+
+use self::keys::Migration;
+use super::Session;
+
+/// The migration of the legacy queue to a group's own queue.
+pub(crate) struct MigrationStore<'a> {
+    pub(super) session: Session<'a>,
+    pub(super) migration: Migration<'a>,
+}

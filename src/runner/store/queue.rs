@@ -3,15 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use redis::{Value, cmd};
-
 use super::connection::BoundedConnection;
 use super::connection::pool::{Borrower, ConnectionPool};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use super::settle::trim::Trimmer;
 use crate::election::{self, Leader, RedisStore};
-use crate::redis::{CallError, Generation, Outcome, ServerChanges};
+use crate::redis::{Generation, ServerChanges};
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
 use crate::runner::threads::StopSignal;
@@ -46,6 +44,13 @@ pub(crate) struct QueueStore {
 pub(crate) struct ServerConnections {
     pub(crate) redis: RedisStore,
     pool: Arc<ConnectionPool>,
+}
+
+impl Queue {
+    /// Whether Go or an older release could be configured like this. Their leaders do not say which queue is theirs.
+    pub(crate) fn may_have_older_leader(&self, group: &str) -> bool {
+        self.has_prefix() || self.is_own(group)
+    }
 }
 
 impl ServerConnections {
@@ -158,6 +163,11 @@ impl QueueStore {
     /// Looks up the group's leader.
     pub(crate) fn leader(&self) -> Result<Option<Leader>, Error> {
         Ok(election::inspect(&self.redis, &self.keys.group).map_err(Error::looked_up)?.leader)
+    }
+
+    /// See [`Queue::may_have_older_leader`].
+    pub(super) fn may_have_older_leader(&self) -> bool {
+        self.options.may_have_older_leader(&self.keys.group)
     }
 
     /// The idle time that marks returned entries.

@@ -1,20 +1,18 @@
 //! Failed tasks: storing them until their next attempt, and moving them back to the stream.
 
-pub(super) mod cluster;
 pub(super) mod now;
 pub(super) mod refused;
 
 use std::time::Duration;
 
-use redis::Value;
+use redis::Cmd;
 
-use self::cluster::extend_locks;
 use super::keys::unique_lock;
 use super::pack::Packer;
 use super::reply::{texts, unsigned};
 use super::script::{FenceCheck, id_seed};
 use super::settle::command::eval_ending;
-use super::{BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script};
+use super::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
 use crate::base::millis;
 use crate::base::text::counted;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
@@ -43,6 +41,27 @@ pub(crate) struct RetryRequest<'a> {
 }
 
 impl RetryRequest<'_> {
+    /// Appends this task's arguments for `schedule.lua`.
+    fn append_to(&self, eval: &mut Cmd, group: &str) {
+        let entry = self.entry;
+        let delay_ms = if self.delay.is_zero() { 0 } else { millis(self.delay).max(1) };
+        eval.arg(&*entry.id).arg(self.consumer).arg(entry.deliveries).arg(delay_ms);
+
+        // Sending a small entry is faster than copying it. For a large one, the script gets the number of values to copy.
+        let fields = entry.task_fields();
+        if entry.size() <= MAX_SENT_BYTES {
+            eval.arg(self.member(group, &fields)).arg(0);
+        } else {
+            eval.arg(self.member(group, &[])).arg(2 * fields.len());
+        }
+
+        match self.lock {
+            Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
+            None => eval.arg("").arg(""),
+        };
+        eval.arg(self.is_postponed());
+    }
+
     /// Whether the handler has asked for the delay without failing. An unreadable payload uses no attempt either.
     fn is_postponed(&self) -> bool {
         let before = self.entry.counts();
@@ -52,17 +71,23 @@ impl RetryRequest<'_> {
     /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
     /// followed by the counts.
     fn member(&self, group: &str, sent: &[Field<'_>]) -> Vec<u8> {
-        let (first_id, counts) = (self.entry.task_id(), self.counts.to_field());
+        let first_id = self.entry.task_id();
+        let counts = self.counts.to_field();
         let retried = Retried { first_id, attempts: self.counts.stored_attempts(), group }.to_field();
-        let last = counts.iter().flat_map(|counts| [COUNTS_FIELD, counts]).chain([RETRY_FIELD, &retried]);
-        let values = sent.iter().flat_map(|&(field, value)| [field, value]).chain(last.map(str::as_bytes));
+
+        let mut values = Vec::from_iter(sent.iter().flat_map(|&(field, value)| [field, value]));
+        if let Some(counts) = &counts {
+            values.extend([COUNTS_FIELD, counts].map(str::as_bytes));
+        }
+        values.extend([RETRY_FIELD, &retried].map(str::as_bytes));
+
         let mut member = Packer::default();
-        member.text(first_id).texts(&Vec::from_iter(values)).text(self.error);
+        member.text(first_id).texts(&values).text(self.error);
         member.0
     }
 }
 
-/// How many of these entries fit into one call of [`QueueStore::schedule_retries`]: at least one.
+/// How many of these entries fit into one call of [`RetryStore::schedule`]: at least one.
 pub(crate) fn retries_per_call<'a>(entries: impl Iterator<Item = &'a Entry>) -> usize {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
@@ -87,89 +112,71 @@ impl RetryStore<'_> {
     /// deleted from the stream. A lock that cannot be extended is passed to `report`, and fails nothing.
     pub(crate) fn schedule<'a>(
         &mut self,
-        retries: impl ExactSizeIterator<Item = RetryRequest<'a>> + Clone,
+        retries: impl Iterator<Item = RetryRequest<'a>>,
         report: impl Fn(Error),
     ) -> Result<Vec<String>, Error> {
-        let keys = self.session.keys;
-        let is_cluster = self.session.keys.is_cluster;
-        if is_cluster {
-            extend_locks(self.session.connection, retries.clone().filter_map(|retry| retry.lock), report);
+        let Session { store, keys, .. } = self.session;
+        let mut retries = Vec::from_iter(retries);
+
+        // The script extends the locks, except on a cluster, where they can be on other nodes.
+        if keys.is_cluster {
+            let locks = Vec::from_iter(retries.iter_mut().filter_map(|retry| retry.lock.take()));
+            self.session.locks().extend_for_retries(&locks, report);
         }
-        // On a cluster the locks can be on other nodes.
-        let lock = |retry: &RetryRequest<'a>| retry.lock.filter(|_| !is_cluster);
-        let locks = retries.clone().filter_map(|retry| lock(&retry)).map(|(lock, _)| unique_lock(&lock.name));
-        let own = Vec::from_iter(locks);
-        let mut eval = eval_ending(
-            self.session.store,
-            SCHEDULE_RETRIES,
-            &Vec::from_iter(own.iter().map(String::as_str)),
+        let lock_keys = Vec::from_iter(
+            retries.iter().filter_map(|retry| retry.lock).map(|(lock, _)| unique_lock(&lock.name)),
         );
-        let is_soon = retries.clone().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
-        let channel = if is_soon { keys.retries_channel() } else { String::new() };
-        eval.arg(channel);
-        for retry in retries.clone() {
-            let entry = retry.entry;
-            eval.arg(&*entry.id)
-                .arg(retry.consumer)
-                .arg(entry.deliveries)
-                .arg(millis(retry.delay).max((!retry.delay.is_zero()).into()));
-            // Sending a small entry is faster than copying it.
-            match &*entry.task_fields() {
-                fields if entry.size() <= MAX_SENT_BYTES => {
-                    eval.arg(retry.member(&keys.group, fields)).arg(0)
-                }
-                fields => eval.arg(retry.member(&keys.group, &[])).arg(2 * fields.len()),
-            };
-            match lock(&retry) {
-                Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
-                None => eval.arg("").arg(""),
-            };
-            eval.arg(retry.is_postponed());
+        let mut eval =
+            eval_ending(store, SCHEDULE_RETRIES, &Vec::from_iter(lock_keys.iter().map(String::as_str)));
+
+        // The leader finds a later retry without a notification.
+        let is_soon = retries.iter().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
+        eval.arg(if is_soon { keys.retries_channel() } else { String::new() });
+        for retry in &retries {
+            retry.append_to(&mut eval, &keys.group);
         }
-        let action = || {
+
+        let reply = self.session.send(&keys.stream, &eval).map_err(|error| {
             let tasks = counted(retries.len(), "failed task");
-            format!("keep {tasks} of the stream {:?} for the next attempt", keys.stream)
-        };
-        let reply = self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+            Error::call(format!("keep {tasks} of the stream {:?} for the next attempt", keys.stream), error)
+        })?;
         Ok(texts(reply))
     }
 
     /// Moves a batch of due retries to the stream without a fence, which is safe because the move is atomic. Returns
     /// the time until the next one, if it is due `within` this time.
     pub(crate) fn move_due(&mut self, within: Duration) -> Result<Option<Duration>, Error> {
-        move_due(self.session.keys, |keys, action| {
-            let mut eval = MOVE_RETRIES.eval_behind(FenceCheck::None, keys);
-            self.session
-                .send(&self.session.keys.stream, eval.arg(id_seed()).arg(millis(within)))
-                .map_err(|error| Error::call(action(), error))
-        })
+        let keys = self.session.keys;
+        let mut eval =
+            MOVE_RETRIES.eval_behind(FenceCheck::None, &move_keys(keys).each_ref().map(String::as_str));
+        eval.arg(id_seed()).arg(millis(within));
+
+        let next_ms =
+            self.session.send(&keys.stream, &eval).map_err(|error| Error::call(moving_back(keys), error))?;
+        Ok(unsigned(&next_ms).map(Duration::from_millis))
     }
 
-    /// Moves a batch of due retries to the stream. Returns the time until the next one, if it is due `within` this
-    /// time.
+    /// Like [`move_due`](Self::move_due), behind the leader's fence.
     pub(crate) fn move_due_as_leader(
         &mut self,
         fence: &ChoreFence<'_>,
         within: Duration,
     ) -> Result<Option<Duration>, ChoreError> {
-        move_due(self.session.keys, |keys, action| {
-            let mut eval = fence.eval(MOVE_RETRIES, keys);
-            let stream = &self.session.keys.stream;
-            fence.send(&mut self.session, stream, eval.arg(id_seed()).arg(millis(within)), action)
-        })
+        let keys = self.session.keys;
+        let mut eval = fence.eval(MOVE_RETRIES, &move_keys(keys).each_ref().map(String::as_str));
+        eval.arg(id_seed()).arg(millis(within));
+
+        let next_ms = fence.send(&mut self.session, &keys.stream, &eval, || moving_back(keys))?;
+        Ok(unsigned(&next_ms).map(Duration::from_millis))
     }
 }
 
-/// Gives `send` the script's keys and the action for its error, and decodes the time until the next retry.
-fn move_due<E>(
-    keys: &QueueKeys,
-    send: impl FnOnce(&[&str], &dyn Fn() -> String) -> Result<Value, E>,
-) -> Result<Option<Duration>, E> {
-    let (retries, stream) = (keys.retries(), &keys.stream);
-    let action = || format!("move failed tasks from {retries:?} back to the stream {stream:?}");
-    Ok(unsigned(&send(
-        &[&retries, stream, &keys.retries_index(), &keys.stream_index(), &keys.limit_tasks()],
-        &action,
-    )?)
-    .map(Duration::from_millis))
+/// The keys of a script that moves retries back to the stream.
+fn move_keys(keys: &QueueKeys) -> [String; 5] {
+    [keys.retries(), keys.stream.clone(), keys.retries_index(), keys.stream_index(), keys.limit_tasks()]
+}
+
+/// The action that such a move names in its error.
+fn moving_back(keys: &QueueKeys) -> String {
+    format!("move failed tasks from {:?} back to the stream {:?}", keys.retries(), keys.stream)
 }

@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::locks::LockRequest;
 use super::reply::{int, malformed, text, text_pairs};
 use super::script::id_seed;
-use super::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
+use super::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
 use crate::base::millis;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
@@ -61,73 +61,80 @@ pub(crate) struct ScheduleStore<'a> {
 }
 
 impl ScheduleStore<'_> {
-    /// Reads the schedules by name: all of them, or those with these names.
-    pub(crate) fn read(&mut self, names: Option<&[&str]>) -> Result<Vec<StoredSchedule>, Error> {
+    /// Reads all schedules at once, sorted by name.
+    pub(crate) fn read_all(&mut self) -> Result<Vec<StoredSchedule>, Error> {
         let key = &self.session.keys.schedules();
-        let mut read = || {
-            let fields = match names {
-                Some(names) => self.read_fields(names, &FIELDS)?,
-                None => text_pairs(self.session.send(key, cmd("HGETALL").arg(key))?).ok_or_else(malformed)?,
-            };
-            Ok(parse_schedules(fields))
-        };
-        read().map_err(|error| Error::call(format!("read the schedules in {key:?}"), error))
+        let hash = self.session.send(key, cmd("HGETALL").arg(key)).map_err(|error| not_read(key, error))?;
+        let fields = text_pairs(hash).ok_or_else(|| not_read(key, malformed()))?;
+        Ok(parse_schedules(fields))
+    }
+
+    /// Reads those of these schedules that exist, sorted by name.
+    pub(crate) fn read(&mut self, names: &[&str]) -> Result<Vec<StoredSchedule>, Error> {
+        Ok(parse_schedules(self.read_fields(names, &FIELDS)?))
     }
 
     /// Reads all schedules in short steps, and so not as of one moment. A user who may not scan reads them at once.
     pub(crate) fn scan(&mut self) -> Result<Vec<StoredSchedule>, Error> {
-        let (key, mut cursor, mut fields) = (&self.session.keys.schedules(), "0".to_owned(), Vec::new());
-        let failed = |error| Error::call(format!("read the schedules in {key:?}"), error);
+        let key = &self.session.keys.schedules();
+        let mut fields = Vec::new();
+        let mut cursor = "0".to_owned();
         loop {
             let scan = cmd("HSCAN").arg(key).arg(&cursor).arg("COUNT").arg(MAX_FIELDS).take();
-            let step;
-            (cursor, step) = match self.session.query(key, &scan) {
-                Err(error) if error.outcome() == Outcome::Refused => {
-                    return self.read(None);
-                }
-                reply => reply.map_err(failed)?,
+            let (next_cursor, step): (String, Value) = match self.session.query(key, &scan) {
+                Ok(reply) => reply,
+                Err(error) if error.outcome() == Outcome::Refused => return self.read_all(),
+                Err(error) => return Err(not_read(key, error)),
             };
-            fields.extend(text_pairs(step).ok_or_else(|| failed(malformed()))?);
-            if cursor == "0" {
+
+            fields.extend(text_pairs(step).ok_or_else(|| not_read(key, malformed()))?);
+            if next_cursor == "0" {
                 return Ok(parse_schedules(fields));
             }
+            cursor = next_cursor;
         }
     }
 
     /// Which of these schedules are paused.
     pub(crate) fn paused_among(&mut self, names: &[&str]) -> Result<HashSet<String>, Error> {
-        let found = self.read_fields(names, &["paused"]);
-        let found = found.map_err(|error| {
-            Error::call(format!("read the schedules in {:?}", self.session.keys.schedules()), error)
-        })?;
+        let found = self.read_fields(names, &["paused"])?;
         Ok(found.into_iter().map(|(field, _)| field["paused:".len()..].to_owned()).collect())
     }
 
-    /// Returns those of the fields that exist. One command has all fields of a schedule.
-    fn read_fields(&mut self, names: &[&str], kinds: &[&str]) -> Result<Vec<(String, String)>, CallError> {
-        let (key, mut found) = (&self.session.keys.schedules(), Vec::new());
+    /// Reads these kinds of fields of the named schedules. Returns those that exist, with their values.
+    fn read_fields(&mut self, names: &[&str], kinds: &[&str]) -> Result<Vec<(String, String)>, Error> {
+        let key = &self.session.keys.schedules();
+        let mut found = Vec::new();
+
+        // One command has all fields of a schedule, so that they are of one moment.
         for names in names.chunks(MAX_FIELDS / kinds.len()) {
             let fields = Vec::from_iter(
                 names.iter().flat_map(|name| kinds.iter().map(move |kind| format!("{kind}:{name}"))),
             );
-            let values: Vec<Value> = self.session.query(key, cmd("HMGET").arg(key).arg(&fields))?;
-            found.extend(
-                fields
-                    .into_iter()
-                    .zip(values)
-                    .filter_map(|(field, value)| Some((field, text(&value)?.to_owned()))),
-            );
+            let values: Vec<Value> = self
+                .session
+                .query(key, cmd("HMGET").arg(key).arg(&fields))
+                .map_err(|error| not_read(key, error))?;
+
+            for (field, value) in fields.into_iter().zip(values) {
+                if let Some(value) = text(&value) {
+                    found.push((field, value.to_owned()));
+                }
+            }
         }
         Ok(found)
     }
 
     /// Pauses or resumes a schedule. Returns whether it exists.
     pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> Result<bool, Error> {
-        let (key, action) =
-            (self.session.keys.schedules(), if is_paused { "pause a schedule" } else { "resume a schedule" });
-        let arguments = [name, if is_paused { "1" } else { "0" }, &self.session.keys.schedules_channel()];
-        let reply = self.session.send(&key, &PAUSE_SCHEDULE.eval_with(&[&key], &arguments));
-        Ok(int(&reply.map_err(|error| Error::call(action, error))?) == Some(1))
+        let keys = self.session.keys;
+        let key = keys.schedules();
+        let mut eval = PAUSE_SCHEDULE.eval(&[&key]);
+        eval.arg(name).arg(is_paused).arg(keys.schedules_channel());
+
+        let action = if is_paused { "pause a schedule" } else { "resume a schedule" };
+        let reply = self.session.send(&key, &eval).map_err(|error| Error::call(action, error))?;
+        Ok(int(&reply) == Some(1))
     }
 
     /// Records the id of a schedule's latest task.
@@ -137,26 +144,27 @@ impl ScheduleStore<'_> {
         reply.map(drop).map_err(|error| Error::call("record the last run of a schedule", error))
     }
 
-    /// Adds the schedule's `task` once for each time in `due`, and advances the schedule to `done_until`.
+    /// Adds the schedule's `task` once for each time that is due in the step, and advances the schedule.
     pub(crate) fn run(
         &mut self,
         fence: &ChoreFence<'_>,
         schedule: &StoredSchedule,
         task: &mut TaskMessage<'_>,
-        ScheduleStep { mut due, done_until, waits_for_lock }: ScheduleStep,
+        mut step: ScheduleStep,
     ) -> Result<ScheduleRun, ChoreError> {
-        let StoredSchedule { name, done_until: was_done_until, .. } = schedule;
         let keys = self.session.keys;
-        let schedules = keys.schedules();
-        let action = || format!("run the schedule {name:?} in {schedules:?}");
-        let lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
-        let (mut lock_keys, mut is_held) = (None, false);
-        if task.unique && !due.is_empty() {
-            // The value is made from the schedule, so that every later attempt recognises the lock.
-            let digest = Sha1::digest(format!("{schedules} {was_done_until} {name}"));
-            let lock = UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest);
+        let key = keys.schedules();
+        let action = || format!("run the schedule {:?} in {key:?}", schedule.name);
+        let lock_lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
+
+        // The script takes a unique task's lock, except on a cluster, where that needs a call before it.
+        let mut lock_keys = Vec::new();
+        let mut is_skipped = false;
+        if task.unique && !step.due.is_empty() {
+            let lock = lock_of_next_run(keys, schedule, task);
             task.unique_lock_value = lock.value.clone().into();
-            let request = LockRequest::for_stored_task(self.session.keys, &lock, lasts);
+            let request = LockRequest::for_stored_task(keys, &lock, lock_lasts);
+
             if keys.is_cluster {
                 let limit = fence.unfenced_limit(&self.session)?;
                 match self
@@ -166,21 +174,28 @@ impl ScheduleStore<'_> {
                     .map_err(|error| Error::call(action(), error))?
                 {
                     Some(taken) => task.unique_key = taken.lock.name.into(),
-                    None if waits_for_lock => return Ok(ScheduleRun::Locked),
-                    None => (due, is_held) = (Vec::new(), true),
+                    None if step.waits_for_lock => return Ok(ScheduleRun::Locked),
+                    None => {
+                        // The schedule advances without a task.
+                        step.due.clear();
+                        is_skipped = true;
+                    }
                 }
             } else {
-                lock_keys = Some(request.keys);
+                lock_keys.extend(request.keys);
             }
         }
-        let all = [&schedules, &keys.stream].into_iter().chain(lock_keys.iter().flatten());
-        let mut eval = fence.eval(RUN_SCHEDULE, &all.map(String::as_str).collect::<Vec<_>>());
-        eval.arg(id_seed()).arg(name).arg(was_done_until).arg(done_until);
+
+        let all_keys = [&key, &keys.stream].into_iter().chain(&lock_keys);
+        let mut eval = fence.eval(RUN_SCHEDULE, &Vec::from_iter(all_keys.map(String::as_str)));
+        eval.arg(id_seed()).arg(&schedule.name).arg(schedule.done_until).arg(step.done_until);
         eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
-        eval.arg(&*task.unique_lock_value).arg(millis(lasts)).arg(u8::from(waits_for_lock)).arg(due);
-        Ok(match text(&fence.send(&mut self.session, &schedules, &eval, action)?) {
+        eval.arg(&*task.unique_lock_value).arg(millis(lock_lasts)).arg(step.waits_for_lock).arg(step.due);
+
+        let reply = fence.send(&mut self.session, &key, &eval, action)?;
+        Ok(match text(&reply) {
             Some("changed") => ScheduleRun::Changed,
-            Some("done") if !is_held => ScheduleRun::Done,
+            Some("done") if !is_skipped => ScheduleRun::Done,
             _ => ScheduleRun::Locked,
         })
     }
@@ -191,40 +206,52 @@ impl ScheduleStore<'_> {
         fence: &ChoreFence<'_>,
         schedule: &StoredSchedule,
     ) -> Result<bool, ChoreError> {
-        let (keys, name) = (self.session.keys, &schedule.name);
-        let schedules = keys.schedules();
-        let mut eval = fence.eval(REMOVE_SCHEDULE, &[&schedules]);
-        eval.arg(name).arg(schedule.declared_at);
-        let removed = fence.send(&mut self.session, &schedules, &eval, || {
-            format!("remove the schedule {name:?} from {schedules:?}")
-        })?;
-        Ok(int(&removed) == Some(1))
+        let key = self.session.keys.schedules();
+        let mut eval = fence.eval(REMOVE_SCHEDULE, &[&key]);
+        eval.arg(&schedule.name).arg(schedule.declared_at);
+
+        let action = || format!("remove the schedule {:?} from {key:?}", schedule.name);
+        let reply = fence.send(&mut self.session, &key, &eval, action)?;
+        Ok(int(&reply) == Some(1))
     }
 }
 
+/// The lock of a unique schedule's next task. Its value is made from the schedule, so that every later attempt recognises it.
+fn lock_of_next_run(keys: &QueueKeys, schedule: &StoredSchedule, task: &TaskMessage<'_>) -> UniqueLock {
+    let digest = Sha1::digest(format!("{} {} {}", keys.schedules(), schedule.done_until, schedule.name));
+    UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest)
+}
+
+fn not_read(key: &str, error: CallError) -> Error {
+    Error::call(format!("read the schedules in {key:?}"), error)
+}
+
+/// Groups the fields of the hash by schedule. It leaves out a schedule that lacks a necessary one.
 fn parse_schedules(fields: Vec<(String, String)>) -> Vec<StoredSchedule> {
-    let mut schedules = BTreeMap::<String, BTreeMap<String, String>>::new();
+    let mut by_name = BTreeMap::<String, BTreeMap<String, String>>::new();
     for (field, value) in fields {
         if let Some((kind, name)) = field.split_once(':') {
-            schedules.entry(name.to_owned()).or_default().insert(kind.to_owned(), value);
+            by_name.entry(name.to_owned()).or_default().insert(kind.to_owned(), value);
         }
     }
-    let schedules = schedules.into_iter().filter_map(|(name, mut fields)| {
-        let number = |text: Option<&String>| text.and_then(|text| text.parse().ok());
-        let missed =
-            fields.get("missed").and_then(|it| Missed::ALL.into_iter().find(|one| one.as_str() == it));
-        Some(StoredSchedule {
-            name,
-            done_until: number(fields.get("done"))?,
-            declared_at: number(fields.get("declared").or(fields.get("retired")))?,
-            is_retired: fields.contains_key("retired"),
-            revived_at: number(fields.get("revived")).unwrap_or(0),
-            missed: missed.unwrap_or_default(),
-            is_paused: fields.contains_key("paused"),
-            timing: fields.remove("timing")?,
-            message: fields.remove("message")?,
-            last_id: fields.remove("last"),
-        })
-    });
-    schedules.collect()
+    by_name.into_iter().filter_map(|(name, fields)| parse_schedule(name, fields)).collect()
+}
+
+/// `fields` has the values by their kind.
+fn parse_schedule(name: String, mut fields: BTreeMap<String, String>) -> Option<StoredSchedule> {
+    let number = |text: Option<&String>| text.and_then(|text| text.parse().ok());
+    let missed =
+        fields.get("missed").and_then(|text| Missed::ALL.into_iter().find(|policy| policy.as_str() == text));
+    Some(StoredSchedule {
+        name,
+        done_until: number(fields.get("done"))?,
+        declared_at: number(fields.get("declared").or(fields.get("retired")))?,
+        is_retired: fields.contains_key("retired"),
+        revived_at: number(fields.get("revived")).unwrap_or(0),
+        missed: missed.unwrap_or_default(),
+        is_paused: fields.contains_key("paused"),
+        timing: fields.remove("timing")?,
+        message: fields.remove("message")?,
+        last_id: fields.remove("last"),
+    })
 }

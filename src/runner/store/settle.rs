@@ -10,17 +10,15 @@ pub(super) mod command;
 pub(super) mod end_runs;
 pub(super) mod trim;
 
-use redis::{Cmd, cmd};
-use serde_json::json;
+use redis::cmd;
 
 use self::command::{eval_ending, is_awaited};
-use super::script::id_seed;
 use super::workflow::outbox::Forwarder;
-use super::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
+use super::{Script, Session, script};
 use crate::base::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{DelayedMessage, Ending, Tag};
+use crate::runner::model::Ending;
 
 const END_DELAYED: Script = script!("settle/end_delayed");
 

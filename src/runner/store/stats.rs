@@ -1,33 +1,36 @@
-//! The state of a group: its queue's statistics and backlog, and the records of its instances.
+//! The statistics of a queue. This file reads them, and the folder has the group's timings, history and capacity.
 
+pub(super) mod backlog;
 pub(super) mod capacity;
 pub(super) mod history;
+mod stored_history;
 mod streaks;
 pub(super) mod timings;
 
-use std::collections::BTreeMap;
+use std::mem;
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
+use self::backlog::{Backlog, backlog_command, parse_backlog};
+use self::timings::parse_timings;
+use super::delayed::sets::delayed_keys;
 use super::keys::beside;
-use super::limits::inspect::{StoredLimits, parse_limits};
-use super::registry::Registry;
+use super::limits::inspect::parse_limits;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
-use super::reply::{is_denied, list, malformed, pairs, text, unsigned};
-use super::{BoundedConnection, QueueKeys, QueueStore, Script, Session, coalesce, script};
+use super::reply::{is_denied, list, malformed, text, unsigned};
+use super::{QueueKeys, QueueStore, Registry, Script, Session, coalesce, script};
 use crate::base::from_unix_ms;
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, due_time, predicted_wait};
+use crate::runner::model::{Stats, TaskTiming, due_time};
 
 const LAST_DEAD_LETTER: Script = script!("stats/last_dead_letter");
 const PAUSED_SINCE: Script = script!("stats/paused_since");
-
 const QUEUE_AVERAGE: Script = script!("stats/queue_average");
-const BACKLOG: Script = script!("stats/read_backlog");
 const NEXT_DUE: Script = script!("stats/next_due");
+
 /// The statistics of a queue.
 pub(crate) struct StatsStore<'a> {
     pub(super) session: Session<'a>,
@@ -44,85 +47,59 @@ impl StatsStore<'_> {
         })
     }
 
-    /// Like [`stats`](Self::stats), for a caller that has read the registry and set a deadline.
+    /// Like [`read`](Self::read), for a caller that has read the registry and set a deadline.
     pub(crate) fn read_with(&mut self, registry: &Registry, leader: Option<Leader>) -> Result<Stats, Error> {
-        let keys = self.session.keys;
-        // The caller may only know the queue's name.
-        let delete_on_ack = self.session.store.options.delete_on_ack
-            && registry.get(&self.session.store.name).is_none_or(|queue| queue.delete_on_ack);
-        let retries = keys.retries();
-        let last_average = beside(&keys.metrics, "last");
-        let (paused, delayed_sets) = (keys.paused(), self.session.store.delayed_sets(registry));
-        let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
-        // With one queue, the group's average is better: it includes Go instances and older releases.
-        if registry.names().count() > 1 {
-            of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
-        }
-        let mut commands = vec![
-            (&keys.stream, of_stream),
-            (
-                &retries,
-                vec![
-                    cmd("ZCARD").arg(&retries).take(),
-                    cmd("HGETALL").arg(keys.limits()).take(),
-                    cmd("ZCARD").arg(keys.outbox()).take(),
-                ],
-            ),
-            (
-                &keys.dead_letters,
-                vec![
-                    cmd("XLEN").arg(&keys.dead_letters).take(),
-                    LAST_DEAD_LETTER.eval(&[&keys.dead_letters]),
-                ],
-            ),
-            (&keys.instances, instances_commands(keys)),
-            (
-                &keys.metrics,
-                vec![
-                    cmd("HGETALL").arg(&keys.metrics).take(),
-                    cmd("HMGET").arg(&last_average).arg("sum_ms").arg("count").take(),
-                ],
-            ),
-        ];
-        commands.push((&paused, vec![PAUSED_SINCE.eval(&[&paused])]));
-        commands.extend(
-            delayed_sets.iter().map(|key| (key, vec![cmd("ZCARD").arg(key).take(), NEXT_DUE.eval(&[key])])),
-        );
-        let mut replies = Vec::new();
-        for batch in commands.chunks(if keys.is_cluster { 1 } else { commands.len() }) {
-            let reads = batch.iter().flat_map(|(_, commands)| commands);
-            let mut all = self.session.connection.send_in_any_order(batch[0].0, reads).into_iter();
-            for (key, commands) in batch {
-                let reply = all.by_ref().take(commands.len()).collect::<Result<_, _>>();
-                replies.push(match reply.map_err(|error| Error::call(format!("read {key:?}"), error)) {
-                    // As for the workers, a pause that this user may not read does not count.
-                    Err(error) if **key == paused && error.kind() == ErrorKind::Permanent => vec![Value::Nil],
-                    reply => reply?,
-                });
-            }
-        }
-        let backlog = self.complete_backlog(std::mem::take(&mut replies[0][0]))?;
-        parse(self.session.store, &backlog, replies, leader)
-            .ok_or_else(|| Error::call(format!("read the state of {:?}", keys.stream), malformed()))
+        let store = self.session.store;
+        let failed = || Error::call(format!("read the state of {:?}", store.keys.stream), malformed());
+
+        let replies = self.send_reads(&stats_reads(store, registry))?;
+        let mut replies = StatsReplies::new(replies).ok_or_else(failed)?;
+        let backlog = self.complete_backlog(mem::take(&mut replies.stream[0]))?;
+        parse(store, &backlog, replies, leader).ok_or_else(failed)
     }
 
     pub(crate) fn read_backlog(&mut self) -> Result<Backlog, Error> {
+        let Session { store, keys, .. } = self.session;
+        let reply = self.session.send(&keys.stream, &backlog_command(keys, store.options.delete_on_ack));
+        self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
+    }
+
+    /// Returns the replies for each slot. It takes one round trip, or on a cluster one for each slot.
+    fn send_reads(&mut self, reads: &[SlotReads]) -> Result<Vec<Vec<Value>>, Error> {
         let keys = self.session.keys;
-        let reply =
-            self.session.send(&keys.stream, &backlog_command(keys, self.session.store.options.delete_on_ack));
-        self.complete_backlog(reply.map_err(|error| self.session.store.not_measured(error))?)
+        let slots_per_trip = if keys.is_cluster { 1 } else { reads.len() };
+
+        let mut by_slot = Vec::new();
+        for trip in reads.chunks(slots_per_trip) {
+            let commands = trip.iter().flat_map(|slot| &slot.commands);
+            let mut replies = self.session.connection.send_in_any_order(&trip[0].key, commands).into_iter();
+
+            for SlotReads { key, commands } in trip {
+                let values = Result::from_iter(replies.by_ref().take(commands.len()));
+                by_slot.push(match values.map_err(|error| Error::call(format!("read {key:?}"), error)) {
+                    // As for the workers, a pause that this user may not read does not count.
+                    Err(error) if *key == keys.paused() && error.kind() == ErrorKind::Permanent => {
+                        vec![Value::Nil]
+                    }
+                    values => values?,
+                });
+            }
+        }
+        Ok(by_slot)
     }
 
     /// Reads the reply of the backlog's script, and adds the wait of a busy coalescing key. That takes another call, since
     /// a cluster refuses a script with two keys while their slot moves.
     fn complete_backlog(&mut self, reply: Value) -> Result<Backlog, Error> {
-        let mut backlog = parse_backlog(reply).ok_or_else(|| self.session.store.not_measured(malformed()))?;
+        let keys = self.session.keys;
+        let mut backlog = parse_backlog(reply).ok_or_else(|| not_measured(keys, malformed()))?;
         let Some(arguments) = &backlog.lane_and_delivered else { return Ok(backlog) };
-        let lanes = self.session.keys.limit_lanes();
+
+        let lanes = keys.limit_lanes();
         let waited = match self.session.send(&lanes, &coalesce::READ_WAIT.eval_with(&[&lanes], arguments)) {
+            Ok(ms) => unsigned(&ms).map(Duration::from_millis),
             Err(error) if is_denied(&error) => None,
-            reply => unsigned(&reply.map_err(|error| self.session.store.not_measured(error))?)
-                .map(Duration::from_millis),
+            Err(error) => return Err(not_measured(keys, error)),
         };
         for age in [&mut backlog.oldest, &mut backlog.longest_wait, &mut backlog.oldest_new] {
             *age = waited.max(*age);
@@ -131,69 +108,136 @@ impl StatsStore<'_> {
     }
 }
 
-impl QueueStore {
-    fn not_measured(&self, error: CallError) -> Error {
-        Error::call(format!("measure the stream {:?}", self.keys.stream), error)
+fn not_measured(keys: &QueueKeys, error: CallError) -> Error {
+    Error::call(format!("measure the stream {:?}", keys.stream), error)
+}
+
+/// Commands that read keys of one slot.
+struct SlotReads {
+    /// The key that decides on the slot, and that an error names.
+    key: String,
+    commands: Vec<Cmd>,
+}
+
+/// The replies to [`stats_reads`], in its order.
+struct StatsReplies {
+    /// The backlog, and perhaps the queue's own average run time in µs.
+    stream: Vec<Value>,
+    /// The number of retries, the hash of limits, and the length of the outbox.
+    waiting: Vec<Value>,
+    /// Their number, and the time of the last.
+    dead_letters: Vec<Value>,
+    /// See [`parse_instances`].
+    instances: Vec<Value>,
+    /// The hash of timings, and the sum and the count of the last measurement.
+    metrics: Vec<Value>,
+    /// Since when the queue is paused, or nil.
+    pause: Vec<Value>,
+    /// For each set, its number of tasks and the score of the first.
+    delayed_sets: Vec<Vec<Value>>,
+}
+
+impl StatsReplies {
+    fn new(by_slot: Vec<Vec<Value>>) -> Option<Self> {
+        let mut slots = by_slot.into_iter();
+        Some(Self {
+            stream: slots.next()?,
+            waiting: slots.next()?,
+            dead_letters: slots.next()?,
+            instances: slots.next()?,
+            metrics: slots.next()?,
+            pause: slots.next()?,
+            delayed_sets: slots.collect(),
+        })
     }
 }
 
-/// Splits a field of the metrics into the task's name and whether it is the sum. `None` if it belongs to no task.
-pub(super) fn parse_metrics_field<'a>(keys: &QueueKeys, field: &'a str) -> Option<(&'a str, bool)> {
-    let (task, is_sum) = match field.strip_suffix("_sum") {
-        Some(task) => (task, true),
-        None => (field.strip_suffix("_count")?, false),
-    };
-    (task != keys.schedule_timing()).then_some((task, is_sum))
+/// The commands that read a queue's statistics.
+fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<SlotReads> {
+    let keys = &store.keys;
+    let slot = |key: &str, commands| SlotReads { key: key.to_owned(), commands };
+    let read = |command: &str, key: &str| cmd(command).arg(key).take();
+
+    // The caller may only know the queue's name.
+    let delete_on_ack =
+        store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
+    let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
+    // With one queue, the group's average is better: it includes Go instances and older releases.
+    if registry.names().count() > 1 {
+        of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
+    }
+
+    let retries = keys.retries();
+    let dead = &keys.dead_letters;
+    let last_measurement = cmd("HMGET").arg(beside(&keys.metrics, "last")).arg("sum_ms").arg("count").take();
+    let paused = keys.paused();
+    let mut reads = vec![
+        slot(&keys.stream, of_stream),
+        slot(
+            &retries,
+            vec![read("ZCARD", &retries), read("HGETALL", &keys.limits()), read("ZCARD", &keys.outbox())],
+        ),
+        slot(dead, vec![read("XLEN", dead), LAST_DEAD_LETTER.eval(&[dead])]),
+        slot(&keys.instances, instances_commands(keys)),
+        slot(&keys.metrics, vec![read("HGETALL", &keys.metrics), last_measurement]),
+        slot(&paused, vec![PAUSED_SINCE.eval(&[&paused])]),
+    ];
+    for set in delayed_keys(store, registry) {
+        reads.push(slot(&set, vec![read("ZCARD", &set), NEXT_DUE.eval(&[&set])]));
+    }
+    reads
 }
 
-/// Reads the replies for each key.
+/// `None` if a reply does not fit its command.
 fn parse(
     store: &QueueStore,
     backlog: &Backlog,
-    mut replies: Vec<Vec<Value>>,
+    replies: StatsReplies,
     leader: Option<Leader>,
 ) -> Option<Stats> {
-    let delayed_sets = replies.split_off(6);
-    let [stream, retries, dead_letters, instances, metrics, pause] =
-        <[Vec<Value>; 6]>::try_from(replies).ok()?;
+    let StatsReplies { stream, waiting, dead_letters, instances, metrics, pause, delayed_sets } = replies;
+    let time = |ms: &Value| from_unix_ms(unsigned(ms)?);
+
+    let [failing, limits, outbox] = <[Value; 3]>::try_from(waiting).ok()?;
+    let limits = parse_limits(limits)?;
     let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
-    let time = |ms: &Value| from_unix_ms(unsigned(ms)?);
-    let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
-    let [metrics, last_average] = <[Value; 2]>::try_from(metrics).ok()?;
-    let [failing, limits, outbox] = <[Value; 3]>::try_from(retries).ok()?;
-    let StoredLimits { held_back: limited, in_force: limits } = parse_limits(limits)?;
-    let Backlog { length, is_estimate, pending, oldest, longest_wait, has_group, .. } = *backlog;
+    let dead_count = unsigned(dead_letters.first()?)?;
     let instances = InstanceCount::of(store, &parse_instances(instances)?);
-    let timings = parse_timings(&store.keys, metrics)?;
-    let last_average = list(last_average)?;
-    let of_last = |index: usize| last_average.get(index).and_then(unsigned).unwrap_or(0);
-    let last = TaskTiming { sum_ms: of_last(0), count: of_last(1) };
-    let average = own_average.unwrap_or_else(|| timings.values().fold(last, TaskTiming::add).average());
+
+    // The group's average covers the last measurement and all runs since.
+    let [timings, last_measurement] = <[Value; 2]>::try_from(metrics).ok()?;
+    let timings = parse_timings(&store.keys, timings)?;
+    let all_runs = timings.values().fold(parse_measurement(last_measurement)?, TaskTiming::add);
+    let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
+    let average = own_average.unwrap_or_else(|| all_runs.average());
+
+    // An entry that is handed back starts with a fixed idle time.
     let since_return = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
+
     Some(Stats {
         queue: store.name.to_string(),
         is_paused: pause != [Value::Nil],
         paused_since: pause.first().and_then(time),
-        has_group,
-        length,
-        length_is_estimate: is_estimate,
-        pending,
-        waiting: length.saturating_sub(backlog.fetched),
-        longest_wait,
-        unattended: since_return.min(longest_wait).max(backlog.oldest_new),
+        has_group: backlog.has_group,
+        length: backlog.length,
+        length_is_estimate: backlog.is_estimate,
+        pending: backlog.pending,
+        waiting: backlog.length.saturating_sub(backlog.fetched),
+        longest_wait: backlog.longest_wait,
+        unattended: since_return.min(backlog.longest_wait).max(backlog.oldest_new),
         running: backlog.running(),
         unhandled: backlog.unhandled,
         failing: unsigned(&failing)?,
-        limited,
-        limits,
+        limited: limits.held_back,
+        limits: limits.in_force,
         outbox: unsigned(&outbox)?,
-        oldest,
+        oldest: backlog.oldest,
         delayed,
         next_due,
-        dead_letters: unsigned(dead_letters.first()?)?,
+        dead_letters: dead_count,
         #[expect(deprecated)]
-        dead: unsigned(dead_letters.first()?)?,
+        dead: dead_count,
         last_dead_letter: dead_letters.get(1).and_then(time),
         instances: instances.count,
         workers: instances.workers,
@@ -206,89 +250,11 @@ fn parse(
     })
 }
 
-/// Reads the timings by task. Fields that are not numbers were written by somebody else, and are ignored.
-fn parse_timings(keys: &QueueKeys, metrics: Value) -> Option<BTreeMap<String, TaskTiming>> {
-    let mut timings = BTreeMap::<String, TaskTiming>::new();
-    for (field, value) in pairs(metrics)? {
-        let (Some(field), Some(number)) = (text(&field), unsigned(&value)) else { continue };
-        let Some((task, is_sum)) = parse_metrics_field(keys, field) else { continue };
-        let timing = timings.entry(task.to_owned()).or_default();
-        *if is_sum { &mut timing.sum_ms } else { &mut timing.count } = number;
-    }
-    Some(timings)
-}
-
-/// How many bytes of entries the server may read to count them, if it does not know their number.
-const COUNTED_BYTES: u32 = 256 << 10;
-
-/// The entries of a stream that a group has not acknowledged.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Backlog {
-    pub(crate) length: u64,
-    /// Counting all entries would have taken too long.
-    pub(crate) is_estimate: bool,
-    pub(crate) pending: u64,
-    /// The pending entries that were not handed back.
-    fetched: u64,
-    oldest: Option<Duration>,
-    /// The age of the oldest entry that no instance holds.
-    longest_wait: Option<Duration>,
-    /// The age of the oldest entry that was never delivered.
-    oldest_new: Option<Duration>,
-    /// The idle time of the first entry that was handed back.
-    returned_idle: Option<Duration>,
-    /// The pending entries that wait for an instance that knows their task.
-    unhandled: u64,
-    pub(crate) has_group: bool,
-    /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others.
-    lane_and_delivered: Option<[String; 2]>,
-}
-
-/// How long a new queue may wait for its first instance before that counts as a delay.
-const FIRST_START: Duration = Duration::from_secs(60);
-
-impl Backlog {
-    /// How many entries an instance runs or has prefetched.
-    pub(crate) fn running(&self) -> u64 {
-        self.fetched.saturating_sub(self.unhandled)
-    }
-
-    /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
-    /// workers. The ages of the waiting and running tasks do.
-    pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
-        let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START).unwrap_or_default();
-        let ahead = self.length.saturating_sub(self.unhandled);
-        predicted_wait(average, ahead, instances.queue_workers).max(waited).max(instances.stalled)
-    }
-}
-
-fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
-    BACKLOG.eval_with(&[&keys.stream], &backlog_arguments(keys, delete_on_ack))
-}
-
-pub(super) fn backlog_arguments(keys: &QueueKeys, delete_on_ack: bool) -> [String; 5] {
-    let is_deleted = u8::from(delete_on_ack).to_string();
-    [keys.group.clone(), is_deleted, COUNTED_BYTES.to_string(), keys.returned(), keys.waiting_for("")]
-}
-
-fn parse_backlog(reply: Value) -> Option<Backlog> {
+/// Reads the sum and the count of the last measurement, which are nil if there was none.
+fn parse_measurement(reply: Value) -> Option<TaskTiming> {
     let values = list(reply)?;
-    let number = |index: usize| unsigned(values.get(index)?);
-    let age = |index| number(index).map(Duration::from_millis);
-    let string = |index: usize| text(values.get(index)?).map(str::to_owned);
-    Some(Backlog {
-        length: number(0)?,
-        pending: number(1)?,
-        oldest: age(2),
-        has_group: number(3) == Some(1),
-        is_estimate: number(4) == Some(1),
-        fetched: number(1)?.saturating_sub(number(5).unwrap_or(0)),
-        longest_wait: age(6),
-        unhandled: number(7).unwrap_or(0),
-        oldest_new: age(8),
-        returned_idle: age(9),
-        lane_and_delivered: string(10).zip(string(11)).map(Into::into),
-    })
+    let number = |index: usize| values.get(index).and_then(unsigned).unwrap_or(0);
+    Some(TaskTiming { sum_ms: number(0), count: number(1) })
 }
 
 #[cfg(test)]
@@ -299,15 +265,16 @@ mod tests {
 
     #[test]
     fn nothing_there_is_zeros() {
-        let replies = vec![
-            vec![Value::Array(vec![Value::Int(0), Value::Int(0)])],
-            vec![Value::Int(0), Value::Map(Vec::new()), Value::Int(0)],
-            vec![Value::Int(0)],
-            vec![time(), Value::Map(Vec::new())],
-            vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
-            vec![Value::Nil],
-        ];
-        let backlog = parse_backlog(replies[0][0].clone()).expect("a backlog");
+        let replies = StatsReplies {
+            stream: Vec::new(),
+            waiting: vec![Value::Int(0), Value::Map(Vec::new()), Value::Int(0)],
+            dead_letters: vec![Value::Int(0)],
+            instances: vec![time(), Value::Map(Vec::new())],
+            metrics: vec![Value::Map(Vec::new()), Value::Array(vec![Value::Nil, Value::Nil])],
+            pause: vec![Value::Nil],
+            delayed_sets: Vec::new(),
+        };
+        let backlog = parse_backlog(Value::Array(vec![Value::Int(0), Value::Int(0)])).expect("a backlog");
         let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
@@ -327,15 +294,16 @@ mod tests {
             field("mail_odd_count", "many"),
         ]);
         let record = (bulk("a"), bulk("1790000000000 4 host"));
-        let replies = vec![
-            vec![Value::Array(vec![Value::Int(8), Value::Int(1), Value::Int(10_000)])],
-            vec![Value::Int(3), Value::Map(Vec::new()), Value::Int(0)],
-            vec![Value::Int(2)],
-            vec![time(), Value::Map(vec![record])],
-            vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
-            vec![Value::Nil],
-        ];
-        let backlog = parse_backlog(replies[0][0].clone()).expect("a backlog");
+        let replies = StatsReplies {
+            stream: Vec::new(),
+            waiting: vec![Value::Int(3), Value::Map(Vec::new()), Value::Int(0)],
+            dead_letters: vec![Value::Int(2)],
+            instances: vec![time(), Value::Map(vec![record])],
+            metrics: vec![metrics, Value::Array(vec![bulk("100"), bulk("1")])],
+            pause: vec![Value::Nil],
+            delayed_sets: Vec::new(),
+        };
+        let backlog = parse_backlog(Value::Array([8, 1, 10_000].map(Value::Int).into())).expect("a backlog");
         let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
@@ -343,23 +311,5 @@ mod tests {
         assert_eq!(found.oldest, Some(Duration::from_secs(10)));
         assert_eq!(found.timings.keys().collect::<Vec<_>>(), ["mail"]);
         assert_eq!(found.timings["mail"].average(), Duration::from_millis(100));
-    }
-
-    #[test]
-    fn a_backlog_is_read_with_and_without_an_oldest_entry() {
-        let found =
-            parse_backlog(Value::Array([5, 3, 900, 1, 1, 1].map(Value::Int).into())).expect("a backlog");
-        assert_eq!(
-            (found.length, found.pending, found.fetched, found.oldest),
-            (5, 3, 2, Some(Duration::from_millis(900)))
-        );
-        assert!(found.has_group && found.is_estimate);
-        let found =
-            parse_backlog(Value::Array(vec![Value::Int(5), Value::Int(0), Value::Nil, Value::Int(0)]));
-        assert_eq!(found, Some(Backlog { length: 5, ..Backlog::default() }));
-        assert_eq!(parse_backlog(Value::Array(vec![Value::Int(0), Value::Int(0)])), Some(Backlog::default()));
-        for odd in [Value::Nil, Value::Array(vec![Value::Int(-1), Value::Int(0)]), Value::Int(1)] {
-            assert_eq!(parse_backlog(odd), None);
-        }
     }
 }

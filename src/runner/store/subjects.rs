@@ -11,6 +11,8 @@ use super::inspect::index::IndexStore;
 use super::inspect::queue::InspectionStore;
 use super::limits::LimitStore;
 use super::locks::LockStore;
+use super::migration::MigrationStore;
+use super::migration::keys::Migration;
 use super::registry::RegistryStore;
 use super::registry::instances::InstanceStore;
 use super::retries::RetryStore;
@@ -90,6 +92,12 @@ impl Session<'_> {
 
     pub(crate) fn locks(&mut self) -> LockStore<'_> {
         LockStore { session: self.reborrow() }
+    }
+
+    /// `None` if there is nothing to migrate to this queue, see [`Migration::new`].
+    pub(crate) fn migration(&mut self) -> Option<MigrationStore<'_>> {
+        let migration = Migration::new(self.store)?;
+        Some(MigrationStore { session: self.reborrow(), migration })
     }
 
     pub(crate) fn outbox(&mut self) -> OutboxStore<'_> {

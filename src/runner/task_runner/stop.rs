@@ -224,15 +224,7 @@ impl TaskRunner {
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
             &leave_queues,
             &|| keeper::report_timings(instance, &mut connect()),
-            &|| {
-                instance.store.session(&mut connect()).instances().record(
-                    &instance.id,
-                    &instance.host,
-                    0,
-                    &[],
-                    Duration::ZERO,
-                )
-            },
+            &|| instance.store.session(&mut connect()).instances().remove(&instance.id, &instance.host),
             &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
             &|| {
                 // A few runs missing from a chart do not make the stop a failure.

@@ -11,7 +11,7 @@ use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::error::Error;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{BoundedConnection, Topic, on_one_server};
+use crate::runner::store::{BoundedConnection, Topic, on_one_server, unless_polled};
 
 /// The longest time between two looks for entries that need a heartbeat.
 const LONGEST_HEARTBEAT_PAUSE: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(crate) fn keep_alive(instance: &Instance, queue: &QueueState, connection: &m
                 + if queue.is_paused() {
                     READ_PAUSE_EVERY
                 } else {
-                    queue.store.unless_polled(READ_PAUSE_EVERY)
+                    unless_polled(&queue.store, READ_PAUSE_EVERY)
                 })
         })
         .woken_by(Topic::PauseChanged),

@@ -32,7 +32,7 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
             instance.counters.queues[queue.index].has_long_runs.swap(!running.is_empty(), Ordering::Relaxed);
         match ended.is_empty() && running.is_empty() && !had_running {
             true => Ok(()),
-            false => queue.store.session(connection).history().record_runs(ended, (&instance.host, &running)),
+            false => queue.store.session(connection).history().record_runs(ended, &instance.host, &running),
         }
     })
 }

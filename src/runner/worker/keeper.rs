@@ -20,7 +20,7 @@ use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{BoundedConnection, CapacityDecision, Topic};
+use crate::runner::store::{BoundedConnection, CapacityDecision, Topic, unless_polled};
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
@@ -147,7 +147,7 @@ impl KeeperState<'_> {
     fn apply_capacity(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, applied, .. } = self;
         let decision = instance.store.session(connection).capacity().read()?;
-        let next = Instant::now() + instance.store.unless_polled(READ_CAPACITY_EVERY);
+        let next = Instant::now() + unless_polled(&instance.store, READ_CAPACITY_EVERY);
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
         let Some(decision) = decision.filter(is_new) else { return Ok(next) };
         if instance.stopping.is_set() {
@@ -172,8 +172,9 @@ impl KeeperState<'_> {
 pub(crate) fn report_timings(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
     let times = instance.handlers.iter().map(|(name, handler)| (name, &handler.times));
     let limit = connection.remaining();
-    let report =
-        instance.timing_reporter.with(limit, |reporter| reporter.report(&instance.store, connection, times));
+    let report = instance
+        .timing_reporter
+        .with(limit, |reporter| reporter.report(&mut instance.store.session(connection), times));
     report.unwrap_or_else(|| {
         let metrics = &instance.store.keys.metrics;
         let what = format!("could not report timings to {metrics:?}: an earlier report has not ended");

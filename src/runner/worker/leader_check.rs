@@ -42,7 +42,7 @@ impl LeaderCheck {
         let knows_queues = if leader.token.is_none() {
             Some(false)
         } else {
-            store.session(connection).schedules().knows_queues(&self.id)?
+            store.session(connection).instances().knows_queues(&self.id)?
         };
         if knows_queues == Some(true) {
             self.skip_until = Some(Instant::NEVER);

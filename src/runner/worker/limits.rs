@@ -11,7 +11,7 @@ use super::queue::QueueState;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun};
+use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun, unless_polled};
 
 /// How often an instance declares its limits and checks permits, while the queue has limited tasks.
 const DECLARE_EVERY: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl LimitUpkeep {
             return Ok(now + DECLARE_EVERY);
         }
         if !has_own_limits && !store.session(connection).limits().exist()? {
-            return Ok(now + store.unless_polled(LOOK_EVERY));
+            return Ok(now + unless_polled(store, LOOK_EVERY));
         }
 
         let is_repair_due = self.repair_at.is_none_or(|at| at <= now);

@@ -7,7 +7,9 @@ use super::instance::Instance;
 use super::queue::QueueState;
 use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::store::{BoundedConnection, PollRequest, Registry, Topic};
+use crate::runner::store::{
+    BoundedConnection, InstanceReport, PollRequest, Registry, Topic, poll_interval, registration,
+};
 
 /// How soon a promotion shortens the interval.
 const ROLE_CHECK: Duration = Duration::from_secs(1);
@@ -37,21 +39,21 @@ impl PollState {
     ) -> Result<Instant, Error> {
         let (store, now, is_leader) = (&instance.store, Instant::now(), instance.elector.is_leader());
         store.close_surplus_connections();
-        let due = self.polled_at.map_or(now, |at| at + store.poll_interval(is_leader));
+        let due = self.polled_at.map_or(now, |at| at + poll_interval(store, is_leader));
         if due > now {
             return Ok(due.min(now + ROLE_CHECK));
         }
         let with_schedules = is_leader && self.schedules_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
-        let (id, host, workers) = (&*instance.id, &*instance.host, instance.pool.target());
-        let queues =
-            &store.registration(&instance.settings, instance.schedules.iter().map(|(queue, _)| &*queue.name));
+        let scheduled = instance.schedules.iter().map(|(queue, _)| &*queue.name);
         let reply = store.session(connection).instances().poll(&PollRequest {
-            id,
-            host,
-            workers,
-            stalled: instance.stalled_for(),
-            served: &instance.stores(),
-            queues,
+            instance: InstanceReport {
+                id: &instance.id,
+                host: &instance.host,
+                workers: instance.pool.target(),
+                stalled: instance.stalled_for(),
+                served: &instance.stores(),
+            },
+            registration: &registration(&store.keys.group, &instance.settings, scheduled),
             is_leader,
             with_schedules,
         });
@@ -100,10 +102,11 @@ impl PollState {
         let lost = Vec::from_iter(before.names().filter(is_lost));
         self.registry = match lost.is_empty() {
             true => registry,
-            false => store
-                .session(connection)
-                .registry()
-                .register_runner(&store.registration(&instance.settings, lost.into_iter()))?,
+            false => store.session(connection).registry().register_runner(&registration(
+                &store.keys.group,
+                &instance.settings,
+                lost.into_iter(),
+            ))?,
         };
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::runner::model::{Entry, LONGEST_OFFER_MS, RetryLimits, first_gap};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, Topic,
-    WithCancelled, may_lack_group, on_one_server,
+    WithCancelled, may_lack_group, on_one_server, unless_polled,
 };
 
 /// The longest time between two looks, in case a notification is lost.
@@ -353,7 +353,7 @@ impl<'a> Reclaimer<'a> {
             .map_err(|error| Error::call(format!("take refused tasks of the stream {stream:?}"), error))?;
 
         let pause = pause.min(self.refused.pause());
-        Ok(if pause < LONGEST_PAUSE { pause } else { queue.store.unless_polled(pause) })
+        Ok(if pause < LONGEST_PAUSE { pause } else { unless_polled(&queue.store, pause) })
     }
 }
 

@@ -9,9 +9,7 @@ fn consumers_that_are_gone_are_deleted_unless_they_have_something_pending() {
     let mut leader = Leader::new(&server).holds(&server);
     let mut delete_idle = |after| {
         leader
-            .with(|term, connection| {
-                term.store().session(connection).consumer_group().delete_idle_consumers(&term.fence, after)
-            })
+            .with(|term| term.session.consumer_group().delete_idle_consumers(&term.fence, after))
             .expect("it leads")
     };
     assert_eq!(delete_idle(Duration::ZERO), 0, "there is no stream");
@@ -41,7 +39,7 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
     let mut pruners = BTreeMap::new();
     let mut drop = |leader: &mut Leader, most| {
         let (began, pruner) = (Instant::now(), pruners.entry(most).or_insert_with(|| pruner(most)));
-        let next = leader.with(|term, connection| pruner.run(term, connection));
+        let next = leader.with(|term| pruner.run(term));
         let is_done = next.expect("it leads") > began + CAP;
         (is_done, server.command(&["XLEN", DEAD]).int())
     };
@@ -64,7 +62,7 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
     assert_eq!(parts.map(|_| drop(&mut leader, 0)), parts);
     // An earlier leader deletes none.
     let mut late = Leader::new(&server);
-    let outcome = late.with(|term, connection| pruner(0).run(term, connection));
+    let outcome = late.with(|term| pruner(0).run(term));
     assert!(matches!(outcome, Err(ChoreError::NotLeader)));
 }
 
@@ -84,7 +82,7 @@ fn dead_letters_of_format_1_are_spared_wherever_they_are_and_do_not_count_toward
         add("5", &["delayed", "new", "format", "2", "error", "e"]);
         add("700", &["payload", "new", "id", "1-0", "attempts", "4", "group", "group", "error", "e"]);
         add("600", &["delayed", "old", "error", "e"]);
-        let mut run = || leader.with(|term, connection| pruner.run(term, connection)).expect("it leads");
+        let mut run = || leader.with(|term| pruner.run(term)).expect("it leads");
         assert!((0..20).any(|_| run() > Instant::now()), "it finishes");
         let left = server.command(&["XRANGE", DEAD, "-", "+"]);
         let count = |text| left.list().iter().filter(|it| it.list()[1].list()[1].text() == text).count();

@@ -17,9 +17,7 @@ fn a_decision_is_published_when_it_changes_whatever_stands_there() {
     let mut published = PublishedCapacity::default();
     let mut decide = |workers: u32| {
         wanted.store(workers, std::sync::atomic::Ordering::SeqCst);
-        answered(leader.with(|term, connection| {
-            capacity::decide(term, connection, Duration::ZERO, &mut published).map(drop)
-        }))
+        answered(leader.with(|term| capacity::decide(term, Duration::ZERO, &mut published).map(drop)))
     };
     let stored = || {
         let values = server.command(&["HMGET", CAPACITY, "token", "sequence", "workers"]);
@@ -52,8 +50,8 @@ fn of_one_term_no_decision_is_published_after_a_later_one_nor_twice() {
     server.command(&["HSET", CAPACITY, "token", &token, "sequence", "2", "workers", "8"]);
     let mut published = PublishedCapacity::default();
     let mut decide = || {
-        leader.with(|term, connection| {
-            let decided = capacity::decide(term, connection, Duration::ZERO, &mut published);
+        leader.with(|term| {
+            let decided = capacity::decide(term, Duration::ZERO, &mut published);
             decided.expect("it leads");
         });
     };
@@ -77,8 +75,8 @@ fn a_leader_without_a_policy_takes_back_once_what_an_earlier_one_decided() {
     let mut leader = Leader::new(&server).holds(&server);
     let token = leader.leadership.token().to_string();
     let mut decide = |published: &mut PublishedCapacity| {
-        leader.with(|term, connection| {
-            capacity::decide(term, connection, Duration::ZERO, published).expect("it leads");
+        leader.with(|term| {
+            capacity::decide(term, Duration::ZERO, published).expect("it leads");
         });
     };
     let stored = || {

@@ -38,38 +38,25 @@ fn in_a_cluster_whose_term_has_ended_takes_no_lock_and_releases_none() {
     let mut leader = Leader::new(&server);
     let entry = member(1, "unique", "\"a\"");
     let key = "taskrunner:unique:unique:a";
-    leader.with_term(true, |term, connection| {
+    leader.with_term(true, |term| {
         let moves = [plan(term.chores, entry.clone().into_bytes())];
-        let mut take = || {
-            term.store()
-                .session(connection)
-                .delayed()
-                .take_locks(&term.fence, &moves)
-                .expect("it leads")
-                .taken
-                .len()
-        };
+        let mut take =
+            || term.session.delayed().take_locks(&term.fence, &moves).expect("it leads").taken.len();
         assert_eq!(take(), 1);
         assert_eq!(server.command(&["GET", key]).text(), of_entry(&entry));
         assert_eq!(take(), 0, "it is there already");
         let locks = [&moves[0].lock().expect("it needs one").0];
-        term.store().session(connection).delayed().release_locks(&term.fence, &locks);
+        term.session.delayed().release_locks(&term.fence, &locks);
         assert_eq!(server.command(&["EXISTS", key]).int(), 0);
     });
     leader.elector.stop().expect("it stops");
-    leader.with_term(true, |term, connection| {
+    leader.with_term(true, |term| {
         let moves = [plan(term.chores, entry.clone().into_bytes())];
-        assert!(matches!(
-            term.store().session(connection).delayed().take_locks(&term.fence, &moves),
-            Err(ChoreError::NotLeader)
-        ));
+        assert!(matches!(term.session.delayed().take_locks(&term.fence, &moves), Err(ChoreError::NotLeader)));
         assert_eq!(server.command(&["EXISTS", key]).int(), 0);
         // As its successor has taken it.
         server.command(&["SET", key, &of_entry(&entry)]);
-        term.store()
-            .session(connection)
-            .delayed()
-            .release_locks(&term.fence, &[&moves[0].lock().expect("it needs one").0]);
+        term.session.delayed().release_locks(&term.fence, &[&moves[0].lock().expect("it needs one").0]);
         assert_eq!(server.command(&["EXISTS", key]).int(), 1);
     });
 }
@@ -166,24 +153,11 @@ fn two_schedulers_of_one_term_move_each_entry_once() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     add(&server, "1", &member(1, "plain", "1"));
-    let moved = leader.with(|term, connection| {
-        let both = [(); 2].map(|()| {
-            term.chores
-                .store
-                .session(connection)
-                .delayed()
-                .read_due((DelayedSet::Shared, 0), 1 << 20)
-                .expect("an answer")
-                .entries
-        });
+    let moved = leader.with(|term| {
+        let both = [(); 2].map(|()| term.session.delayed().read_due(FIRST_DUE).expect("an answer").entries);
         both.map(|entries| {
             let moves: Vec<_> = entries.into_iter().map(|due| plan(term.chores, due)).collect();
-            term.store()
-                .session(connection)
-                .delayed()
-                .move_entries(&term.fence, &moves)
-                .expect("it leads")
-                .results
+            term.session.delayed().move_entries(&term.fence, &moves).expect("it leads").results
         })
     });
     assert_eq!(moved, [[MoveResult::Moved], [MoveResult::Gone]]);
@@ -216,11 +190,7 @@ fn what_is_due_to_the_microsecond_is_moved_in_order_and_the_rest_is_waited_for()
     add(&server, "+inf", &member(4, "plain", "4"));
     leader.run().expect("an answer");
     assert_eq!(payloads(&server), ["1", "2"]);
-    let due = leader
-        .with(|term, connection| {
-            term.chores.store.session(connection).delayed().read_due((DelayedSet::Shared, 0), 1 << 20)
-        })
-        .expect("an answer");
+    let due = leader.with(|term| term.session.delayed().read_due(FIRST_DUE)).expect("an answer");
     assert!(due.entries.is_empty());
     let next = due.next.expect("there is one");
     assert!((3500..=3600).contains(&next.as_secs()), "{next:?}");
@@ -612,25 +582,20 @@ fn in_a_cluster_what_was_added_and_is_surely_not_removed_is_taken_back() {
         add(&server, "1", &entry);
         leader.is_user_with(&server, &["~*", "&*", "+@all"]);
         let mut advance_but = |between: &[&str]| {
-            leader.with_term(true, |term, connection| {
+            leader.with_term(true, |term| {
                 let moves = [plan(term.chores, entry.clone().into_bytes())];
                 let mut results = vec![MoveResult::Moved];
                 let added = term
-                    .store()
-                    .session(connection)
+                    .session
                     .delayed()
                     .add_moved(&term.fence, &moves, &BTreeMap::new(), &mut results)
                     .expect("an answer");
-                let (ids, None) = added else { panic!("{added:?}") };
+                assert!(added.error.is_none(), "{added:?}");
+                let ids = added.ids;
                 assert_eq!(entries(&server, stream).len(), 1);
                 server.command(between);
                 let report = MoveReport { results, error: None, is_error_isolated: true };
-                let removed = term.store().session(connection).delayed().remove_moved(
-                    &term.fence,
-                    &moves,
-                    report,
-                    &ids,
-                );
+                let removed = term.session.delayed().remove_moved(&term.fence, &moves, report, &ids);
                 answered(removed).map(|removed| removed.is_some())
             })
         };
@@ -654,16 +619,16 @@ fn in_a_cluster_what_was_added_stays_where_nobody_knows_whether_it_was_removed()
     let mut leader = Leader::new(&server);
     let entry = member(1, "plain", "1");
     add(&server, "1", &entry);
-    leader.with_term(true, |term, connection| {
+    leader.with_term(true, |term| {
         let moves = [plan(term.chores, entry.into_bytes())];
         let mut results = vec![MoveResult::Moved];
         let added = term
-            .store()
-            .session(connection)
+            .session
             .delayed()
             .add_moved(&term.fence, &moves, &BTreeMap::new(), &mut results)
             .expect("an answer");
-        let (ids, None) = added else { panic!("{added:?}") };
+        assert!(added.error.is_none(), "{added:?}");
+        let ids = added.ids;
         // It waits, and its connection is cut before there is an answer.
         server.command(&["CLIENT", "PAUSE", "100000", "WRITE"]);
         let report = MoveReport { results, error: None, is_error_isolated: true };
@@ -675,7 +640,7 @@ fn in_a_cluster_what_was_added_stays_where_nobody_knows_whether_it_was_removed()
                 server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
                 server.command(&["CLIENT", "UNPAUSE"]);
             });
-            term.store().session(connection).delayed().remove_moved(&term.fence, &moves, report, &ids)
+            term.session.delayed().remove_moved(&term.fence, &moves, report, &ids)
         });
         assert_eq!(answered(removed).expect_err("no answer").kind(), ErrorKind::Unknown);
     });

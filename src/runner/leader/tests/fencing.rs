@@ -27,19 +27,13 @@ fn what_a_leader_without_the_lease_or_with_an_old_token_sends_changes_nothing() 
         server.command(loss);
         assert_eq!(leader.run().expect("an answer"), None, "{loss:?}");
         assert_eq!(leader.measure(&mut CollectedTimings::default()), None, "{loss:?}");
-        let outcomes = leader.with(|term, connection| {
+        let outcomes = leader.with(|term| {
             let mut published = PublishedCapacity::default();
-            let decided = capacity::decide(term, connection, Duration::ZERO, &mut published);
-            let deleted = term
-                .store()
-                .session(connection)
-                .consumer_group()
-                .delete_idle_consumers(&term.fence, Duration::ZERO);
-            let moved = move_retries(term, connection);
+            let decided = capacity::decide(term, Duration::ZERO, &mut published);
+            let deleted = term.session.consumer_group().delete_idle_consumers(&term.fence, Duration::ZERO);
+            let moved = move_retries(term);
             let dropped = term.fence.eval(DELETE_TIMINGS, &[METRICS, METRICS]);
-            let dropped = term
-                .fence
-                .send(&mut term.store().session(connection), METRICS, &dropped, || "drop".to_owned());
+            let dropped = term.fence.send(&mut term.session, METRICS, &dropped, || "drop".to_owned());
             [decided.map(drop), deleted.map(drop), moved.map(drop), dropped.map(drop)]
                 .map(|outcome| answered(outcome).expect("an answer"))
         });
@@ -64,13 +58,11 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let token = leader.leadership.token();
     let mark = format!("{{{STREAM}}}:token:group");
     let mut add = |number: u32| {
-        leader.with_term(true, |term, connection| {
+        leader.with_term(true, |term| {
             let mut add = term.fence.eval(ADD_MOVED, &[STREAM]);
             add.arg(0).arg(4).arg(("payload", number, "retry", ""));
-            answered(
-                term.fence.send(&mut term.store().session(connection), STREAM, &add, || "add".to_owned()),
-            )
-            .expect("an answer")
+            answered(term.fence.send(&mut term.session, STREAM, &add, || "add".to_owned()))
+                .expect("an answer")
         })
     };
     assert!(matches!(add(1), Some(Value::Array(ids)) if ids.len() == 1));
@@ -91,13 +83,11 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     let mut leader = Leader::new(&server);
     server.command(&["SET", &format!("{{{STREAM}}}:token:group"), "9007199254740990"]);
     // It is known once the lease is renewed.
-    let error = leader.with_term(true, |term, connection| {
+    let error = leader.with_term(true, |term| {
         let from = Instant::now();
         while from.elapsed() < CAP {
             let add = term.fence.eval(ADD_MOVED, &[STREAM]);
-            match answered(
-                term.fence.send(&mut term.store().session(connection), STREAM, &add, || "add".to_owned()),
-            ) {
+            match answered(term.fence.send(&mut term.session, STREAM, &add, || "add".to_owned())) {
                 Ok(answer) => assert_eq!(answer, None),
                 Err(error) => return error,
             }

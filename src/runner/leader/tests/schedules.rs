@@ -54,13 +54,9 @@ fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_l
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     let mut timing = || {
-        leader
-            .with(|term, connection| {
-                term.store().session(connection).schedules().reconcile(&term.fence, false)
-            })
-            .expect("an answer");
+        leader.with(|term| term.session.schedules().reconcile(&term.fence, false)).expect("an answer");
         let schedules =
-            leader.chores.store.session(&mut leader.connection).schedules().read(None).expect("an answer");
+            leader.chores.store.session(&mut leader.connection).schedules().read_all().expect("an answer");
         assert!(!schedules[0].is_retired);
         schedules[0].timing.clone()
     };
@@ -112,8 +108,7 @@ fn thousands_of_missed_times_are_each_added_once_though_two_instances_believe_th
         while server.command(&["XLEN", STREAM]).int() < 2000 {
             for (leader, scheduler) in leaders.iter_mut().zip(&mut schedulers) {
                 let before = server.command(&["XLEN", STREAM]).int();
-                let outcome =
-                    leader.with_term(is_cluster, |term, connection| scheduler.run(term, connection));
+                let outcome = leader.with_term(is_cluster, |term| scheduler.run(term));
                 let added = server.command(&["XLEN", STREAM]).int() - before;
                 assert!(added <= 100, "{added}");
                 refused += i32::from(answered(outcome).expect("an answer").is_none());
@@ -136,11 +131,11 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     let done = server_ms(&server) - 20_000;
     server.command(&["HSET", SCHEDULES, "done:name", &done.to_string()]);
     let schedules =
-        leader.chores.store.session(&mut leader.connection).schedules().read(None).expect("an answer");
+        leader.chores.store.session(&mut leader.connection).schedules().read_all().expect("an answer");
     for _ in 0..2 {
         // The same, with what was read before the first call.
-        let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
-            PeriodicScheduler::default().run_schedule(term, connection, &schedules[0], 0, done + 20_000)
+        let run = |term: &mut LeaderTerm<'_>| {
+            PeriodicScheduler::default().run_schedule(term, &schedules[0], 0, done + 20_000)
         };
         leader.with(run).expect("an answer");
         assert_eq!(dues(&server).len(), 2);
@@ -179,7 +174,7 @@ fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day(
     let mut run = |leads_for| {
         let mut scheduler = PeriodicScheduler::default();
         scheduler.leads_since = Some(now - leads_for);
-        leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
+        leader.with(|term| scheduler.run(term)).expect("it leads");
         (server.command(&["HLEN", SCHEDULES]).int() > 0, server.command(&["XLEN", STREAM]).int())
     };
     declare(&server, "every 10s", "plain", true);
@@ -212,9 +207,7 @@ fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_i
             ["timing:name", "every 10s", "message:name", message, "declared:name", &now, "done:name"];
         let mut run = || {
             server.command(&[&["HSET", key], &fields[..], &["1000"]].concat());
-            let run = |term: &LeaderTerm<'_>, connection: &mut BoundedConnection| {
-                PeriodicScheduler::default().run(term, connection)
-            };
+            let run = |term: &mut LeaderTerm<'_>| PeriodicScheduler::default().run(term);
             leader.with_term(is_cluster, run).expect("it leads");
             let told = leader.events.try_iter().map(|event| match event {
                 CallbackEvent::Error(error) => error.kind(),
@@ -258,7 +251,7 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
                 .declare("one", &schedules, is_first)
                 .expect("an answer");
             scheduler.reconciled_at = None;
-            leader.with(|term, connection| scheduler.run(term, connection)).expect("it leads");
+            leader.with(|term| scheduler.run(term)).expect("it leads");
         };
         look(true);
         look(false);
@@ -297,7 +290,7 @@ fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads(
     for declared in [&schedules[..], &schedules[600..]] {
         chores.store.session(&mut connection).schedules().declare("one", declared, true).expect("an answer");
         record(&server, "one", server_ms(&server));
-        let stored = chores.store.session(&mut connection).schedules().read(None).expect("an answer");
+        let stored = chores.store.session(&mut connection).schedules().read_all().expect("an answer");
         let active = stored.iter().filter(|it| !it.is_retired).map(|it| (&it.name, &it.message));
         assert!(active.eq(declared.iter().map(|it| (&it.name, &it.message))));
     }

@@ -1,6 +1,7 @@
 //! Reporting and collecting timings.
 
 use super::*;
+use crate::runner::store::InstanceReport;
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
@@ -47,12 +48,8 @@ fn neither_a_lost_reply_of_the_taking_nor_one_of_the_deletion_loses_or_doubles_a
     let own = format!("{{{METRICS}}}:{token}");
     let expected = |sum, count| BTreeMap::from([("a".to_owned(), (sum, count))]);
     server.command(&["HSET", METRICS, "a_sum", "30", "a_count", "3"]);
-    leader.with(|term, connection| {
-        term.store()
-            .session(connection)
-            .timings()
-            .collect(&term.fence, collected.next)
-            .expect("an answer, that nobody reads");
+    leader.with(|term| {
+        term.session.timings().collect(&term.fence, collected.next).expect("an answer, that nobody reads");
         collected.next += 1;
     });
     server.command(&["HSET", METRICS, "a_sum", "5", "a_count", "1"]);
@@ -73,23 +70,13 @@ fn a_deletion_that_comes_late_takes_nothing_with_it_that_was_taken_since() {
     let server = Server::start();
     let (mut leader, mut collected) = (Leader::new(&server).holds(&server), CollectedTimings::default());
     server.command(&["HSET", METRICS, "a_sum", "30", "a_count", "3"]);
-    let used = leader
-        .with(|term, connection| term.store().session(connection).timings().collect(&term.fence, 0))
-        .expect("it leads");
+    let used = leader.with(|term| term.session.timings().collect(&term.fence, 0)).expect("it leads");
     assert_eq!(leader.measure(&mut collected), Some(BTreeMap::from([("a".to_owned(), (30, 3))])));
     server.command(&["HSET", METRICS, "a_sum", "5", "a_count", "1"]);
-    leader.with(|term, connection| {
-        term.store()
-            .session(connection)
-            .timings()
-            .collect(&term.fence, collected.next)
-            .expect("an answer, that nobody reads");
+    leader.with(|term| {
+        term.session.timings().collect(&term.fence, collected.next).expect("an answer, that nobody reads");
         collected.next += 1;
-        term.store()
-            .session(connection)
-            .timings()
-            .delete(&term.fence, &used, TaskTiming::default())
-            .expect("an answer");
+        term.session.timings().delete(&term.fence, &used, TaskTiming::default()).expect("an answer");
     });
     assert_eq!(leader.measure(&mut collected), Some(BTreeMap::from([("a".to_owned(), (5, 1))])));
 }
@@ -196,7 +183,13 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
             .store
             .session(&mut connection)
             .instances()
-            .record(&runner.instance.id, "host", 1, &runner.instance.stores(), Duration::ZERO)
+            .record(&InstanceReport {
+                id: &runner.instance.id,
+                host: "host",
+                workers: 1,
+                stalled: Duration::ZERO,
+                served: &runner.instance.stores(),
+            })
             .expect("an answer");
     }
     // The leader looks for schedules in the same way, but not a hundred times.
@@ -216,9 +209,7 @@ fn a_report_that_comes_twice_or_late_is_counted_once_and_what_is_refused_of_one_
     };
     let mut reporter = TimingReporter::new("id".to_owned());
     let mut report = |reporter: &mut TimingReporter| {
-        leader.with(|term, connection| {
-            reporter.report(&term.chores.store, connection, [(&name, &timing)].into_iter())
-        })
+        leader.with(|term| reporter.report(&mut term.session, [(&name, &timing)].into_iter()))
     };
     timing.add(Duration::from_millis(5));
     // As if no answer had come: what is sent again is the same. (Nothing answers here.)

@@ -3,8 +3,6 @@
 use super::*;
 use crate::runner::leader::upcoming::UpcomingTasks;
 
-const FROM: (DelayedSet, usize) = (DelayedSet::Shared, 0);
-
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
 fn the_server_leaves_a_task_whose_move_arrives_early() {
@@ -15,14 +13,9 @@ fn the_server_leaves_a_task_whose_move_arrives_early() {
     for (member, score) in members.iter().zip([now - 1, now + 100, now + 10_000]) {
         add(&server, &score.to_string(), member);
     }
-    let due = leader.with(|term, connection| {
+    let due = leader.with(|term| {
         let moves = members.clone().map(|member| plan(term.chores, member.into_bytes()));
-        term.store().session(connection).delayed().move_and_read(
-            &term.fence,
-            &moves,
-            FROM,
-            (1 << 20, Duration::from_secs(1000)),
-        )
+        term.session.delayed().move_and_read(&term.fence, &moves, FIRST_DUE, Duration::from_secs(1000))
     });
     assert_eq!(payloads(&server), ["1"]);
     let upcoming = Vec::from_iter(due.expect("a reply").upcoming.into_iter().map(|(_, entry)| entry));
@@ -41,10 +34,10 @@ fn the_shortcut_skips_a_cancelled_task_and_ends_at_one_with_a_lock() {
         member(4, "plain", "4"),
     ];
     members.iter().skip(1).for_each(|member| add(&server, "1", member));
-    let reading = leader.with(|term, connection| {
+    let reading = leader.with(|term| {
         let router = planner::Router::of(term.chores, term.store(), DelayedSet::Shared);
         let mut upcoming = UpcomingTasks::due_now(router, &members);
-        upcoming.move_and_read(term, connection, FROM, 1 << 20).expect("a reply")
+        upcoming.move_and_read(term, FIRST_DUE).expect("a reply")
     });
     assert_eq!(payloads(&server), ["2"]);
     assert_eq!(reading.entries, [members[2].as_bytes(), members[3].as_bytes()]);

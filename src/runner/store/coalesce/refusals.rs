@@ -13,7 +13,7 @@ use crate::base::between;
 use crate::base::{from_unix_ms, millis};
 use crate::runner::error::Error;
 use crate::runner::model::{LONGEST_OFFER_MS, QueueDetails, REPORT_DELAY, Wait, WaitReason};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{Script, script};
 
 const NOTE_REFUSAL: Script = script!("coalesce/note_refusal");
 

@@ -12,7 +12,7 @@ use crate::runner::store::reply::{list, text, unsigned};
 use crate::runner::store::script::fits_script;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::settle::end_runs::EndRequest;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{Script, script};
 
 const MOVE_DEAD_LETTER: Script = script!("dead/add");
 

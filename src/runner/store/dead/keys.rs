@@ -9,9 +9,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::Entry;
 use crate::runner::store::script::FenceCheck;
-use crate::runner::store::{
-    BoundedConnection, ChoreError, ChoreFence, MAX_IDS, QueueStore, Script, is_denied, script,
-};
+use crate::runner::store::{ChoreError, ChoreFence, MAX_IDS, Script, is_denied, script};
 
 const FIND_MISSING: Script = script!("dead/find_missing");
 const SUPERSEDED: Script = script!("dead/superseded");

@@ -13,7 +13,7 @@ use crate::runner::model::{
     error_pattern,
 };
 use crate::runner::store::fetch::OTHER_GROUPS;
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueKeys};
 
 /// How many reads the search for new letters takes from the newest back. It then reads the oldest ones, too.
 const NEWEST_READS: usize = 10;

@@ -8,7 +8,7 @@ use crate::runner::error::Error;
 use crate::runner::model::Entry;
 use crate::runner::store::reply::texts;
 use crate::runner::store::workflow::records::RecordName;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{Script, script};
 
 const FORGET: Script = script!("dead/forget_failures");
 

@@ -6,7 +6,7 @@ use super::DeadLetterStore;
 use crate::base::millis;
 use crate::runner::model::Retention;
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Script, script};
+use crate::runner::store::{ChoreError, ChoreFence, Script, script};
 
 const DROP_DEAD_LETTERS: Script = script!("dead/prune");
 
@@ -19,6 +19,13 @@ pub(crate) struct PruneCursor {
     pub(crate) spared: u64,
 }
 
+/// The dead letters that one call has deleted.
+pub(crate) struct PrunedLetters {
+    /// The task name of each, which is empty if it is unknown.
+    pub(crate) tasks: Vec<String>,
+    pub(crate) has_more: bool,
+}
+
 impl Default for PruneCursor {
     fn default() -> Self {
         Self { skip_to: "0-0".to_owned(), counted_to: "0-0".to_owned(), spared: 0 }
@@ -26,23 +33,25 @@ impl Default for PruneCursor {
 }
 
 impl DeadLetterStore<'_> {
-    /// Deletes one batch. Returns whether there is more to do, and the task name of each deleted letter (empty if
-    /// unknown).
+    /// Deletes one batch of the letters that are too old or too many.
     pub(crate) fn prune(
         &mut self,
         fence: &ChoreFence<'_>,
         retention: Retention,
         cursor: &mut PruneCursor,
-    ) -> Result<(bool, Vec<String>), ChoreError> {
-        let (key, Retention { max_age, max_count, spares_format_1 }) =
-            (&self.session.keys.dead_letters, retention);
-        let mut eval = fence.eval(DROP_DEAD_LETTERS, &[key, &self.session.keys.dead_index()]);
-        eval.arg(max_age.map_or(u64::MAX, millis)).arg(max_count.unwrap_or(u64::MAX));
-        eval.arg(u8::from(spares_format_1)).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
+    ) -> Result<PrunedLetters, ChoreError> {
+        let keys = self.session.keys;
+        let key = &keys.dead_letters;
+        let mut eval = fence.eval(DROP_DEAD_LETTERS, &[key, &keys.dead_index()]);
+        eval.arg(retention.max_age.map_or(u64::MAX, millis)).arg(retention.max_count.unwrap_or(u64::MAX));
+        eval.arg(retention.spares_format_1).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
+
         let action = || format!("delete old dead letters in {key:?}");
-        let (has_more, tasks): (bool, Vec<Value>);
-        (has_more, tasks, cursor.skip_to, cursor.counted_to, cursor.spared) =
+        let (has_more, tasks, skip_to, counted_to, spared): (_, Vec<Value>, _, _, _) =
             fence.query(&mut self.session, key, &eval, action)?;
-        Ok((has_more, tasks.iter().map(|task| text(task).unwrap_or_default().to_owned()).collect()))
+        *cursor = PruneCursor { skip_to, counted_to, spared };
+
+        let tasks = tasks.iter().map(|task| text(task).unwrap_or_default().to_owned());
+        Ok(PrunedLetters { tasks: tasks.collect(), has_more })
     }
 }

@@ -7,7 +7,7 @@ use super::{DeadLetterStore, LetterBatch, read_letters};
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::QueueStore;
 
 const LETTERS_PER_STEP: usize = 250;
 

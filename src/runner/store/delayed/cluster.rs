@@ -1,12 +1,14 @@
 //! Moving due tasks on a cluster, where a set, its stream and the locks can be on different nodes.
+//!
+//! A move takes the locks, adds the tasks, and then removes their entries. So a task can be there twice, but is never lost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::DelayedStore;
-use super::due::{MoveReport, MoveResult, MoveTarget, PlannedMove, moving, source_key, target_key};
+use super::moves::{MoveReport, MoveResult, MoveTarget, PlannedMove, moving, source_key, target_key};
 use crate::base::Instant;
 use crate::redis::Outcome;
 use crate::runner::error::{Error, ErrorKind};
@@ -17,12 +19,13 @@ use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::settle::command::is_awaited;
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Script, script};
+use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
 
 const ADD_DEAD_LETTERS: Script = script!("delayed/add_dead_letters");
 const REMOVE_DELAYED: Script = script!("delayed/remove");
 
 /// The locks of some moves.
+#[derive(Default)]
 pub(crate) struct LockReport<'a> {
     /// `Moved` for each entry that can be moved now.
     results: Vec<MoveResult>,
@@ -34,76 +37,86 @@ pub(crate) struct LockReport<'a> {
     error: Option<Error>,
 }
 
-/// The ids of the entries that were added, and why the first of the others was refused.
-pub(crate) type AddReport = (Vec<Vec<u8>>, Option<Error>);
+/// The entries that were added to their target.
+#[derive(Debug, Default)]
+pub(crate) struct AddReport {
+    /// Their new ids.
+    pub(crate) ids: Vec<Vec<u8>>,
+    /// Why the first of the others was refused.
+    pub(crate) error: Option<Error>,
+}
 
 impl DelayedStore<'_> {
-    /// Moves entries on a cluster, where the keys can be on different nodes: adds each task and then removes its entry,
-    /// so that a task can be there twice, but is never lost.
     pub(super) fn move_on_cluster(
         &mut self,
         fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
+        // Entries that cannot be removed would be added again and again, so the script first runs without any.
         let keys = self.session.keys;
         let source = source_key(keys, moves);
-        // Entries that cannot be removed would be added again and again.
-        let check = fence.eval(REMOVE_DELAYED, &[&source]);
-        fence.send(&mut self.session, &source, &check, || moving(keys, moves))?;
-        let LockReport { mut results, taken, named, error } = self.take_locks(fence, moves)?;
-        let (ids, add_error) = match self.add_moved(fence, moves, &named, &mut results) {
+        let remove_none = fence.eval(REMOVE_DELAYED, &[&source]);
+        fence.send(&mut self.session, &source, &remove_none, || moving(keys, moves))?;
+
+        let mut locks = self.take_locks(fence, moves)?;
+        let added = match self.add_moved(fence, moves, &locks.named, &mut locks.results) {
             Ok(added) => added,
             Err(error) => {
                 // If the tasks may have been added, or the next leader may have added them by now, the locks stay: the
                 // next attempt recognises them.
                 if matches!(&error, ChoreError::Failed(error) if error.kind() != ErrorKind::Unknown) {
-                    self.release_locks(fence, &taken);
+                    self.release_locks(fence, &locks.taken);
                 }
                 return Err(error);
             }
         };
-        let report = MoveReport { results, error: error.or(add_error), is_error_isolated: true };
-        self.remove_moved(fence, moves, report, &ids)
+
+        let report = MoveReport {
+            results: locks.results,
+            error: locks.error.or(added.error),
+            is_error_isolated: true,
+        };
+        self.remove_moved(fence, moves, report, &added.ids)
     }
 
-    /// Takes the locks that entries need, on a cluster. An entry whose lock is refused stays. If a node does not
-    /// answer, all later entries that need a lock stay, too, since each call might take as long.
+    /// Takes the locks that entries need. An entry whose lock is refused stays. If a node does not answer, all later
+    /// entries that need a lock stay, too, since each call might take as long.
     pub(crate) fn take_locks<'a>(
         &mut self,
         fence: &ChoreFence<'_>,
         moves: &'a [PlannedMove],
     ) -> Result<LockReport<'a>, ChoreError> {
-        let mut report = LockReport {
-            results: Vec::with_capacity(moves.len()),
-            taken: Vec::new(),
-            named: BTreeMap::new(),
-            error: None,
-        };
+        let mut report = LockReport::default();
         let mut is_unanswered = false;
-        for planned in moves {
-            let result = match planned.lock() {
-                None => MoveResult::Moved,
-                Some(_) if is_unanswered => MoveResult::Refused,
-                Some((lock, lasts)) => {
-                    let limit = fence.unfenced_limit(&self.session)?;
-                    let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
-                    match self.session.locks().take(&request, limit) {
-                        // If it was not free, it is from an earlier attempt, which may not have added the task.
-                        Ok(Some(taken)) => {
-                            report.taken.extend(taken.was_free.then_some(lock));
-                            report.named.insert(report.results.len(), taken.lock);
-                            MoveResult::Moved
-                        }
-                        Ok(None) => MoveResult::Duplicate,
-                        Err(error) => {
-                            is_unanswered = error.outcome() != Outcome::Refused;
-                            let name = &lock.name;
-                            let action =
-                                || format!("take the lock {name:?} of a delayed task (this is tried again)");
-                            report.error.get_or_insert_with(|| Error::call(action(), error));
-                            MoveResult::Refused
-                        }
+
+        for (position, planned) in moves.iter().enumerate() {
+            let Some((lock, lasts)) = planned.lock() else {
+                report.results.push(MoveResult::Moved);
+                continue;
+            };
+            if is_unanswered {
+                report.results.push(MoveResult::Refused);
+                continue;
+            }
+
+            let limit = fence.unfenced_limit(&self.session)?;
+            let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
+            let result = match self.session.locks().take(&request, limit) {
+                Ok(Some(taken)) => {
+                    // If it was not free, it is from an earlier attempt, which may have added the task or not.
+                    if taken.was_free {
+                        report.taken.push(lock);
                     }
+                    report.named.insert(position, taken.lock);
+                    MoveResult::Moved
+                }
+                Ok(None) => MoveResult::Duplicate,
+                Err(error) => {
+                    is_unanswered = error.outcome() != Outcome::Refused;
+                    let action =
+                        format!("take the lock {:?} of a delayed task (this is tried again)", lock.name);
+                    report.error.get_or_insert_with(|| Error::call(action, error));
+                    MoveResult::Refused
                 }
             };
             report.results.push(result);
@@ -125,8 +138,8 @@ impl DelayedStore<'_> {
         }
     }
 
-    /// Adds the entries whose result is `Moved`, on a cluster. Changes it to `Refused` for those that the server
-    /// refuses.
+    /// Adds the entries whose result is `Moved`, and changes it to `Refused` for those that the server refuses. `named`
+    /// has the lock that a message must name, by its position.
     pub(crate) fn add_moved(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -134,45 +147,39 @@ impl DelayedStore<'_> {
         named: &BTreeMap<usize, UniqueLock>,
         results: &mut [MoveResult],
     ) -> Result<AddReport, ChoreError> {
+        let positions =
+            Vec::from_iter((0..moves.len()).filter(|position| results[*position] == MoveResult::Moved));
+        if positions.is_empty() {
+            return Ok(AddReport::default());
+        }
+
         let keys = self.session.keys;
         let target = target_key(keys, moves);
-        let mut add = match *target == keys.dead_letters {
-            true => fence.eval(ADD_DEAD_LETTERS, &[target]),
-            false => fence.eval(ADD_MOVED, &[target, &keys.stream_index()]).arg(id_seed()).take(),
+        let mut add = if *target == keys.dead_letters {
+            fence.eval(ADD_DEAD_LETTERS, &[target])
+        } else {
+            fence.eval(ADD_MOVED, &[target, &keys.stream_index()]).arg(id_seed()).take()
         };
-        let mut added = Vec::with_capacity(moves.len());
-        for ((position, planned), result) in
-            moves.iter().enumerate().zip(results).filter(|(_, result)| **result == MoveResult::Moved)
-        {
-            match &planned.target {
-                MoveTarget::Stream { message, .. } => {
-                    let renamed = named.get(&position).map(|lock| lock.put_into(message));
-                    let fields = planned.fields(renamed.as_deref().unwrap_or(message));
-                    add.arg(fields.len()).arg(fields)
-                }
-                MoveTarget::DeadLetters(why) => add.arg(&planned.entry).arg(why),
-            };
-            added.push(result);
+        for position in &positions {
+            append_entry(&mut add, &moves[*position], named.get(position));
         }
-        let (mut ids, mut error) = (Vec::new(), None);
-        if added.is_empty() {
-            return Ok((ids, error));
-        }
-        let failed = |error| Error::call(moving(keys, moves), error);
         let reply = fence.send(&mut self.session, target, &add, || moving(keys, moves))?;
-        let replies = list(reply).filter(|replies| replies.len() == added.len());
-        for (result, reply) in added.into_iter().zip(replies.ok_or_else(|| failed(malformed()))?) {
+
+        let failed = |error| Error::call(moving(keys, moves), error);
+        let replies = list(reply).filter(|replies| replies.len() == positions.len());
+        let mut report = AddReport::default();
+        for (position, reply) in positions.into_iter().zip(replies.ok_or_else(|| failed(malformed()))?) {
             if let Value::ServerError(refused) = &reply {
-                *result = MoveResult::Refused;
-                error.get_or_insert_with(|| failed(USAGE.refused(refused)));
+                results[position] = MoveResult::Refused;
+                report.error.get_or_insert_with(|| failed(USAGE.refused(refused)));
             } else {
-                ids.push(bytes(reply).ok_or_else(|| failed(malformed()))?);
+                report.ids.push(bytes(reply).ok_or_else(|| failed(malformed()))?);
             }
         }
-        Ok((ids, error))
+        Ok(report)
     }
 
-    /// Removes the entries that were added under these ids, and those that are dropped, on a cluster.
+    /// Removes from their set the entries that were added under these ids, and the duplicates that nobody awaits.
     pub(crate) fn remove_moved(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -183,17 +190,25 @@ impl DelayedStore<'_> {
         if report.left() == moves.len() {
             return Ok(report);
         }
-        let keys = self.session.keys;
+
+        let Session { store, keys, .. } = self.session;
         let source = source_key(keys, moves);
         let mut remove = fence.eval(REMOVE_DELAYED, &[&source]);
-        let removed = moves.iter().zip(&report.results).filter(|(planned, result)| match result {
-            MoveResult::Duplicate => !is_awaited(self.session.store, &planned.entry),
-            result => **result != MoveResult::Refused,
-        });
-        removed.for_each(|(planned, _)| _ = remove.arg(&planned.entry));
+        for (planned, result) in moves.iter().zip(&report.results) {
+            let stays = match result {
+                MoveResult::Refused => true,
+                // The script that stores its result removes it.
+                MoveResult::Duplicate => is_awaited(store, &planned.entry),
+                MoveResult::Moved | MoveResult::Gone => false,
+            };
+            if !stays {
+                remove.arg(&planned.entry);
+            }
+        }
         let Err(error) = fence.send(&mut self.session, &source, &remove, || moving(keys, moves)) else {
             return Ok(report);
         };
+
         // The entries are moved again, here or by the next leader. So the tasks that were added are deleted, unless the
         // entries may have been removed. The locks stay, since the tasks may run already; the next attempt recognises
         // them.
@@ -205,4 +220,16 @@ impl DelayedStore<'_> {
         }
         Err(error)
     }
+}
+
+/// Appends the arguments for one entry: its fields for the stream, or its member and error for the dead letters.
+fn append_entry(add: &mut Cmd, planned: &PlannedMove, taken_lock: Option<&UniqueLock>) {
+    match &planned.target {
+        MoveTarget::Stream { message, .. } => {
+            let with_lock = taken_lock.map(|lock| lock.put_into(message));
+            let fields = planned.fields(with_lock.as_deref().unwrap_or(message));
+            add.arg(fields.len()).arg(fields)
+        }
+        MoveTarget::DeadLetters(why) => add.arg(&planned.entry).arg(why),
+    };
 }

@@ -3,7 +3,7 @@
 use redis::Cmd;
 
 use super::DelayedStore;
-use super::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
+use super::moves::{MoveReport, MoveResult, MoveTarget, PlannedMove};
 use crate::runner::error::Error;
 use crate::runner::model::DelayedMessage;
 use crate::runner::store::pack::Packer;

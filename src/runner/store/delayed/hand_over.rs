@@ -1,17 +1,15 @@
-//! Moving tasks to where Go instances and older releases can see them. No step needs a leader, and each can be repeated.
-
-use std::time::Duration;
+//! Moving delayed tasks without a leader, for an operator who hands a queue over to Go instances or older releases.
 
 use redis::cmd;
 
 use super::DelayedStore;
-use super::due::PlannedMove;
-use super::plan::{entry_fields, plan_task};
+use super::due::DueWindow;
+use super::moves::PlannedMove;
+use super::plan::{EntryFields, plan_task};
+use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{DelayedMessage, Tag, TasksByName};
-use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::script::FenceCheck;
-use crate::runner::store::{BoundedConnection, DelayedSet, InspectedQueue, QueueStore, Script, script};
+use crate::runner::store::{DelayedSet, QueueStore, Script, Session, script};
 
 const READ_DELAYED: Script = script!("delayed/read_at");
 const SHARE: Script = script!("delayed/share");
@@ -19,97 +17,86 @@ const SHARE: Script = script!("delayed/share");
 /// How many bytes of delayed tasks one step reads. A single task can have more.
 const STEP_BYTES: usize = 1 << 20;
 
-impl InspectedQueue {
-    /// Returns how many tasks it has moved.
-    pub(crate) fn hand_over(&self, connection: &mut BoundedConnection) -> Result<u64, Error> {
-        let store = &self.store;
-        let (instances, stats) =
-            (read_instances(connection, &store.keys)?, store.session(connection).stats().read(None)?);
-        let mut count = stats.outbox;
-        for set in [DelayedSet::Own, DelayedSet::Workflow] {
-            count += store.session(connection).delayed().enqueue_all_due(set)?;
-        }
-        store.session(connection).outbox().drain()?;
-        // The remaining steps give something up, which only helps if instances are left and all are older.
-        let is_led_by_go = store.leader()?.is_some_and(|leader| leader.token.is_none());
-        if instances.iter().any(|instance| instance.stream.is_some()) || instances.is_empty() && !is_led_by_go
-        {
-            return Ok(count);
-        }
-        if self.has_shared_set() && !self.has_other_main {
-            for set in [DelayedSet::Own, DelayedSet::Workflow] {
-                count += store.session(connection).delayed().share(set)?;
+/// A task's score and its member, in the order in which `ZADD` takes them.
+type ScoredMember = (String, Vec<u8>);
+
+impl DelayedStore<'_> {
+    /// Enqueues the due tasks of a set, and returns how many. It leaves those that cannot be read, which a leader would
+    /// make dead letters.
+    pub(in crate::runner::store) fn enqueue_all_due(&mut self, set: DelayedSet) -> Result<u64, Error> {
+        let store = self.session.store;
+        let mut window = DueWindow { set, skipped: 0, max_bytes: STEP_BYTES };
+        let mut moved = 0;
+        loop {
+            let due = self.read_due(window)?.entries;
+            if due.is_empty() {
+                return Ok(moved);
             }
+
+            let due_count = due.len();
+            let moves =
+                Vec::from_iter(due.into_iter().filter_map(|entry| plan_from_entry(store, set, entry)));
+            self.enqueue_unfenced(set, &moves)?;
+            moved += moves.len() as u64;
+            window.skipped += due_count - moves.len();
         }
-        if stats.failing > 0 {
-            // Release 4f39bc6 moves retries when they are due.
-            if instances.is_empty() {
-                store.session(connection).retries().make_due(None)?;
+    }
+
+    /// Moves the tasks of a set to the one that every leader reads, where that is safe. Returns how many.
+    pub(in crate::runner::store) fn share(&mut self, set: DelayedSet) -> Result<u64, Error> {
+        let Session { store, keys, .. } = self.session;
+        let key = keys.delayed_set(set);
+        let failed =
+            |error| Error::call(format!("move the delayed tasks in {key:?} to {:?}", keys.delayed), error);
+
+        let mut moved = 0;
+        let mut skipped = 0;
+        loop {
+            let read = READ_DELAYED.eval_with(&[&key], &[skipped, STEP_BYTES]);
+            let mut tasks: Vec<ScoredMember> = self.session.query(&key, &read).map_err(failed)?;
+            if tasks.is_empty() {
+                return Ok(moved);
             }
-            while store.session(connection).retries().move_due(Duration::ZERO)?.is_some() {}
-            count += stats.failing.saturating_sub(store.session(connection).stats().read(None)?.failing);
+
+            let read_count = tasks.len();
+            tasks.retain(|(_, member)| suits_older_leader(store, member));
+            self.move_to_shared_set(&key, &tasks).map_err(failed)?;
+            moved += tasks.len() as u64;
+            skipped += read_count - tasks.len();
         }
-        // Last, since the other steps can add to them.
-        match store.session(connection).limits().exist()? {
-            true => Ok(count + store.session(connection).limits().admit_all(&mut drop)?),
-            false => Ok(count),
+    }
+
+    fn move_to_shared_set(&mut self, from: &str, tasks: &[ScoredMember]) -> Result<(), CallError> {
+        let keys = self.session.keys;
+        let shared = &keys.delayed;
+        if !keys.is_cluster {
+            self.session.send(from, SHARE.eval(&[from, shared]).arg(tasks))?;
+        } else if !tasks.is_empty() {
+            // The sets can be on different nodes. In this order, a task can be repeated but not lost.
+            self.session.send(shared, cmd("ZADD").arg(shared).arg(tasks))?;
+            let members = Vec::from_iter(tasks.iter().map(|(_, member)| member));
+            self.session.send(from, cmd("ZREM").arg(from).arg(members))?;
         }
+        Ok(())
     }
 }
 
-impl DelayedStore<'_> {
-    /// Leaves the tasks that cannot be read, which a leader would make dead letters.
-    fn enqueue_all_due(&mut self, set: DelayedSet) -> Result<u64, Error> {
-        let (mut moved, mut skipped) = (0, 0);
-        let store = self.session.store;
-        let plan = |entry: Vec<u8>| {
-            let delayed = DelayedMessage::parse(&entry).ok()?;
-            let (retry, headers) = entry_fields(&delayed);
-            let queue = delayed.target.as_deref().map(|name| store.sibling(&name.into())).transpose().ok()?;
-            let stream = &queue.as_ref().unwrap_or(store).keys.stream;
-            let target = plan_task(stream, &TasksByName::default(), &delayed, &entry, true).ok()?;
-            Some(PlannedMove { entry, source: set, other_queue: None, headers, retry, target })
-        };
-        loop {
-            let due = self.read_due((set, skipped), STEP_BYTES)?.entries;
-            let (count, moves) = (due.len(), Vec::from_iter(due.into_iter().filter_map(plan)));
-            if count == 0 {
-                return Ok(moved);
-            }
-            self.enqueue_unfenced(set, &moves)?;
-            (moved, skipped) = (moved + moves.len() as u64, skipped + count - moves.len());
-        }
-    }
+/// Plans a move from the entry alone, since a client knows no task's declaration. `None` if it cannot be read.
+fn plan_from_entry(store: &QueueStore, source: DelayedSet, entry: Vec<u8>) -> Option<PlannedMove> {
+    let delayed = DelayedMessage::parse(&entry).ok()?;
+    let stream = match delayed.target.as_deref() {
+        Some(queue) => store.sibling(&queue.into()).ok()?.keys.stream,
+        None => store.keys.stream.clone(),
+    };
 
-    /// Moves delayed tasks to the set that every leader reads. An older one would drop a member's batch, and move a follow-up
-    /// for another queue to this one, so those stay.
-    fn share(&mut self, set: DelayedSet) -> Result<u64, Error> {
-        let (key, shared, mut moved, mut skipped) =
-            (self.session.keys.delayed_set(set), &self.session.keys.delayed, 0, 0);
-        let failed = |error| Error::call(format!("move the delayed tasks in {key:?} to {shared:?}"), error);
-        loop {
-            let eval = READ_DELAYED.eval_with(&[&key], &[skipped, STEP_BYTES]);
-            let mut tasks: Vec<(String, Vec<u8>)> = self.session.query(&key, &eval).map_err(failed)?;
-            let count = tasks.len();
-            if count == 0 {
-                return Ok(moved);
-            }
-            tasks.retain(|(_, member)| {
-                DelayedMessage::parse(member).is_ok_and(|task| {
-                    let is_member =
-                        task.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some());
-                    !is_member && task.target.is_none_or(|to| to == *self.session.store.name)
-                })
-            });
-            if !self.session.keys.is_cluster {
-                self.session.send(&key, SHARE.eval(&[&key, shared]).arg(&tasks)).map_err(failed)?;
-            } else if !tasks.is_empty() {
-                // The sets can be on different nodes. In this order, a task can be repeated but not lost.
-                self.session.send(shared, cmd("ZADD").arg(shared).arg(&tasks)).map_err(failed)?;
-                let members = Vec::from_iter(tasks.iter().map(|(_, member)| member));
-                self.session.send(&key, cmd("ZREM").arg(&key).arg(members)).map_err(failed)?;
-            }
-            (moved, skipped) = (moved + tasks.len() as u64, skipped + count - tasks.len());
-        }
-    }
+    let EntryFields { retry, headers } = EntryFields::of(&delayed);
+    let target = plan_task(&stream, &TasksByName::default(), &delayed, &entry, true).ok()?;
+    Some(PlannedMove { entry, source, other_queue: None, headers, retry, target })
+}
+
+/// An older leader would drop a member's batch, and move a follow-up for another queue to this one.
+fn suits_older_leader(store: &QueueStore, member: &[u8]) -> bool {
+    let Ok(task) = DelayedMessage::parse(member) else { return false };
+    let is_in_batch = task.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some());
+    !is_in_batch && task.target.is_none_or(|queue| queue == *store.name)
 }

@@ -4,18 +4,29 @@ use std::time::Duration;
 
 use sha1::{Digest, Sha1};
 
-use super::due::MoveTarget;
+use super::moves::MoveTarget;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TaskMessage, TasksByName, UniqueLock};
 
-/// The values of the fields `retry` and `headers`. The second is empty if there are none.
-pub(crate) fn entry_fields(delayed: &DelayedMessage<'_>) -> (String, String) {
-    // Spaces separate the parts of the field, and another producer's id can be any text.
-    let retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
-    let headers = (!delayed.headers.is_empty()).then(|| serde_json::json!(delayed.headers).to_string());
-    (retry, headers.unwrap_or_default())
+/// The values of an entry's fields besides its message.
+#[derive(Default)]
+pub(crate) struct EntryFields {
+    pub(crate) retry: String,
+    /// Empty if there are none.
+    pub(crate) headers: String,
 }
 
+impl EntryFields {
+    pub(crate) fn of(delayed: &DelayedMessage<'_>) -> Self {
+        // Spaces separate the parts of the field, and another producer's id can be any text.
+        let retry = Retried { first_id: &delayed.id.replace(' ', "_"), attempts: 0, group: "" }.to_field();
+        let headers = (!delayed.headers.is_empty()).then(|| serde_json::json!(delayed.headers).to_string());
+        Self { retry, headers: headers.unwrap_or_default() }
+    }
+}
+
+/// Writes the message with which a delayed task enters this stream, and finds the lock that it needs. `entry` is its member
+/// of the set, and `tasks` has those that are declared here. It may call the user's closure for a unique key.
 pub(crate) fn plan_task(
     stream: &str,
     tasks: &TasksByName<AnyTask>,
@@ -23,32 +34,40 @@ pub(crate) fn plan_task(
     entry: &[u8],
     is_workflow: bool,
 ) -> Result<MoveTarget, Error> {
-    // A task that is not declared here has the default options, and the lock that its entry names.
+    let stored_lock = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
+
+    // A declaration applies only if it agrees with the entry on whether the task is unique.
     let undeclared;
-    let stored = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
-    let (task, lock) = match (tasks.get(&*delayed.task), stored) {
+    let (task, lock) = match tasks.get(&*delayed.task) {
         // A batch has to count it, so this must not depend on a closure that can fail.
-        (Some(task), lock) if is_workflow && task.is_unique() == lock.is_some() => (task, lock),
-        (Some(task), lock) if !is_workflow && (task.is_unique() || lock.is_none()) => {
+        Some(task) if is_workflow && task.is_unique() == stored_lock.is_some() => (task, stored_lock),
+        Some(task) if !is_workflow && (task.is_unique() || stored_lock.is_none()) => {
             (task, task.lock(delayed.payload)?)
         }
-        (_, lock) => {
-            let task = Task::<()>::new(&*delayed.task);
-            undeclared = AnyTask::from(if let Some((_, lasts)) = lock { task.unique(lasts) } else { task });
-            if lock.is_some() {
-                undeclared.check()?;
-            }
-            (&undeclared, lock)
+        _ => {
+            undeclared = undeclared_task(&delayed.task, stored_lock.as_ref().map(|(_, lasts)| *lasts))?;
+            (&undeclared, stored_lock)
         }
     };
-    // The value is made from the entry, so that every later attempt recognises the lock.
-    let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
-    let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
-    let named = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
+
+    // The lock's value is made from the entry, so that every later attempt recognises it.
+    let lock =
+        lock.map(|(name, lasts)| (UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry)), lasts));
+    let name_and_value = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
     let message = TaskMessage {
         idempotency_key: delayed.idempotency_key.clone(),
         expires_at: delayed.expires_at,
-        ..task.message(named, delayed.payload)
+        ..task.message(name_and_value, delayed.payload)
     };
     Ok(MoveTarget::Stream { message: message.to_json(), lock })
+}
+
+/// A task with the default options, and with a lock if its entry says how long that lasts.
+fn undeclared_task(name: &str, lock_lasts: Option<Duration>) -> Result<AnyTask, Error> {
+    let task = Task::<()>::new(name);
+    let Some(lasts) = lock_lasts else { return Ok(task.into()) };
+
+    let task = AnyTask::from(task.unique(lasts));
+    task.check()?;
+    Ok(task)
 }

@@ -15,7 +15,7 @@ use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, PreparedTask};
 use crate::runner::store::locks::{LockRequest, TakenLock};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const RECALL: Script = script!("dispatch/recall");
 

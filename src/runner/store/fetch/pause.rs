@@ -4,7 +4,7 @@ use redis::Value;
 
 use super::ConsumerGroupStore;
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const PAUSE: Script = script!("fetch/pause");
 

@@ -11,7 +11,7 @@ use crate::base::{Instant, millis};
 use crate::redis::CallError;
 use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT};
 use crate::runner::store::reply::{list, malformed, text, texts};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
@@ -335,6 +335,7 @@ mod tests {
     use super::*;
     use crate::election::RedisStore;
     use crate::runner::settings::Queue;
+    use crate::runner::store::QueueStore;
     use crate::server::Server;
     use crate::server::wait::CAP;
 

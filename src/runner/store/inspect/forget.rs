@@ -5,7 +5,6 @@ use redis::cmd;
 use super::queue::InspectionStore;
 use crate::runner::error::Error;
 use crate::runner::store::keys::beside;
-use crate::runner::store::{BoundedConnection, QueueStore};
 
 impl InspectionStore<'_> {
     /// It deletes no key that can hold a task, so a dispatch in the meantime loses nothing.

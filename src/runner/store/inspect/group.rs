@@ -9,9 +9,7 @@ use crate::election::Leader;
 use crate::runner::error::Error;
 use crate::runner::model::{InstanceInfo, QueueInfo, QueueSnapshots, TaskQuery, TaskState};
 use crate::runner::settings::Queue;
-use crate::runner::store::registry::Registry;
-use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{BoundedConnection, QueueStore, Registry};
 
 /// How many pages of each queue's running tasks the list of instances reads.
 const RUNNING_PAGES: usize = 10;
@@ -73,22 +71,20 @@ impl InspectionStore<'_> {
     pub(crate) fn instance_infos(&mut self) -> Result<Vec<InstanceInfo>, Error> {
         let store = self.session.store;
         let leader = self.session.store.leader()?;
-        let mut instances = Vec::from_iter(
-            read_instances(self.session.connection, self.session.keys)?.into_iter().map(|record| {
-                InstanceInfo {
-                    is_leader: leader.as_ref().is_some_and(|leader| leader.id == record.id),
-                    queues: record
-                        .served
-                        .iter()
-                        .map(|stream| Queue::named(stream).name_in(&store.keys.group))
-                        .collect(),
-                    id: record.id,
-                    host: record.host,
-                    workers: record.workers,
-                    running: Vec::new(),
-                }
-            }),
-        );
+        let mut instances = Vec::from_iter(self.session.instances().read()?.into_iter().map(|record| {
+            InstanceInfo {
+                is_leader: leader.as_ref().is_some_and(|leader| leader.id == record.id),
+                queues: record
+                    .served
+                    .iter()
+                    .map(|stream| Queue::named(stream).name_in(&store.keys.group))
+                    .collect(),
+                id: record.id,
+                host: record.host,
+                workers: record.workers,
+                running: Vec::new(),
+            }
+        }));
         instances.sort_by(|a, b| (&a.host, &a.id).cmp(&(&b.host, &b.id)));
         let registry = self.session.registry().read()?;
         for name in store.names_in(&registry) {

@@ -15,7 +15,7 @@ use redis::{Value, cmd};
 
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
+use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
 
 const SWEEP: Script = script!("inspect/sweep");
 const INDEX_ENTRY: Script = script!("inspect/index_entry");

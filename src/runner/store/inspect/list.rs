@@ -10,10 +10,10 @@ use crate::runner::model::{
     DelayedMessage, DelayedTaskInfo, FailingTask, TaskMessage, TaskPage, TaskQuery, TaskState, due_time,
 };
 use crate::runner::store::dead::letter::{MAX_BYTES, delayed, task_name};
-use crate::runner::store::delayed::is_for_other_queue;
+use crate::runner::store::delayed::sets::{delayed_keys, is_for_other_queue};
 use crate::runner::store::limits::inspect::LIST_LIMITED;
 use crate::runner::store::reply::lossy;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{BoundedConnection, Script, script};
 
 const LIST: Script = script!("inspect/list");
 
@@ -92,7 +92,7 @@ impl InspectionStore<'_> {
     /// Reads at most `limit` delayed tasks, the one that is due first at the beginning.
     pub(crate) fn list_delayed(&mut self, limit: u32) -> Result<Vec<DelayedTaskInfo>, Error> {
         let mut found = Vec::new();
-        for key in self.session.store.delayed_sets(&self.session.registry().read()?) {
+        for key in delayed_keys(self.session.store, &self.session.registry().read()?) {
             // A cut entry could not be cancelled.
             found.extend(self.first_rows(("delayed", &key), limit, u32::MAX as usize / 2, |row| {
                 let member =

@@ -10,7 +10,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{QueueDetails, TaskQuery, TaskState, Wait, WaitReason, dispatched_at};
 use crate::runner::store::coalesce::refusals::LIMIT_SUFFIX;
 use crate::runner::store::reply::lossy;
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Registry, Script, script};
+use crate::runner::store::{QueueKeys, Registry, Script, script};
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD};
 
 const OLDEST_FAILING: Script = script!("inspect/oldest_failing");

@@ -3,8 +3,8 @@
 use crate::runner::error::Error;
 use crate::runner::model::TaskState;
 use crate::runner::settings::Queue;
-use crate::runner::store::registry::Registry;
-use crate::runner::store::{BoundedConnection, QueueStore, Session};
+use crate::runner::store::delayed::sets::delayed_keys;
+use crate::runner::store::{QueueStore, Registry, Session};
 
 pub(crate) struct InspectedQueue {
     pub(crate) store: QueueStore,
@@ -38,7 +38,7 @@ impl InspectionStore<'_> {
         let registered = registry.served(&name);
         let (store, has_registered_options) =
             (self.session.store.sibling(registered.as_ref().unwrap_or(unregistered))?, registered.is_some());
-        let mut delayed_sets = store.delayed_sets(registry);
+        let mut delayed_sets = delayed_keys(&store, registry);
         // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
         // misspelt or newly added queue would delete them.
         let live = registry.main_queues();

@@ -14,11 +14,8 @@ use crate::runner::model::{
     CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
     TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
-use crate::runner::store::registry::instances::read_instances;
 use crate::runner::store::reply::parse_id;
-use crate::runner::store::{
-    BoundedConnection, DelayedSet, QueueKeys, QueueStore, Registry, Script, is_denied, script,
-};
+use crate::runner::store::{DelayedSet, QueueKeys, Registry, Script, is_denied, script};
 
 const PROBE: Script = script!("inspect/probe");
 
@@ -84,11 +81,14 @@ impl InspectionStore<'_> {
         (details.own_delayed, details.workflow_delayed) = (set(own, 1.0), set(workflow, 1.0));
         if stats.limited + stats.failing + stats.outbox + own.0 + workflow.0 > 0 {
             details.lacks_recent_instance =
-                read_instances(self.session.connection, keys)?.iter().all(|it| it.stream.is_none());
+                self.session.instances().read()?.iter().all(|it| it.stream.is_none());
         }
         let names = schedules.as_ref().map(|names| Vec::from_iter(names.iter().map(String::as_str)));
-        details.schedules =
-            self.session.schedules().read(names.as_deref())?.into_iter().map(Into::into).collect();
+        let stored = match names {
+            Some(names) => self.session.schedules().read(&names)?,
+            None => self.session.schedules().read_all()?,
+        };
+        details.schedules = stored.into_iter().map(Into::into).collect();
 
         // A batch is kept for a day after its last change, or for 30 once it is sealed.
         let changed_at = |expiry: u64| {

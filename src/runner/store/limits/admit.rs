@@ -10,7 +10,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
 use crate::runner::store::reply::bytes;
 use crate::runner::store::settle::command::eval_ending;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const START: Script = script!("limits/start");
 const CHARGE: Script = script!("limits/charge");

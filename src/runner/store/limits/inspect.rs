@@ -10,7 +10,7 @@ use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Holder, LimitInfo, Line, due_time};
 use crate::runner::store::reply::{pairs, parse_id, text};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
 const LINES: Script = script!("limits/lines");

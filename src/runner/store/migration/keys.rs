@@ -31,19 +31,23 @@ pub(super) struct Part {
 impl<'a> Migration<'a> {
     /// Returns `None` for any stream but `GROUP:queue`, and for the group `default`, whose own queue is the legacy queue.
     pub(crate) fn new(store: &'a QueueStore) -> Option<Self> {
-        let (own, queue) = (&store.keys, &store.options);
+        let own = &store.keys;
         let legacy = QueueKeys::new(&own.group, "default", "queue", own.is_cluster);
+        if !store.options.is_own(&own.group) || own.stream == legacy.stream {
+            return None;
+        }
+
         let part = |kind, source: String, target| {
             let outbox = own.beside_key(&source, format!("migration:{}", own.group));
             Part { kind, source, target, outbox }
         };
-        (queue.is_own(&own.group) && own.stream != legacy.stream).then(|| Self {
+        Some(Self {
             tasks: part("tasks", legacy.stream.clone(), own.stream.clone()),
             retries: part("retries", legacy.retries(), own.retries()),
             dead_letters: part("dead", legacy.dead_letters.clone(), own.dead_letters.clone()),
             legacy,
             own,
-            queue,
+            queue: &store.options,
         })
     }
 

@@ -2,82 +2,80 @@
 
 use redis::Value;
 
+use super::MigrationStore;
 use super::keys::Migration;
 use super::survey::Survey;
 use super::transfer::{FencedCall, Migrated, Scope};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::script::FenceCheck;
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, Session};
+use crate::runner::store::{ChoreError, ChoreFence, Session};
 
-impl Migration<'_> {
-    /// Moves one batch of what clearly belongs to the group. Returns whether there is more.
+impl MigrationStore<'_> {
+    /// Moves one batch of what clearly belongs to the group, and counts it in `done`. Returns whether there is more.
     pub(crate) fn migrate_owned(
-        &self,
-        session: &mut Session<'_>,
-        fenced: &ChoreFence<'_>,
+        &mut self,
+        fence: &ChoreFence<'_>,
         survey: &Survey,
         done: &mut Migrated,
     ) -> Result<bool, ChoreError> {
-        let send = |FencedCall { script, is_fenced, keys, arguments, action }: FencedCall<'_>| {
-            let mut eval = if is_fenced { fenced.eval(script, keys) } else { script.eval(keys) };
-            fenced.send(session, keys[0], eval.arg(arguments), || action.to_owned())
+        let send = |call: FencedCall<'_>| {
+            let mut eval =
+                if call.is_fenced { fence.eval(call.script, call.keys) } else { call.script.eval(call.keys) };
+            fence.send(&mut self.session, call.keys[0], eval.arg(call.arguments), || call.action.to_owned())
         };
-        self.transfer(survey, Scope::Owned, done, send)
+        self.migration.transfer(survey, Scope::Owned, done, send)
     }
 
-    pub(crate) fn migrate_all(
-        &self,
-        connection: &mut BoundedConnection,
-        done: &mut Migrated,
-    ) -> Result<(), Error> {
-        let mut survey = self.survey(connection)?;
+    /// Moves all that may belong to the group, and counts it in `done`. Fails if anything has to stay.
+    pub(crate) fn migrate_all(&mut self, done: &mut Migrated) -> Result<(), Error> {
+        let mut survey = self.survey()?;
         loop {
-            let has_more =
-                self.transfer(&survey, Scope::Claimed, done, |call| self.send_unfenced(connection, &call))?;
+            let send = |call: FencedCall<'_>| send_unfenced(&mut self.session, &call);
+            let has_more = self.migration.transfer(&survey, Scope::Claimed, done, send)?;
             // A newer survey could miss the instance that prevented this transfer.
             if survey.left.as_ref().is_some_and(|left| left.used_by.is_some()) {
                 break;
             }
-            survey = self.survey(connection)?;
+
+            survey = self.survey()?;
             if !has_more {
                 break;
             }
         }
-        let (kind, why) = match survey.left.and_then(|left| left.used_by) {
-            Some(user) => (
-                ErrorKind::Transient,
-                format!("{user:?} may still use it; stop or upgrade that instance, then try again"),
-            ),
-            None if survey.has_pending => {
-                let delay = self.queue.reclaim_delay;
-                (
-                    ErrorKind::Transient,
-                    format!("its pending tasks may still be running; try again in {delay:?}"),
-                )
-            }
-            None if survey.is_shared && !survey.has_group => {
-                let group = &self.own.group;
-                (
-                    ErrorKind::Permanent,
-                    format!("it belongs to other groups, not to {group:?}; check the group's name"),
-                )
-            }
-            None => return Ok(()),
-        };
-        Err(Error::new(kind, format!("could not migrate {:?}: {why}", self.legacy.stream)))
+        self.check_complete(survey)
     }
 
-    fn send_unfenced(
-        &self,
-        connection: &mut BoundedConnection,
-        call: &FencedCall<'_>,
-    ) -> Result<Value, Error> {
-        let FencedCall { script, is_fenced, keys, arguments, action } = *call;
-        // No group's name contains a control character, so this is not another group's key.
-        let unused = self.own.beside_key(keys[0], '\t');
-        let fence = FenceCheck::OnlyWrite { key: &unused };
-        let mut eval = if is_fenced { script.eval_behind(fence, keys) } else { script.eval(keys) };
-        eval.arg(arguments);
-        connection.send(keys[0], &eval).map_err(|error| Error::call(action, error))
+    /// Says why the migration has left something, if the survey after it shows that.
+    fn check_complete(&self, survey: Survey) -> Result<(), Error> {
+        let Migration { legacy, own, queue, .. } = &self.migration;
+        let fail = |kind, why: String| {
+            Err(Error::new(kind, format!("could not migrate {:?}: {why}", legacy.stream)))
+        };
+
+        if let Some(user) = survey.left.and_then(|left| left.used_by) {
+            let why = format!("{user:?} may still use it; stop or upgrade that instance, then try again");
+            return fail(ErrorKind::Transient, why);
+        }
+        if survey.has_pending {
+            let why =
+                format!("its pending tasks may still be running; try again in {:?}", queue.reclaim_delay);
+            return fail(ErrorKind::Transient, why);
+        }
+        if survey.is_shared && !survey.has_group {
+            let why = format!("it belongs to other groups, not to {:?}; check the group's name", own.group);
+            return fail(ErrorKind::Permanent, why);
+        }
+        Ok(())
     }
+}
+
+/// Sends a call for a client. Its fence checks nothing, and only lets the script finish on a full server.
+fn send_unfenced(session: &mut Session<'_>, call: &FencedCall<'_>) -> Result<Value, Error> {
+    let FencedCall { script, is_fenced, keys, arguments, action } = *call;
+    // No group's name contains a control character, so this is not another group's key.
+    let unused = session.keys.beside_key(keys[0], '\t');
+    let fence = FenceCheck::OnlyWrite { key: &unused };
+
+    let mut eval = if is_fenced { script.eval_behind(fence, keys) } else { script.eval(keys) };
+    session.send(keys[0], eval.arg(arguments)).map_err(|error| Error::call(action, error))
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, cmd};
 
-use super::keys::Migration;
+use super::MigrationStore;
+use super::keys::{Migration, Part};
 use crate::base::millis;
 use crate::base::text::{counted, shell_option};
 use crate::runner::error::Error;
 use crate::runner::store::keys::replication;
-use crate::runner::store::registry::instances::read_instances;
-use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::store::{Script, script};
 
 /// What a group has left in `default:queue`, from [`Client::legacy_queue`](crate::runner::Client::legacy_queue).
 ///
@@ -43,7 +43,10 @@ impl fmt::Display for LegacyQueue {
             }
             None => f.write_str("; the group's leader will migrate them")?,
         }
-        self.used_by.iter().try_for_each(|user| write!(f, " once {user:?} has stopped"))
+        match &self.used_by {
+            Some(user) => write!(f, " once {user:?} has stopped"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -68,63 +71,110 @@ const MAY_ACCESS: Script = script!("migration/may_access");
 /// All groups share the Go version's host records, so a record says nothing about a consumer that is idle this long.
 const GO_CONSUMER_LASTS: Duration = Duration::from_secs(10 * 60);
 
-impl Migration<'_> {
+/// The reply of `survey_tasks.lua`.
+struct LegacyTasks {
+    has_group: bool,
+    other_groups: u64,
+    waiting: u64,
+    pending: u64,
+    staged: u64,
+    /// The consumers that were active within the quiet period.
+    active_consumers: Vec<String>,
+    /// Those that were active within [`GO_CONSUMER_LASTS`].
+    recent_consumers: Vec<String>,
+}
+
+impl MigrationStore<'_> {
     /// Whether the ACL allows the legacy queue's keys. Asking adds nothing to the server's ACL log. Redis 6.2 cannot
     /// be asked: there this returns true, and the survey is denied.
-    pub(crate) fn may_access(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
-        let keys = [&self.tasks.source, &self.tasks.outbox, &self.dead_letters.source];
-        self.read(connection, &self.own.stream, &MAY_ACCESS.eval_with(&[&self.own.stream], &keys))
+    pub(crate) fn may_access(&mut self) -> Result<bool, Error> {
+        let Migration { own, ref tasks, ref dead_letters, .. } = self.migration;
+        let eval =
+            MAY_ACCESS.eval_with(&[&own.stream], &[&tasks.source, &tasks.outbox, &dead_letters.source]);
+        self.read(&own.stream, &eval)
     }
 
     /// Whether a single command shows that no legacy key exists. On a cluster, only a survey can tell.
-    pub(crate) fn is_absent(&self, connection: &mut BoundedConnection) -> Result<bool, Error> {
+    pub(crate) fn is_absent(&mut self) -> Result<bool, Error> {
+        if self.session.keys.is_cluster {
+            return Ok(false);
+        }
+
+        let Migration { tasks, retries, dead_letters, .. } = &self.migration;
         let mut exists = cmd("EXISTS");
-        for part in [&self.tasks, &self.retries, &self.dead_letters] {
+        for part in [tasks, retries, dead_letters] {
             exists.arg(&part.source).arg(&part.outbox);
         }
-        Ok(!self.own.is_cluster && self.read::<u64>(connection, &self.tasks.source, &exists)? == 0)
+        let count: u64 = self.read(&tasks.source.clone(), &exists)?;
+        Ok(count == 0)
     }
 
-    pub(crate) fn survey(&self, connection: &mut BoundedConnection) -> Result<Survey, Error> {
-        type Tasks = (bool, u64, u64, u64, u64, Vec<String>, Vec<String>);
-        let (Self { tasks, retries, dead_letters, .. }, group) = (self, &self.own.group);
-        let mut eval = SURVEY_TASKS.eval(&[&tasks.source, &retries.source, &tasks.outbox, &retries.outbox]);
-        eval.arg(group).arg(millis(self.quiet_period())).arg(millis(GO_CONSUMER_LASTS));
-        let (has_group, other_groups, waiting, pending, staged_tasks, active, recent): Tasks =
-            self.read(connection, &tasks.source, &eval)?;
-        let eval = SURVEY_DEAD_LETTERS.eval_with(&[&dead_letters.source, &dead_letters.outbox], &[group]);
-        let (letters, staged_letters): (u64, u64) = self.read(connection, &dead_letters.source, &eval)?;
+    pub(crate) fn survey(&mut self) -> Result<Survey, Error> {
+        let group = &self.session.keys.group;
+        let found = self.survey_tasks()?;
+        let Part { source, outbox, .. } = &self.migration.dead_letters;
+        let eval = SURVEY_DEAD_LETTERS.eval_with(&[source, outbox], &[group]);
+        let (letters, staged_letters): (u64, u64) = self.read(&source.clone(), &eval)?;
 
-        let (is_shared, has_staged) = (other_groups > 0, staged_tasks + staged_letters > 0);
-        let mut survey = Survey { left: None, has_group, is_shared, has_pending: pending > 0, has_staged };
-        let (tasks, dead_letters) = (waiting + pending + staged_tasks, letters + staged_letters);
+        let tasks = found.waiting + found.pending + found.staged;
+        let dead_letters = letters + staged_letters;
+        let is_shared = found.other_groups > 0;
         // A stream that only other groups read is theirs.
-        if (has_group || !is_shared) && tasks + dead_letters > 0 {
-            let used_by = self.live_host(connection, &recent)?.or(active.into_iter().next());
-            let command = (is_shared || !has_group)
-                .then(|| format!("taskrunner queue migrate {}", shell_option("group", group)));
-            survey.left = Some(LegacyQueue { tasks, dead_letters, used_by, command, is_shared });
+        let may_be_ours = found.has_group || !is_shared;
+
+        let mut left = None;
+        if may_be_ours && tasks + dead_letters > 0 {
+            let used_by =
+                self.live_host(&found.recent_consumers)?.or(found.active_consumers.into_iter().next());
+            let is_unclear = is_shared || !found.has_group;
+            let command =
+                is_unclear.then(|| format!("taskrunner queue migrate {}", shell_option("group", group)));
+            left = Some(LegacyQueue { tasks, dead_letters, used_by, command, is_shared });
         }
-        Ok(survey)
+        Ok(Survey {
+            left,
+            has_group: found.has_group,
+            is_shared,
+            has_pending: found.pending > 0,
+            has_staged: found.staged + staged_letters > 0,
+        })
+    }
+
+    fn survey_tasks(&mut self) -> Result<LegacyTasks, Error> {
+        let Migration { own, tasks, retries, .. } = &self.migration;
+        let mut eval = SURVEY_TASKS.eval(&[&tasks.source, &retries.source, &tasks.outbox, &retries.outbox]);
+        eval.arg(&own.group).arg(millis(self.migration.quiet_period())).arg(millis(GO_CONSUMER_LASTS));
+
+        let (has_group, other_groups, waiting, pending, staged, active_consumers, recent_consumers) =
+            self.read(&tasks.source.clone(), &eval)?;
+        Ok(LegacyTasks {
+            has_group,
+            other_groups,
+            waiting,
+            pending,
+            staged,
+            active_consumers,
+            recent_consumers,
+        })
     }
 
     /// The host of a live instance that may use the legacy queue.
     ///
     /// Idle times are not enough: a busy instance does not fetch, and before Redis 7.2 a fetch that finds nothing
     /// leaves no trace.
-    fn live_host(
-        &self,
-        connection: &mut BoundedConnection,
-        consumers: &[String],
-    ) -> Result<Option<String>, Error> {
-        let instances = read_instances(connection, self.own)?;
-        let user =
-            instances.iter().find(|it| it.stream.as_ref().is_none_or(|name| *name == self.legacy.stream));
+    fn live_host(&mut self, consumers: &[String]) -> Result<Option<String>, Error> {
+        // An older release does not record its stream.
+        let instances = self.session.instances().read()?;
+        let legacy_stream = &self.migration.legacy.stream;
+        let user = instances
+            .iter()
+            .find(|instance| instance.stream.as_ref().is_none_or(|stream| stream == legacy_stream));
         if let Some(user) = user {
             return Ok(Some(user.host.clone()));
         }
+
         // A Go instance records only its host, which is part of its consumers' names.
-        let prefix = format!("{}_", self.own.group);
+        let prefix = format!("{}_", self.session.keys.group);
         let hosts: BTreeSet<_> = consumers
             .iter()
             .filter_map(|name| Some(name.strip_prefix(&prefix)?.rsplit_once('_')?.0))
@@ -132,21 +182,17 @@ impl Migration<'_> {
             .collect();
         for host in hosts {
             let key = replication(host);
-            if self.read(connection, &key, cmd("EXISTS").arg(&key))? {
+            if self.read(&key, cmd("EXISTS").arg(&key))? {
                 return Ok(Some(host.to_owned()));
             }
         }
         Ok(None)
     }
 
-    fn read<T: FromRedisValue>(
-        &self,
-        connection: &mut BoundedConnection,
-        key: &str,
-        command: &Cmd,
-    ) -> Result<T, Error> {
-        connection.query(key, command).map_err(|error| {
-            Error::call(format!("inspect the old default stream {:?}", self.legacy.stream), error)
-        })
+    fn read<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, Error> {
+        let stream = &self.migration.legacy.stream;
+        self.session
+            .query(key, command)
+            .map_err(|error| Error::call(format!("inspect the old default stream {stream:?}"), error))
     }
 }

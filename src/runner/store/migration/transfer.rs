@@ -56,6 +56,17 @@ pub(super) struct FencedCall<'a> {
     pub(super) action: &'a str,
 }
 
+/// The reply of `take.lua`.
+struct TakenBatch {
+    has_more: bool,
+    /// How many items have reached the target.
+    moved: u64,
+    /// On a cluster, the number and the content of the batch that is staged in the outbox.
+    staged: Option<(String, Vec<u8>)>,
+    /// The messages of the cancelled tasks that were dropped.
+    dropped: Vec<Vec<u8>>,
+}
+
 const TAKE: Script = script!("migration/take");
 const DELIVER: Script = script!("migration/deliver");
 const CONFIRM: Script = script!("migration/confirm");
@@ -70,72 +81,113 @@ impl Migration<'_> {
         done: &mut Migrated,
         mut send: impl FnMut(FencedCall<'_>) -> Result<Value, E>,
     ) -> Result<bool, E> {
-        let scope = match survey.left.as_ref().filter(|left| left.used_by.is_none()) {
+        let unused = survey.left.as_ref().filter(|left| left.used_by.is_none());
+        let scope = match unused {
             Some(_) if scope == Scope::Claimed => "claimed",
             Some(left) if left.command.is_none() => "owned",
             // A staged batch has left the legacy queue, so nobody else would run it.
             _ if survey.has_staged => "staged",
             _ => return Ok(false),
         };
-        let mut batch =
-            |part, count: &mut u64| self.transfer_batch(part, scope, survey.is_shared, count, &mut send);
-        let has_more = [
-            batch(&self.tasks, &mut done.tasks)?,
-            batch(&self.retries, &mut done.tasks)?,
-            batch(&self.dead_letters, &mut done.dead_letters)?,
-        ];
-        Ok(has_more.contains(&true))
+
+        let mut move_batch = |part, count: &mut u64| -> Result<bool, E> {
+            let batch = self.take(part, scope, survey.is_shared, &mut send)?;
+            *count += batch.moved;
+            finish(part, &batch, count, &mut send)?;
+            Ok(batch.has_more)
+        };
+        let has_more_tasks = move_batch(&self.tasks, &mut done.tasks)?;
+        let has_more_retries = move_batch(&self.retries, &mut done.tasks)?;
+        let has_more_letters = move_batch(&self.dead_letters, &mut done.dead_letters)?;
+        Ok(has_more_tasks || has_more_retries || has_more_letters)
     }
 
-    fn transfer_batch<E: From<Error>>(
+    /// Takes one batch out of the legacy queue. On one server, that also adds it to the target.
+    fn take<E: From<Error>>(
         &self,
-        Part { kind, source, target, outbox }: &Part,
+        part: &Part,
         scope: &str,
         is_shared: bool,
-        count: &mut u64,
         send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
-    ) -> Result<bool, E> {
-        let action = &format!("migrate {source:?} to {target:?}");
-        let mut run = |script, is_fenced, keys: &[&str], arguments: &[&[u8]]| {
-            send(FencedCall { script, is_fenced, keys, arguments, action })
-        };
-        let cancelled = self.legacy.cancelled();
+    ) -> Result<TakenBatch, E> {
+        // The script reads the cancellations only for the stream. Any key of the slot stands in for the others.
+        let cancelled =
+            if part.source == self.legacy.stream { self.legacy.cancelled() } else { part.source.clone() };
         // The outbox comes first: a fence beside the source would lock out the leaders of other groups.
-        let mut keys: Vec<&str> =
-            vec![outbox, source, if *source == self.legacy.stream { &cancelled } else { source }];
+        let mut keys = vec![part.outbox.as_str(), &part.source, &cancelled];
         if !self.own.is_cluster {
-            keys.push(target);
+            keys.push(&part.target);
         }
-        let [is_shared, deletes] =
-            [is_shared, self.queue.delete_on_ack].map(|flag| if flag { "1" } else { "0" });
-        let [quiet, reclaim] =
-            [self.quiet_period(), self.queue.reclaim_delay].map(|time| millis(time).to_string());
-        let seed = id_seed().to_string();
-        let arguments = [&seed, *kind, &self.own.group, scope, is_shared, deletes, &quiet, &reclaim];
-        let reply = run(TAKE, true, &keys, &arguments.map(str::as_bytes))?;
-        let (has_more, moved, number, batch, dropped): (
-            bool,
-            u64,
-            Option<String>,
-            Option<Vec<u8>>,
-            Vec<Vec<_>>,
-        ) = decode(reply).map_err(|error| Error::call(action, error))?;
-        *count += moved;
-        for lock in dropped.iter().filter_map(|message| TaskMessage::parse(message).ok()?.lock()) {
-            // It needs no fence, since it compares the value.
-            run(UNLOCK, false, &[&unique_lock(&lock.name)], &[lock.value.as_bytes()])?;
-        }
-        if let Some((number, batch)) = number.zip(batch) {
-            let receipt = beside(target, "migrated");
-            let added = run(
-                DELIVER,
-                true,
-                &[target, &receipt],
-                &[seed.as_bytes(), kind.as_bytes(), number.as_bytes(), &batch],
-            )?;
-            *count += unsigned(&added).ok_or_else(|| Error::call(action, malformed()))?;
-            run(CONFIRM, true, &[outbox], &[number.as_bytes()])?;
-        }
-        Ok(has_more)
+
+        let flag = |is_set| if is_set { "1" } else { "0" };
+        let arguments = [
+            &id_seed().to_string(),
+            part.kind,
+            &self.own.group,
+            scope,
+            flag(is_shared),
+            flag(self.queue.delete_on_ack),
+            &millis(self.quiet_period()).to_string(),
+            &millis(self.queue.reclaim_delay).to_string(),
+        ];
+        let action = &migrating(part);
+        let reply = send(FencedCall {
+            script: TAKE,
+            is_fenced: true,
+            keys: &keys,
+            arguments: &arguments.map(str::as_bytes),
+            action,
+        })?;
+
+        let (has_more, moved, number, content, dropped): (_, _, Option<String>, _, _) =
+            decode(reply).map_err(|error| Error::call(action, error))?;
+        Ok(TakenBatch { has_more, moved, staged: number.zip(content), dropped })
     }
+}
+
+/// Releases the locks of the tasks that were dropped. Then it delivers a staged batch, adds that to `count`, and confirms it.
+fn finish<E: From<Error>>(
+    part: &Part,
+    batch: &TakenBatch,
+    count: &mut u64,
+    send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
+) -> Result<(), E> {
+    let action = &migrating(part);
+    for lock in batch.dropped.iter().filter_map(|message| TaskMessage::parse(message).ok()?.lock()) {
+        // It needs no fence, since it compares the value.
+        let key = unique_lock(&lock.name);
+        send(FencedCall {
+            script: UNLOCK,
+            is_fenced: false,
+            keys: &[&key],
+            arguments: &[lock.value.as_bytes()],
+            action,
+        })?;
+    }
+
+    let Some((number, content)) = &batch.staged else { return Ok(()) };
+    let receipt = beside(&part.target, "migrated");
+    let seed = id_seed().to_string();
+    let added = send(FencedCall {
+        script: DELIVER,
+        is_fenced: true,
+        keys: &[&part.target, &receipt],
+        arguments: &[seed.as_bytes(), part.kind.as_bytes(), number.as_bytes(), content],
+        action,
+    })?;
+    *count += unsigned(&added).ok_or_else(|| Error::call(action, malformed()))?;
+
+    send(FencedCall {
+        script: CONFIRM,
+        is_fenced: true,
+        keys: &[&part.outbox],
+        arguments: &[number.as_bytes()],
+        action,
+    })?;
+    Ok(())
+}
+
+/// The action that a failed call names in its error.
+fn migrating(part: &Part) -> String {
+    format!("migrate {:?} to {:?}", part.source, part.target)
 }

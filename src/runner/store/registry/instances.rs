@@ -8,11 +8,12 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use crate::base::millis;
+use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
-use crate::runner::store::reply::{malformed, time_and_hash};
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
+use crate::runner::store::reply::{malformed, text, time_and_hash};
+use crate::runner::store::{QueueKeys, QueueStore, Script, Session, script};
 
 const RECORD_INSTANCE: Script = script!("registry/record_instance");
 const RECORD_INSTANCE_FOR_GO: Script = script!("registry/record_for_go");
@@ -59,20 +60,12 @@ pub(crate) struct InstanceRecord {
 
 impl InstanceRecord {
     fn serves(&self, store: &QueueStore) -> bool {
-        // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
-        let may_be_main = store.options.may_have_older_leader(&store.keys.group);
-        self.served.contains(&store.keys.stream) || self.served.is_empty() && may_be_main
+        if self.served.is_empty() {
+            // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
+            return store.may_have_older_leader();
+        }
+        self.served.contains(&store.keys.stream)
     }
-}
-
-pub(crate) fn read_instances(
-    connection: &mut BoundedConnection,
-    keys: &QueueKeys,
-) -> Result<Vec<InstanceRecord>, Error> {
-    let failed = |error| Error::call(format!("count the instances in {:?}", keys.instances), error);
-    let replies = connection.send_all(&keys.instances, instances_commands(keys));
-    let replies = replies.into_iter().collect::<Result<_, _>>().map_err(failed)?;
-    parse_instances(replies).ok_or_else(|| failed(malformed()))
 }
 
 pub(crate) fn instances_commands(keys: &QueueKeys) -> Vec<Cmd> {
@@ -89,17 +82,52 @@ fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
     let mut parts = record.splitn(3, ' ');
     let reported_ms: u64 = parts.next()?.parse().ok()?;
     let workers = parts.next()?.parse().ok()?;
+    if now_ms.abs_diff(reported_ms) > millis(INSTANCE_LASTS) {
+        return None;
+    }
+
     let mut names = parts.next().unwrap_or_default().split('\t').map(str::to_owned);
-    let (host, stream, mut served) = (names.next()?, names.next(), Vec::from_iter(names));
+    let host = names.next()?;
+    let stream = names.next();
+    let mut served = Vec::from_iter(names);
+
     // A stream cannot look like this, because its key has a colon.
-    let seconds = served.last().and_then(|last| last.strip_prefix("stalled=")?.parse().ok());
-    served.pop_if(|_| seconds.is_some());
-    let stalled = Duration::from_secs(seconds.unwrap_or(0));
+    let stalled_seconds = served.last().and_then(|last| last.strip_prefix("stalled=")?.parse().ok());
+    if stalled_seconds.is_some() {
+        served.pop();
+    }
     if served.is_empty() {
         served.extend(stream.clone());
     }
-    let record = InstanceRecord { id: id.to_owned(), workers, host, stream, served, stalled };
-    (u128::from(now_ms.abs_diff(reported_ms)) <= INSTANCE_LASTS.as_millis()).then_some(record)
+
+    let stalled = Duration::from_secs(stalled_seconds.unwrap_or(0));
+    Some(InstanceRecord { id: id.to_owned(), workers, host, stream, served, stalled })
+}
+
+/// What an instance says about itself.
+pub(crate) struct InstanceReport<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) host: &'a str,
+    pub(crate) workers: u32,
+    /// For how long all its workers have been busy without starting a task.
+    pub(crate) stalled: Duration,
+    pub(crate) served: &'a [&'a QueueStore],
+}
+
+impl InstanceReport<'_> {
+    /// The end of its record: its host, its main stream, and the streams that it serves unless that is only the main one,
+    /// with tabs between them. If it has stalled, `stalled=SECONDS` comes last.
+    pub(super) fn names(&self, main: &QueueStore) -> String {
+        let mut names = vec![self.host.to_owned(), main.keys.stream.clone()];
+        let serves_only_main = matches!(self.served, [only] if only.name == main.name);
+        if !serves_only_main {
+            names.extend(self.served.iter().map(|queue| queue.keys.stream.clone()));
+        }
+        if self.stalled.as_secs() > 0 {
+            names.push(format!("stalled={}", self.stalled.as_secs()));
+        }
+        names.join("\t")
+    }
 }
 
 /// The records of the group's instances.
@@ -108,55 +136,64 @@ pub(crate) struct InstanceStore<'a> {
 }
 
 impl InstanceStore<'_> {
+    /// The records of the live instances. Go instances have none.
+    pub(in crate::runner::store) fn read(&mut self) -> Result<Vec<InstanceRecord>, Error> {
+        let keys = self.session.keys;
+        let failed = |error| Error::call(format!("count the instances in {:?}", keys.instances), error);
+        let replies = self.session.connection.send_all(&keys.instances, instances_commands(keys));
+        let replies = Result::from_iter(replies).map_err(failed)?;
+        parse_instances(replies).ok_or_else(|| failed(malformed()))
+    }
+
     pub(crate) fn count(&mut self) -> Result<InstanceCount, Error> {
-        let keys = self.session.keys;
-        Ok(InstanceCount::of(self.session.store, &read_instances(self.session.connection, keys)?))
+        let records = self.read()?;
+        Ok(InstanceCount::of(self.session.store, &records))
     }
 
-    /// Writes an instance's record, or deletes it if the instance serves no queue any more.
-    pub(crate) fn record(
-        &mut self,
-        id: &str,
-        host: &str,
-        workers: u32,
-        served: &[&QueueStore],
-        stalled: Duration,
-    ) -> Result<(), Error> {
-        let keys = self.session.keys;
-        let (workers, lasts) = (workers.to_string(), millis(INSTANCE_LASTS).to_string());
-        let (host_and_stream, is_alive) =
-            (self.session.store.recorded_names(host, served, stalled), !served.is_empty());
-        let arguments = [id, &host_and_stream, &workers, &lasts, if is_alive { "0" } else { "1" }];
-        let record = RECORD_INSTANCE.eval_with(&[&keys.instances], &arguments);
+    /// Whether the task runner with this id knows about several queues. `None` if no runner has recorded that id.
+    pub(crate) fn knows_queues(&mut self, id: &str) -> Result<Option<bool>, Error> {
+        let key = &self.session.keys.instances;
+        let record = self.session.send(key, cmd("HGET").arg(key).arg(id));
+        let record = record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?;
+        // Older releases record no stream after their host.
+        Ok(text(&record).map(|record| record.contains('\t')))
+    }
+
+    /// Writes an instance's record, and the key by which Go instances count it.
+    pub(crate) fn record(&mut self, instance: &InstanceReport<'_>) -> Result<(), Error> {
+        let go_key = replication(instance.host);
+        let mut for_go = RECORD_INSTANCE_FOR_GO.eval(&[&go_key]);
+        for_go.arg(instance.id).arg(INSTANCE_LASTS.as_secs());
+
+        let group = &self.session.keys.group;
+        self.write(instance, &go_key, &for_go)
+            .map_err(|error| Error::call(format!("record this instance in group {group:?}"), error))
+    }
+
+    /// Deletes what [`record`](Self::record) has written.
+    pub(crate) fn remove(&mut self, id: &str, host: &str) -> Result<(), Error> {
+        let stopped = InstanceReport { id, host, workers: 0, stalled: Duration::ZERO, served: &[] };
+        // Another instance on this host may have replaced the key's value, which this script compares.
         let go_key = replication(host);
-        let go_record = match is_alive {
-            true => {
-                let lasts = INSTANCE_LASTS.as_secs().to_string();
-                RECORD_INSTANCE_FOR_GO.eval_with(&[&go_key], &[id, &lasts])
-            }
-            false => UNLOCK.eval_with(&[&go_key], &[id]),
-        };
-        // Both are sent, even if the first one fails.
-        let replies = [self.session.send(&keys.instances, &record), self.session.send(&go_key, &go_record)];
-        let action = || match is_alive {
-            true => format!("record this instance in group {:?}", keys.group),
-            false => format!("delete the record of this instance in group {:?}", keys.group),
-        };
-        replies
-            .into_iter()
-            .try_for_each(|reply| reply.map(drop).map_err(|error| Error::call(action(), error)))
-    }
-}
+        let for_go = UNLOCK.eval_with(&[&go_key], &[id]);
 
-impl QueueStore {
-    /// The end of an instance's record: its host, its main stream, and the streams that it serves unless that is only
-    /// the main one, with tabs between them. If it has stalled, `stalled=SECONDS` comes last.
-    pub(super) fn recorded_names(&self, host: &str, served: &[&QueueStore], stalled: Duration) -> String {
-        let served = if matches!(served, [only] if only.name == self.name) { &[] } else { served };
-        let stalled = (stalled.as_secs() > 0).then(|| format!("stalled={}", stalled.as_secs()));
-        let names =
-            [host, &self.keys.stream].into_iter().chain(served.iter().map(|queue| &*queue.keys.stream));
-        Vec::from_iter(names.chain(stalled.as_deref())).join("\t")
+        let group = &self.session.keys.group;
+        self.write(&stopped, &go_key, &for_go).map_err(|error| {
+            Error::call(format!("delete the record of this instance in group {group:?}"), error)
+        })
+    }
+
+    /// Writes the record, or deletes it if the instance serves no queue. It sends `for_go` even if that fails.
+    fn write(&mut self, instance: &InstanceReport<'_>, go_key: &str, for_go: &Cmd) -> Result<(), CallError> {
+        let Session { store, keys, .. } = self.session;
+        let mut record = RECORD_INSTANCE.eval(&[&keys.instances]);
+        record.arg(instance.id).arg(instance.names(store)).arg(instance.workers);
+        record.arg(millis(INSTANCE_LASTS)).arg(instance.served.is_empty());
+
+        let recorded = self.session.send(&keys.instances, &record);
+        let recorded_for_go = self.session.send(go_key, for_go);
+        recorded.and(recorded_for_go)?;
+        Ok(())
     }
 }
 

@@ -5,19 +5,18 @@
 
 use std::time::Duration;
 
-use redis::Value;
+use redis::{Cmd, Value};
 
-use super::instances::{INSTANCE_LASTS, InstanceStore};
-use super::{Registry, parse_registry_reply};
+use super::instances::{INSTANCE_LASTS, InstanceReport, InstanceStore};
+use super::queues::Registry;
 use crate::base::millis;
 use crate::redis::Outcome;
 use crate::runner::error::Error;
 use crate::runner::model::LONGEST_OFFER_MS;
-use crate::runner::store::fetch::OTHER_GROUPS;
 use crate::runner::store::keys::replication;
 use crate::runner::store::notifications::Topic;
 use crate::runner::store::reply::{array, int, list, malformed, text, texts};
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, script};
+use crate::runner::store::{DelayedSet, QueueStore, Script, script};
 
 const POLL: Script = script!("registry/poll");
 
@@ -29,16 +28,11 @@ const CLUSTER_POLL: Duration = Duration::from_secs(10);
 /// How long a chore sleeps if a poll would wake it.
 const UNTIL_WOKEN: Duration = Duration::from_secs(60 * 60);
 
-/// The instance that polls.
+/// The instance that polls, and what it wants to know.
 pub(crate) struct PollRequest<'a> {
-    pub(crate) id: &'a str,
-    pub(crate) host: &'a str,
-    pub(crate) workers: u32,
-    /// For how long all its workers have been busy without starting a task.
-    pub(crate) stalled: Duration,
-    pub(crate) served: &'a [&'a QueueStore],
-    /// See [`QueueStore::registration`].
-    pub(crate) queues: &'a str,
+    pub(crate) instance: InstanceReport<'a>,
+    /// See [`registration`](super::queues::registration).
+    pub(crate) registration: &'a str,
     pub(crate) is_leader: bool,
     /// Whether to have the leader look at its schedules, if there are any.
     pub(crate) with_schedules: bool,
@@ -61,72 +55,87 @@ pub(crate) struct PollReply {
 
 impl InstanceStore<'_> {
     pub(crate) fn poll(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
-        let (keys, &PollRequest { id, host, workers, stalled, served, queues, is_leader, with_schedules }) =
-            (self.session.keys, request);
+        let keys = self.session.keys;
         if keys.is_cluster {
-            self.record(id, host, workers, served, stalled)?;
-            // The leader reports what is wrong with the registry.
-            let registry = self.session.registry().register_runner(queues).ok();
-            // The fetchers report what is wrong with the stream's node.
-            let groups = served.iter().map_while(|QueueStore { keys, .. }| {
-                self.session.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group])).ok()
-            });
-            let other_groups = Vec::from_iter(groups.map(texts));
-            let is_full = served[..other_groups.len()].iter().any(|queue| {
-                self.session.for_queue(&queue).check_memory().is_err_and(|error| error.is_out_of_memory())
-            });
-            return Ok(PollReply { other_groups, registry, is_full, ..PollReply::default() });
+            return self.poll_cluster(request);
         }
-        let (go_record, retries, schedules) = (replication(host), keys.retries(), keys.schedules());
-        let of_served = Vec::from_iter(served.iter().flat_map(|QueueStore { keys, .. }| {
-            [keys.stream.clone(), keys.retries(), keys.paused(), keys.limits()]
-        }));
-        let (own_delayed, registry) = (keys.own_delayed(), keys.registry());
-        let all = [
-            &keys.instances,
-            &go_record,
-            &retries,
-            &keys.delayed,
-            &keys.capacity,
-            &schedules,
-            &own_delayed,
-            &registry,
-            &keys.cancelled(),
-            &keys.delayed_set(DelayedSet::Workflow),
-        ];
-        let mut eval = POLL.eval(&Vec::from_iter(all.into_iter().chain(&of_served).map(String::as_str)));
-        eval.arg(id)
-            .arg(self.session.store.recorded_names(host, served, stalled))
-            .arg(workers)
-            .arg(millis(INSTANCE_LASTS));
-        eval.arg(&keys.group).arg(if is_leader { millis(2 * LEADER_POLL) } else { 0 }).arg(with_schedules);
-        eval.arg(queues).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
-        let reply =
-            self.session.send(&keys.instances, &eval).and_then(|reply| parse(reply).ok_or_else(malformed));
+
+        let reply = self.session.send(&keys.instances, &poll_script(self.session.store, request));
         // A key that the user may not use fails the whole script, and must not cost the instance its records.
         if reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Refused) {
-            self.record(id, host, workers, served, stalled)?;
-            self.session.registry().register_runner(queues)?;
+            self.record(&request.instance)?;
+            self.session.registry().register_runner(request.registration)?;
         }
-        reply.map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
+        reply
+            .and_then(|reply| parse(reply).ok_or_else(malformed))
+            .map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
+    }
+
+    /// Renews the records and checks the queues, in separate calls. It does not look for the chores' work.
+    fn poll_cluster(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
+        self.record(&request.instance)?;
+        // The leader reports what is wrong with the registry.
+        let registry = self.session.registry().register_runner(request.registration).ok();
+
+        // The fetchers report what is wrong with a stream's node. This stops at the first one that fails.
+        let served = request.instance.served;
+        let mut other_groups = Vec::new();
+        for queue in served {
+            let Ok(groups) = self.session.for_queue(queue).consumer_group().others() else { break };
+            other_groups.push(groups);
+        }
+
+        let reachable = &served[..other_groups.len()];
+        let is_full = reachable.iter().any(|queue| {
+            let checked = self.session.for_queue(queue).check_memory();
+            checked.is_err_and(|error| error.is_out_of_memory())
+        });
+        Ok(PollReply { other_groups, registry, is_full, ..PollReply::default() })
     }
 }
 
-impl QueueStore {
-    pub(crate) fn poll_interval(&self, is_leader: bool) -> Duration {
-        match (self.keys.is_cluster, is_leader) {
-            (true, _) => CLUSTER_POLL,
-            (false, true) => LEADER_POLL,
-            (false, false) => FOLLOWER_POLL,
-        }
-    }
-
-    /// How long a chore without work sleeps: for `pause`, or much longer if the poll checks for its work.
-    pub(crate) fn unless_polled(&self, pause: Duration) -> Duration {
-        if self.keys.is_cluster { pause } else { UNTIL_WOKEN }
+pub(crate) fn poll_interval(store: &QueueStore, is_leader: bool) -> Duration {
+    match (store.keys.is_cluster, is_leader) {
+        (true, _) => CLUSTER_POLL,
+        (false, true) => LEADER_POLL,
+        (false, false) => FOLLOWER_POLL,
     }
 }
 
+/// How long a chore without work sleeps: for `pause`, or much longer if the poll checks for its work.
+pub(crate) fn unless_polled(store: &QueueStore, pause: Duration) -> Duration {
+    if store.keys.is_cluster { pause } else { UNTIL_WOKEN }
+}
+
+/// The call of `poll.lua`, for an instance with this main queue.
+fn poll_script(main: &QueueStore, request: &PollRequest<'_>) -> Cmd {
+    let keys = &main.keys;
+    let instance = &request.instance;
+    let mut all_keys = vec![
+        keys.instances.clone(),
+        replication(instance.host),
+        keys.retries(),
+        keys.delayed.clone(),
+        keys.capacity.clone(),
+        keys.schedules(),
+        keys.own_delayed(),
+        keys.registry(),
+        keys.cancelled(),
+        keys.delayed_set(DelayedSet::Workflow),
+    ];
+    for QueueStore { keys, .. } in instance.served {
+        all_keys.extend([keys.stream.clone(), keys.retries(), keys.paused(), keys.limits()]);
+    }
+
+    let ahead_ms = if request.is_leader { millis(2 * LEADER_POLL) } else { 0 };
+    let mut eval = POLL.eval(&Vec::from_iter(all_keys.iter().map(String::as_str)));
+    eval.arg(instance.id).arg(instance.names(main)).arg(instance.workers).arg(millis(INSTANCE_LASTS));
+    eval.arg(&keys.group).arg(ahead_ms).arg(request.with_schedules);
+    eval.arg(request.registration).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
+    eval
+}
+
+/// Reads the reply of `poll.lua`.
 fn parse(reply: Value) -> Option<PollReply> {
     let [
         pending,
@@ -142,6 +151,7 @@ fn parse(reply: Value) -> Option<PollReply> {
         cancelled,
         is_full,
     ] = array(reply)?;
+
     let due = [
         (Topic::EntriesReturned, pending),
         (Topic::RetryAdded, retries),
@@ -156,8 +166,9 @@ fn parse(reply: Value) -> Option<PollReply> {
         (Topic::PauseChanged, paused),
         (Topic::TaskCancelled, cancelled),
     ];
+
     Some(PollReply {
-        registry: parse_registry_reply(queues),
+        registry: Registry::parse(queues),
         is_full: int(&is_full) == Some(1),
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
         versions: versions

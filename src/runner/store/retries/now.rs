@@ -5,7 +5,7 @@ use redis::Value;
 use super::RetryStore;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{bytes, malformed};
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{Script, Session, script};
 
 const RETRY_TASK: Script = script!("retries/retry_task");
 const RETRY_NOW: Script = script!("retries/retry_now");
@@ -13,40 +13,44 @@ const RETRY_NOW: Script = script!("retries/retry_now");
 impl RetryStore<'_> {
     /// Makes one failed task due. Returns whether it exists.
     pub(crate) fn make_one_due(&mut self, id: &str) -> Result<bool, Error> {
-        let (keys, key, mut cursor) = (self.session.keys, self.session.keys.retries(), Vec::new());
-        let failed =
-            |error| Error::call(format!("retry task {id:?} in queue {:?}", self.session.store.name), error);
+        let Session { store, keys, .. } = self.session;
+        let key = keys.retries();
+        let failed = |error| Error::call(format!("retry task {id:?} in queue {:?}", store.name), error);
+
+        // The script searches in steps. It replies with a cursor until it knows the answer.
+        let mut cursor = Vec::new();
         loop {
             let mut eval = RETRY_TASK.eval(&[&key, &keys.retries_index()]);
-            match self
-                .session
-                .send(&key, eval.arg(id).arg(keys.retries_channel()).arg(&cursor))
-                .map_err(failed)?
-            {
+            eval.arg(id).arg(keys.retries_channel()).arg(&cursor);
+            match self.session.send(&key, &eval).map_err(failed)? {
                 Value::Int(found) => return Ok(found == 1),
-                next => cursor = bytes(next).ok_or_else(|| failed(malformed()))?,
+                next_cursor => cursor = bytes(next_cursor).ok_or_else(|| failed(malformed()))?,
             }
         }
     }
 
     /// Makes failed tasks due: all, or those with this name. Returns how many.
     pub(crate) fn make_due(&mut self, task: Option<&str>) -> Result<u64, Error> {
-        let keys = self.session.keys;
-        let key = keys.retries();
-        let failed = |error| Error::call(format!("make the failed tasks in {key:?} due"), error);
         // No task has an empty name, which the script would take for all tasks.
         if task == Some("") {
             return Ok(0);
         }
-        let name = task.unwrap_or_default();
-        let (mut done, mut from) = (0, Some((String::new(), 0)));
-        while let Some((at, skipped)) = from {
-            let mut eval =
-                RETRY_NOW.eval_with(&[&key, &keys.retries_index()], &[name, &keys.retries_channel(), &at]);
-            let (count, next): (u64, Option<(String, u64)>) =
-                self.session.query(&key, eval.arg(skipped)).map_err(failed)?;
-            (done, from) = (done + count, next);
+
+        let keys = self.session.keys;
+        let key = keys.retries();
+        let mut total = 0;
+        // Where the next step begins: at a score, after skipping this many tasks that have it.
+        let mut cursor = Some((String::new(), 0_u64));
+        while let Some((score, skipped)) = cursor {
+            let mut eval = RETRY_NOW.eval(&[&key, &keys.retries_index()]);
+            eval.arg(task.unwrap_or_default()).arg(keys.retries_channel()).arg(score).arg(skipped);
+            let (count, next_cursor): (u64, _) = self
+                .session
+                .query(&key, &eval)
+                .map_err(|error| Error::call(format!("make the failed tasks in {key:?} due"), error))?;
+            total += count;
+            cursor = next_cursor;
         }
-        Ok(done)
+        Ok(total)
     }
 }

@@ -2,12 +2,12 @@
 
 use redis::Value;
 
-use super::RetryStore;
+use super::{RetryStore, move_keys};
 use crate::redis::CallError;
 use crate::runner::model::{Entry, LONGEST_OFFER_MS};
 use crate::runner::store::reply::lossy;
 use crate::runner::store::script::id_seed;
-use crate::runner::store::{BoundedConnection, ClaimedEntry, QueueStore, Script, script};
+use crate::runner::store::{ClaimedEntry, Script, script};
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD, cause};
 
 const FIND_REFUSED: Script = script!("retries/find_refused");
@@ -54,13 +54,7 @@ impl RetryStore<'_> {
         tasks: &[StoredRetry],
     ) -> Result<Vec<ClaimedEntry>, CallError> {
         let keys = self.session.keys;
-        let mut eval = TAKE_REFUSED.eval(&[
-            &keys.retries(),
-            &keys.stream,
-            &keys.retries_index(),
-            &keys.stream_index(),
-            &keys.limit_tasks(),
-        ]);
+        let mut eval = TAKE_REFUSED.eval(&move_keys(keys).each_ref().map(String::as_str));
         eval.arg(id_seed()).arg(&keys.group).arg(consumer);
         for StoredRetry(member) in tasks {
             eval.arg(member);

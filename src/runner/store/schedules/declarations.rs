@@ -15,98 +15,133 @@ use std::collections::BTreeMap;
 use redis::cmd;
 use serde_json::json;
 
-use super::ScheduleStore;
+use super::{ScheduleStore, not_read};
 use crate::base::{Instant, millis};
 use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::DeclaredSchedule;
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
 use crate::runner::store::reply::{text, text_pairs};
-use crate::runner::store::{BoundedConnection, ChoreFence, QueueStore, Script, script};
+use crate::runner::store::{ChoreFence, Script, script};
 
 const DECLARE_SCHEDULES: Script = script!("schedules/declare");
 
 /// After a failed read of the instance records, the leader does without them for this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
 
+/// One call of `declare.lua`.
+struct Declaration<'a> {
+    /// `start`, `renew` or `withdraw`; or for the leader, `check` or `redo`.
+    action: &'a str,
+    instance: &'a str,
+    /// The instance's schedules as JSON. Empty unless it starts or renews.
+    schedules: &'a str,
+    /// See [`ScheduleStore::instances_for_script`].
+    instances: Option<String>,
+}
+
 impl ScheduleStore<'_> {
     /// Stores the schedules that an instance declares. `is_first` marks its first declaration since it started.
     pub(crate) fn declare(
         &mut self,
-        id: &str,
+        instance: &str,
         schedules: &[DeclaredSchedule],
         is_first: bool,
     ) -> Result<(), Error> {
-        let by_name: BTreeMap<_, _> =
-            schedules.iter().map(|it| (&it.name, [it.timing.as_str(), it.missed, &it.message])).collect();
-        let (action, records) = (if is_first { "start" } else { "renew" }, self.remote_records());
-        self.send_declaration([action, id, &json!(by_name).to_string()], records).map(drop).map_err(|error| {
-            Error::call(
-                format!("declare the schedules of periodic tasks in {:?}", self.session.keys.schedules()),
-                error,
-            )
-        })
+        let by_name = BTreeMap::from_iter(schedules.iter().map(|schedule| {
+            (&schedule.name, [schedule.timing.as_str(), schedule.missed, &schedule.message])
+        }));
+        let declaration = Declaration {
+            action: if is_first { "start" } else { "renew" },
+            instance,
+            schedules: &json!(by_name).to_string(),
+            instances: self.instances_for_script(),
+        };
+
+        let key = self.session.keys.schedules();
+        self.send_declaration(declaration).map_err(|error| {
+            Error::call(format!("declare the schedules of periodic tasks in {key:?}"), error)
+        })?;
+        Ok(())
     }
 
     /// Withdraws the schedules of an instance that is stopping.
-    pub(crate) fn withdraw(&mut self, id: &str) -> Result<(), Error> {
-        let records = self.remote_records();
-        self.send_declaration(["withdraw", id, ""], records).map(drop).map_err(|error| {
-            Error::call(
-                format!("withdraw this instance's schedules from {:?}", self.session.keys.schedules()),
-                error,
-            )
-        })
+    pub(crate) fn withdraw(&mut self, instance: &str) -> Result<(), Error> {
+        let instances = self.instances_for_script();
+        let key = self.session.keys.schedules();
+        self.send_declaration(Declaration { action: "withdraw", instance, schedules: "", instances })
+            .map_err(|error| {
+                Error::call(format!("withdraw this instance's schedules from {key:?}"), error)
+            })?;
+        Ok(())
     }
 
-    /// Whether the task runner with this id knows about several queues. `None` if no runner has recorded that id.
-    pub(crate) fn knows_queues(&mut self, id: &str) -> Result<Option<bool>, Error> {
-        let key = &self.session.keys.instances;
-        let record = self.session.send(key, cmd("HGET").arg(key).arg(id));
-        let record = record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?;
-        // Older releases record no stream after their host.
-        Ok(text(&record).map(|record| record.contains('\t')))
-    }
-
-    /// The instance records as JSON, on a cluster, where the script cannot read them. Schedules must keep running while
-    /// their node is down, so an error only makes them unknown. Renewing the record reports it.
-    fn remote_records(&mut self) -> Option<String> {
-        let key = self.session.keys.is_cluster.then_some(&self.session.keys.instances)?;
-        let records = text_pairs(self.session.send(key, cmd("HGETALL").arg(key)).ok()?)?;
-        let records = Vec::from_iter(records.iter().flat_map(|(id, record)| [id, record]));
-        Some(json!(records).to_string())
-    }
-
-    /// Runs the script. It needs no fence, since the result does not depend on who leads.
-    fn send_declaration(&mut self, arguments: [&str; 3], records: Option<String>) -> Reply {
-        let keys = self.session.keys;
-        let (schedules, declarations) = (keys.schedules(), keys.declarations());
-        let mut all = vec![schedules.as_str(), &declarations];
-        all.extend((!keys.is_cluster).then_some(keys.instances.as_str()));
-        let mut eval = DECLARE_SCHEDULES.eval_with(&all, &arguments);
-        eval.arg(keys.schedules_channel()).arg(millis(INSTANCE_LASTS)).arg(records.unwrap_or_default());
-        self.session.send(&schedules, &eval)
-    }
-
-    /// Applies the declarations of the live instances, if they have changed or `is_forced`. Returns when that was last done, in
-    /// Unix µs, unless the definitions can change without them.
+    /// Makes the schedules match what the live instances declare. The script skips that while the declarations stay the
+    /// same, unless `is_forced`.
+    ///
+    /// Returns when the declarations were last applied, in Unix µs. The schedules' definitions stay the same for as long
+    /// as that time does. It is `None` if they may not, because an older release writes them directly.
     pub(crate) fn reconcile(
         &mut self,
         fence: &ChoreFence<'_>,
         is_forced: bool,
     ) -> Result<Option<u64>, Error> {
-        let (began, mut records) = (Instant::now(), None);
-        if fence.read_records_at.get() <= began {
-            records = self.remote_records();
-            if records.is_none() {
-                fence.read_records_at.set(began + began.elapsed() * PAUSE_FACTOR);
-            }
+        let declaration = Declaration {
+            action: if is_forced { "redo" } else { "check" },
+            instance: fence.id.as_str(),
+            schedules: "",
+            instances: self.instances_unless_slow(fence),
+        };
+
+        let key = self.session.keys.schedules();
+        let applied_at = self.send_declaration(declaration).map_err(|error| not_read(&key, error))?;
+        Ok(text(&applied_at).and_then(|micros| micros.parse().ok()))
+    }
+
+    /// The script needs no fence, since its result does not depend on who leads.
+    fn send_declaration(&mut self, declaration: Declaration<'_>) -> Reply {
+        let keys = self.session.keys;
+        let schedules = keys.schedules();
+        let declarations = keys.declarations();
+        let mut script_keys = vec![schedules.as_str(), &declarations];
+        if !keys.is_cluster {
+            script_keys.push(&keys.instances);
         }
-        let failed =
-            |error| Error::call(format!("read the schedules in {:?}", self.session.keys.schedules()), error);
-        let reply = self
-            .send_declaration([if is_forced { "redo" } else { "check" }, fence.id.as_str(), ""], records)
-            .map_err(failed)?;
-        Ok(text(&reply).and_then(|at| at.parse().ok()))
+
+        let mut eval = DECLARE_SCHEDULES.eval(&script_keys);
+        eval.arg(declaration.action).arg(declaration.instance).arg(declaration.schedules);
+        eval.arg(keys.schedules_channel())
+            .arg(millis(INSTANCE_LASTS))
+            .arg(declaration.instances.unwrap_or_default());
+        self.session.send(&schedules, &eval)
+    }
+
+    /// The instance records as JSON, on a cluster, where the script cannot read them. Schedules must keep running while
+    /// the records' node is down, so an error only makes them unknown. Renewing a record reports that error.
+    fn instances_for_script(&mut self) -> Option<String> {
+        let keys = self.session.keys;
+        if !keys.is_cluster {
+            return None;
+        }
+
+        let hash = self.session.send(&keys.instances, cmd("HGETALL").arg(&keys.instances)).ok()?;
+        let records = text_pairs(hash)?;
+        let ids_and_records = Vec::from_iter(records.iter().flat_map(|(id, record)| [id, record]));
+        Some(json!(ids_and_records).to_string())
+    }
+
+    /// The same for the leader. After a failed read it does without them for a while, so that a node that hangs takes
+    /// little of its time.
+    fn instances_unless_slow(&mut self, fence: &ChoreFence<'_>) -> Option<String> {
+        let began = Instant::now();
+        if began < fence.read_records_at.get() {
+            return None;
+        }
+
+        let instances = self.instances_for_script();
+        if instances.is_none() {
+            fence.read_records_at.set(began + began.elapsed() * PAUSE_FACTOR);
+        }
+        instances
     }
 }

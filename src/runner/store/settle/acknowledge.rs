@@ -10,7 +10,7 @@ use crate::runner::model::{Entry, UniqueLock};
 use crate::runner::store::inspect::index::index_member;
 use crate::runner::store::locks::{Confirmations, bulk_confirmations, bulk_release_commands};
 use crate::runner::store::reply::malformed;
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, script};
+use crate::runner::store::{QueueKeys, Script, script};
 
 const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
 

@@ -10,9 +10,9 @@ use crate::base::{log, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
-use crate::runner::store::delayed::is_for_other_queue;
+use crate::runner::store::delayed::sets::is_for_other_queue;
 use crate::runner::store::reply::{bytes, malformed, parse_id};
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
+use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const CANCEL: Script = script!("settle/cancel");
 

@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use redis::{Cmd, Value, cmd};
+use redis::{Cmd, cmd};
 
 use super::cancel::CancellationStore;
 use super::command::eval_ending;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
-use crate::runner::store::{BoundedConnection, DelayedSet, QueueStore, Script, Session, script};
+use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const END_CANCELLED: Script = script!("settle/end_cancelled");
 
@@ -27,9 +27,14 @@ pub(crate) struct CancelledPass {
 }
 
 impl CancelledPass {
-    /// Without batches, it only looks for cancelled tasks that an instance has handed back.
-    pub(crate) fn new(has_batches: bool) -> Self {
-        Self { place: if has_batches { 0 } else { PLACES.len() - 1 }, ..Self::default() }
+    /// A pass through every place, for the members of cancelled batches.
+    pub(crate) fn for_batches() -> Self {
+        Self::default()
+    }
+
+    /// A pass that only looks for cancelled tasks which an instance has handed back.
+    pub(crate) fn for_tasks() -> Self {
+        Self { place: PLACES.len() - 1, ..Self::default() }
     }
 
     pub(crate) fn is_finished(&self) -> bool {

@@ -15,7 +15,7 @@ use crate::runner::store::delayed::micros_of;
 use crate::runner::store::finished::kept_message;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::pack::Packer;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
+use crate::runner::store::{QueueStore, Script, script};
 
 const END_RUNS: Script = script!("settle/end_runs");
 /// The most work in one call, where a plain task or a follow-up counts as 1. Each task can take three arguments, and some

@@ -5,7 +5,7 @@ use redis::{Value, cmd};
 use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{int, list, text};
-use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
+use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
 
 const PUBLISH_CAPACITY: Script = script!("stats/publish_capacity");
 

@@ -1,19 +1,17 @@
 //! The timings of tasks: every instance reports them, and the leader collects and deletes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Value;
 
-use super::parse_metrics_field;
 use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::TaskTiming;
 use crate::runner::store::keys::beside;
-use crate::runner::store::reply::{list, malformed, text, unsigned};
-use crate::runner::store::{
-    BoundedConnection, ChoreError, ChoreFence, QueueKeys, QueueStore, Script, Session, script,
-};
+use crate::runner::store::reply::{list, malformed, pairs, text, unsigned};
+use crate::runner::store::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
 
 const REPORT_TIMINGS: Script = script!("stats/report_timings");
 const COLLECT_TIMINGS: Script = script!("stats/collect_timings");
@@ -30,6 +28,22 @@ pub(crate) struct ReportedTimes {
     pub(crate) task: Arc<str>,
     pub(crate) sum_ms: u64,
     pub(crate) count: u64,
+}
+
+/// The numbers of a report that the server could not add.
+pub(crate) struct RefusedTimes {
+    /// Each task has two positions: that of its sum, and then that of its count.
+    pub(crate) positions: Vec<usize>,
+    /// Why the first was refused.
+    pub(crate) error: Option<Error>,
+}
+
+/// The reply of `collect_timings.lua`.
+struct CollectReply {
+    /// Those of the tokens that were asked for.
+    collections: Vec<TimingCollection>,
+    /// The other tokens that have one.
+    other_tokens: Vec<String>,
 }
 
 /// Timings that one leader has collected.
@@ -56,68 +70,73 @@ pub(crate) struct TimingStore<'a> {
 }
 
 impl TimingStore<'_> {
-    /// Adds a report, unless this reporter's `number` has arrived before. Returns the positions that the server refused
-    /// (two for each task: sum, then count), and the error of the first.
+    /// Adds a report, unless this reporter's `number` has arrived before.
     pub(crate) fn report(
         &mut self,
         reporter: &str,
         number: u64,
         times: &[ReportedTimes],
-    ) -> Result<(Vec<usize>, Option<Error>), Error> {
+    ) -> Result<RefusedTimes, Error> {
+        // One argument, however many tasks there are. The amounts are strings, since Lua would round large numbers.
+        let amounts = Vec::from_iter(times.iter().flat_map(|ReportedTimes { task, sum_ms, count }| {
+            [(format!("{task}_sum"), sum_ms.to_string()), (format!("{task}_count"), count.to_string())]
+        }));
         let metrics = &self.session.keys.metrics;
-        let action = || format!("report timings to {metrics:?}");
         let last_number = beside(metrics, format!("reported:{reporter}"));
         let mut eval = REPORT_TIMINGS.eval(&[metrics, &last_number]);
-        eval.arg(number).arg(millis(REMEMBERED_FOR));
-        // One argument, however many tasks there are. The amounts are strings, since Lua would round large numbers.
-        let amounts = times.iter().flat_map(|ReportedTimes { task, sum_ms, count }| {
-            [[format!("{task}_sum"), sum_ms.to_string()], [format!("{task}_count"), count.to_string()]]
-        });
-        eval.arg(serde_json::json!(amounts.collect::<Vec<_>>()).to_string());
+        eval.arg(number).arg(millis(REMEMBERED_FOR)).arg(serde_json::json!(amounts).to_string());
+
+        let action = || format!("report timings to {metrics:?}");
         let refused: Vec<(usize, String)> =
             self.session.query(metrics, &eval).map_err(|error| Error::call(action(), error))?;
+
         let error = refused.first().and_then(|(position, why)| {
-            let task = &times.get(position / 2)?.task;
-            let part = if position % 2 == 0 { "sum" } else { "count" };
-            let what = format!("could not {}, to the field \"{task}_{part}\": {why}", action());
+            let (field, _) = amounts.get(*position)?;
+            let what = format!("could not {}, to the field \"{field}\": {why}", action());
             Some(Error::new(ErrorKind::Permanent, what))
         });
-        Ok((refused.iter().map(|(position, _)| *position).collect(), error))
+        Ok(RefusedTimes { positions: refused.iter().map(|(position, _)| *position).collect(), error })
     }
 
-    /// Collects the timings since the last time, and returns all that were collected and not deleted.
+    /// Collects the timings since the last time under this `number`, and returns all that were collected and not deleted.
     pub(crate) fn collect(
         &mut self,
         fence: &ChoreFence<'_>,
         number: u64,
     ) -> Result<Vec<TimingCollection>, ChoreError> {
         let mut tokens = vec![fence.token.clone()];
-        let (collections, others) = self.collect_for(fence, number, &tokens)?;
-        if others.is_empty() {
-            return Ok(collections);
+        let own = self.collect_for(fence, number, &tokens)?;
+        if own.other_tokens.is_empty() {
+            return Ok(own.collections);
         }
+
         // A script may use only the keys that it is given, so what earlier leaders left needs a second call.
-        tokens.extend(others.into_iter().take(MAX_INHERITED));
-        Ok(self.collect_for(fence, number, &tokens)?.0)
+        tokens.extend(own.other_tokens.into_iter().take(MAX_INHERITED));
+        Ok(self.collect_for(fence, number, &tokens)?.collections)
     }
 
-    /// Returns the collections of these tokens, and the other tokens that have one.
     fn collect_for(
         &mut self,
         fence: &ChoreFence<'_>,
         number: u64,
         tokens: &[String],
-    ) -> Result<(Vec<TimingCollection>, Vec<String>), ChoreError> {
-        let metrics = &self.session.keys.metrics;
-        let mut keys = vec![metrics.clone(), beside(metrics, "taken")];
-        keys.extend(tokens.iter().map(|token| beside(metrics, token)));
-        let mut eval = fence.eval(COLLECT_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+    ) -> Result<CollectReply, ChoreError> {
+        let keys = self.session.keys;
+        let metrics = &keys.metrics;
+        let mut script_keys = vec![metrics.clone(), beside(metrics, "taken")];
+        script_keys.extend(tokens.iter().map(|token| beside(metrics, token)));
+        let mut eval = fence.eval(COLLECT_TIMINGS, &Vec::from_iter(script_keys.iter().map(String::as_str)));
+        eval.arg(number).arg(tokens);
+
         let action = || format!("collect the timings in {metrics:?}");
-        let (taken, others): (Vec<Value>, _) =
-            fence.query(&mut self.session, metrics, eval.arg(number).arg(tokens), action)?;
-        let taken: Option<_> =
-            taken.into_iter().map(|value| TimingCollection::from_value(self.session.keys, value)).collect();
-        Ok((taken.ok_or_else(|| Error::call(action(), malformed()))?, others))
+        let (values, other_tokens): (Vec<Value>, _) =
+            fence.query(&mut self.session, metrics, &eval, action)?;
+        let collections =
+            Option::from_iter(values.into_iter().map(|value| TimingCollection::from_value(keys, value)));
+        Ok(CollectReply {
+            collections: collections.ok_or_else(|| Error::call(action(), malformed()))?,
+            other_tokens,
+        })
     }
 
     /// Deletes timings that were used, and stores their sum for [`Stats`](crate::runner::Stats).
@@ -130,37 +149,66 @@ impl TimingStore<'_> {
         if collections.is_empty() {
             return Ok(());
         }
+
         let metrics = &self.session.keys.metrics;
-        let mut keys = vec![beside(metrics, "taken"), beside(metrics, "last")];
-        keys.extend(collections.iter().map(|collection| beside(metrics, &collection.token)));
-        let mut eval = fence.eval(DELETE_TIMINGS, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut script_keys = vec![beside(metrics, "taken"), beside(metrics, "last")];
+        script_keys.extend(collections.iter().map(|collection| beside(metrics, &collection.token)));
+        let mut eval = fence.eval(DELETE_TIMINGS, &Vec::from_iter(script_keys.iter().map(String::as_str)));
         eval.arg(sum.sum_ms).arg(sum.count);
-        collections.iter().for_each(|collection| _ = eval.arg(&collection.token).arg(collection.number));
+        for collection in collections {
+            eval.arg(&collection.token).arg(collection.number);
+        }
+
         let action = || format!("delete the timings that were collected from {metrics:?}");
-        fence.send(&mut self.session, metrics, &eval, action).map(drop)
+        fence.send(&mut self.session, metrics, &eval, action)?;
+        Ok(())
     }
 }
 
 impl TimingCollection {
-    /// Reads `[token, field, value, ...]`.
+    /// Reads `[token, field, value, ...]`. The field `taken` has the collection's number.
     fn from_value(keys: &QueueKeys, value: Value) -> Option<Self> {
         let mut values = list(value)?.into_iter();
         let token = text(&values.next()?)?.to_owned();
-        let (mut fields, mut number) = (Vec::new(), 0);
-        while let Some(field) = values.next() {
+        let mut collection = Self { token, number: 0, fields: Vec::new() };
+
+        while let Some(name) = values.next() {
             let value = values.next()?;
-            match text(&field) {
-                Some("taken") => number = unsigned(&value)?,
-                Some(field) => {
-                    if let Some((task, is_sum)) = parse_metrics_field(keys, field) {
-                        let (name, task) = (field.to_owned(), task.to_owned());
-                        fields.push(TimingField { name, task, is_sum, value: unsigned(&value) });
-                    }
-                }
-                // No task has such a name.
-                None => {}
+            // No task has a name that is not text.
+            let Some(name) = text(&name) else { continue };
+            if name == "taken" {
+                collection.number = unsigned(&value)?;
+            } else if let Some((task, is_sum)) = parse_metrics_field(keys, name) {
+                let field = TimingField {
+                    name: name.to_owned(),
+                    task: task.to_owned(),
+                    is_sum,
+                    value: unsigned(&value),
+                };
+                collection.fields.push(field);
             }
         }
-        Some(Self { token, number, fields })
+        Some(collection)
     }
+}
+
+/// Reads the timings by task. Fields that are not numbers were written by somebody else, and are ignored.
+pub(super) fn parse_timings(keys: &QueueKeys, metrics: Value) -> Option<BTreeMap<String, TaskTiming>> {
+    let mut timings = BTreeMap::<String, TaskTiming>::new();
+    for (field, value) in pairs(metrics)? {
+        let (Some(field), Some(number)) = (text(&field), unsigned(&value)) else { continue };
+        let Some((task, is_sum)) = parse_metrics_field(keys, field) else { continue };
+        let timing = timings.entry(task.to_owned()).or_default();
+        *if is_sum { &mut timing.sum_ms } else { &mut timing.count } = number;
+    }
+    Some(timings)
+}
+
+/// Splits a field of the metrics into the task's name and whether it is the sum. `None` if it belongs to no task.
+fn parse_metrics_field<'a>(keys: &QueueKeys, field: &'a str) -> Option<(&'a str, bool)> {
+    let (task, is_sum) = match field.strip_suffix("_sum") {
+        Some(task) => (task, true),
+        None => (field.strip_suffix("_count")?, false),
+    };
+    (task != keys.schedule_timing()).then_some((task, is_sum))
 }

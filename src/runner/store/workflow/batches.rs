@@ -11,7 +11,7 @@ use crate::runner::store::pack::Packer;
 use crate::runner::store::reply::{lossy, text};
 use crate::runner::store::settle::cancel::scan_for;
 use crate::runner::store::settle::command::eval_ending;
-use crate::runner::store::{BoundedConnection, QueueStore, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
 

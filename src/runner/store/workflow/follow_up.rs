@@ -2,16 +2,9 @@
 
 use std::time::Duration;
 
-use redis::Cmd;
-
 use crate::base::millis;
-use crate::runner::model::{DelayedMessage, PreparedTask, UniqueLock};
-use crate::runner::store::delayed::DelayedStore;
-use crate::runner::store::delayed::due::{MoveReport, MoveResult, MoveTarget, PlannedMove};
+use crate::runner::model::{PreparedTask, UniqueLock};
 use crate::runner::store::pack::Packer;
-use crate::runner::store::{
-    BoundedConnection, ChoreError, ChoreFence, DelayedSet, QueueStore, Script, script,
-};
 
 /// A follow-up, or a member of a batch, that a script is to enqueue.
 pub(in crate::runner::store) struct EnqueuedTask<'a> {

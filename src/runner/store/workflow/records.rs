@@ -8,7 +8,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::Completion;
 use crate::runner::store::reply::{bytes, lossy, malformed, texts};
-use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
+use crate::runner::store::{QueueKeys, Script, Session, script};
 
 pub(in crate::runner::store) const READ: Script = script!("workflow/read_record");
 pub(in crate::runner::store) const PRUNE: Script = script!("workflow/prune");

@@ -10,7 +10,7 @@ use crate::runner::model::{
     CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
 };
 use crate::runner::store::reply::text;
-use crate::runner::store::{BoundedConnection, MAX_IDS, QueueKeys, QueueStore, Script, Session, script};
+use crate::runner::store::{MAX_IDS, QueueKeys, Script, Session, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");

@@ -1,0 +1,137 @@
+//! Measuring the queues from the timings that the instances report.
+//!
+//! The timings are collected, used and then deleted, so that each report is in one measurement. If a leader ends
+//! between the last two steps, the next one uses the same timings again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::backlog::{BacklogReader, CountedQueues};
+use super::term::LeaderTerm;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{Measurement, TaskTiming};
+use crate::runner::shared::callbacks::CallbackEvent;
+use crate::runner::store::{ChoreError, TimingCollection};
+
+/// How many fields that are not numbers are reported.
+const MAX_REPORTED_FIELDS: usize = 100;
+
+/// What this leader knows about the timings that leaders have collected.
+#[derive(Debug, Default)]
+pub(super) struct CollectedTimings {
+    /// The number of the next collection.
+    pub(super) next: u64,
+    /// This leader's collection that was used last. It may not be deleted yet.
+    last_used: Option<u64>,
+    /// The tokens of earlier leaders whose timings were used and may not be deleted yet.
+    used_tokens: BTreeSet<String>,
+    /// The fields that were reported because they are not numbers.
+    reported_fields: BTreeSet<String>,
+    /// The average time of a task in the last measurement.
+    pub(super) average: Duration,
+    backlog: BacklogReader,
+}
+
+/// Collects the timings, passes the measurement to the callbacks, and deletes the timings.
+pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTimings) -> Result<(), ChoreError> {
+    // Each attempt has its own number, since one without a reply may still be carried out.
+    let number = collected.next;
+    collected.next += 1;
+    let collections = term.session.timings().collect(&term.fence, number)?;
+
+    let timings = collected.sum_unused(term, &collections);
+    let sum = timings.values().fold(TaskTiming::default(), TaskTiming::add);
+    if sum.count > 0 {
+        collected.average = sum.average();
+    }
+    if term.chores.has_measurement_callback {
+        collected.call_back(term, timings)?;
+    }
+
+    // From here on the timings are used, even if they cannot be deleted.
+    collected.mark_used(&collections, &term.fence.token);
+    term.session.timings().delete(&term.fence, &collections, sum)?;
+    collected.used_tokens.clear();
+    Ok(())
+}
+
+impl CollectedTimings {
+    /// Adds up the timings that were not used before, by task.
+    fn sum_unused(
+        &mut self,
+        term: &LeaderTerm<'_>,
+        collections: &[TimingCollection],
+    ) -> BTreeMap<String, TaskTiming> {
+        let mut timings = BTreeMap::<String, TaskTiming>::new();
+        for collection in collections {
+            if self.is_used(collection, &term.fence.token) {
+                continue;
+            }
+
+            for field in &collection.fields {
+                let Some(value) = field.value else {
+                    self.report_invalid(term, &field.name);
+                    continue;
+                };
+                let timing = timings.entry(field.task.clone()).or_default();
+                let total = if field.is_sum { &mut timing.sum_ms } else { &mut timing.count };
+                *total = total.saturating_add(value);
+            }
+        }
+        timings
+    }
+
+    /// Reads the backlog, and passes it to the callbacks with these timings.
+    fn call_back(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        timings: BTreeMap<String, TaskTiming>,
+    ) -> Result<(), Error> {
+        let backlog = self.backlog.read(term, self.average, CountedQueues::All)?;
+        let measurement = Measurement {
+            predicted_wait: backlog.predicted_wait,
+            timings,
+            length: backlog.length,
+            length_is_estimate: backlog.is_estimate,
+            instances: backlog.instances,
+            workers: backlog.workers,
+        };
+
+        let chores = term.chores;
+        if chores.settings.long_queue.is_some_and(|threshold| measurement.predicted_wait > threshold) {
+            chores.callbacks.send(CallbackEvent::LongQueue(measurement.clone()));
+        }
+        chores.callbacks.send(CallbackEvent::Measured(measurement));
+        Ok(())
+    }
+
+    /// Whether an earlier measurement has used this collection, and then failed to delete it.
+    fn is_used(&self, collection: &TimingCollection, own_token: &str) -> bool {
+        if collection.token == own_token {
+            self.last_used == Some(collection.number)
+        } else {
+            self.used_tokens.contains(&collection.token)
+        }
+    }
+
+    fn mark_used(&mut self, collections: &[TimingCollection], own_token: &str) {
+        for collection in collections {
+            if collection.token == own_token {
+                self.last_used = Some(collection.number);
+            } else {
+                self.used_tokens.insert(collection.token.clone());
+            }
+        }
+    }
+
+    /// Reports a field that is not a number, once in a term.
+    fn report_invalid(&mut self, term: &LeaderTerm<'_>, field: &str) {
+        if self.reported_fields.len() < MAX_REPORTED_FIELDS && self.reported_fields.insert(field.to_owned()) {
+            let what = format!(
+                "the field {field:?} of {:?} is not a number, and is ignored",
+                term.session.keys.metrics
+            );
+            term.chores.callbacks.report(Error::new(ErrorKind::Permanent, what));
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! What the registry says about each queue, and what a runner or a client writes into it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use redis::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::base::{from_unix_ms, millis};
+use crate::runner::model::Retention;
+use crate::runner::settings::{Queue, Settings};
+use crate::runner::store::reply::{array, pairs, text};
+
+/// For how many ms after a runner's last poll its main queue counts as one.
+const MAIN_LASTS: u64 = 30_000;
+
+/// The queues of a group at one moment. Go and older releases register none.
+#[derive(Debug, Default)]
+pub(crate) struct Registry {
+    now_ms: u64,
+    queues: BTreeMap<String, RegisteredQueue>,
+}
+
+#[derive(Debug)]
+struct RegisteredQueue {
+    used_ms: u64,
+    /// 0 if it never was a main queue.
+    main_ms: u64,
+    /// `None` until a runner serves it.
+    options: Option<RegisteredOptions>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct RegisteredOptions {
+    delete_on_ack: bool,
+    reclaim_delay_ms: u64,
+    dead_max_age_ms: Option<u64>,
+    dead_max_count: Option<u64>,
+    spares_format_1: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    results: BTreeMap<String, u64>,
+    /// The longest time in ms and the largest number of finished tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    finished: Option<(Option<u64>, Option<u64>)>,
+}
+
+impl Registry {
+    /// The queues by name, with their registered options.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = Queue> {
+        self.names().filter_map(|name| self.get(name))
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.queues.keys().map(String::as_str)
+    }
+
+    /// A queue with the options that its runners have registered, or else with the default ones.
+    pub(crate) fn get(&self, name: &str) -> Option<Queue> {
+        let registered = self.queues.get(name)?;
+        let Some(options) = &registered.options else { return Some(Queue::named(name)) };
+
+        let mut queue = Queue::named(name)
+            .delete_on_ack(options.delete_on_ack)
+            .reclaim_delay(Duration::from_millis(options.reclaim_delay_ms))
+            .with_results(&options.results);
+        queue.finished = options.finished.map(|(max_age_ms, max_count)| Retention {
+            max_age: max_age_ms.map(Duration::from_millis),
+            max_count,
+            ..Retention::unlimited()
+        });
+        Some(queue)
+    }
+
+    /// Like [`get`](Self::get), if a runner has registered the queue's options.
+    pub(crate) fn served(&self, name: &str) -> Option<Queue> {
+        self.get(name).filter(|_| self.was_served(name))
+    }
+
+    /// Whether any runner serves the queue, or once did.
+    pub(crate) fn was_served(&self, name: &str) -> bool {
+        self.queues.get(name).is_some_and(|queue| queue.options.is_some())
+    }
+
+    /// By the server's clock.
+    pub(crate) fn read_at(&self) -> Option<SystemTime> {
+        from_unix_ms(self.now_ms)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    /// The retention of the runners that serve a queue. `None` if none ever did.
+    pub(crate) fn retention(&self, name: &str) -> Option<Retention> {
+        let options = self.queues.get(name)?.options.as_ref()?;
+        Some(Retention {
+            max_age: options.dead_max_age_ms.map(Duration::from_millis),
+            max_count: options.dead_max_count,
+            spares_format_1: options.spares_format_1,
+        })
+    }
+
+    /// How long ago a runner or client last renewed a queue.
+    pub(crate) fn unused_for(&self, name: &str) -> Option<Duration> {
+        Some(Duration::from_millis(self.now_ms.saturating_sub(self.queues.get(name)?.used_ms)))
+    }
+
+    /// The main queues that live runners serve, except those that [no older instance has](Queue::may_have_older_leader).
+    pub(in crate::runner::store) fn main_queues(&self) -> Vec<&str> {
+        self.names().filter(|name| self.now_ms.abs_diff(self.queues[*name].main_ms) <= MAIN_LASTS).collect()
+    }
+
+    /// The same, including those of runners that are gone.
+    pub(in crate::runner::store) fn past_main_queues(&self) -> Vec<&str> {
+        self.names().filter(|name| self.queues[*name].main_ms > 0).collect()
+    }
+
+    /// The queue that was a runner's main queue last, or `preferred` if that ever was one.
+    pub(super) fn latest_main_queue(&self, preferred: &str) -> Option<&str> {
+        self.past_main_queues()
+            .into_iter()
+            .max_by_key(|name| (*name == preferred, self.queues[*name].main_ms))
+    }
+
+    /// When a runner or client last renewed a queue, in Unix ms.
+    pub(super) fn used_ms(&self, name: &str) -> Option<u64> {
+        Some(self.queues.get(name)?.used_ms)
+    }
+
+    /// Reads the server's time and the hash. It skips fields that are not entries of a queue.
+    pub(super) fn parse(reply: Value) -> Option<Self> {
+        let [now, fields] = array(reply)?;
+        let queues = pairs(fields)?.into_iter().filter_map(|(name, entry)| {
+            Some((text(&name)?.to_owned(), RegisteredQueue::parse(text(&entry)?)?))
+        });
+        Some(Self { now_ms: text(&now)?.parse().ok()?, queues: queues.collect() })
+    }
+}
+
+impl RegisteredQueue {
+    /// Reads `<used ms> <main ms> [<options as JSON>]`.
+    fn parse(entry: &str) -> Option<Self> {
+        let mut parts = entry.splitn(3, ' ');
+        Some(Self {
+            used_ms: parts.next()?.parse().ok()?,
+            main_ms: parts.next()?.parse().ok()?,
+            options: parts.next().and_then(|options| serde_json::from_str(options).ok()),
+        })
+    }
+}
+
+impl RegisteredOptions {
+    fn new(queue: &Queue, dead_letters: Retention) -> Self {
+        Self {
+            delete_on_ack: queue.delete_on_ack,
+            reclaim_delay_ms: millis(queue.reclaim_delay),
+            dead_max_age_ms: dead_letters.max_age.map(millis),
+            dead_max_count: dead_letters.max_count,
+            spares_format_1: dead_letters.spares_format_1,
+            results: queue.results.clone(),
+            finished: queue.finished.map(|finished| (finished.max_age.map(millis), finished.max_count)),
+        }
+    }
+}
+
+/// What a runner registers: its configured queues, and the `others` in which it has schedules. It is a JSON list that has
+/// for each queue its name, whether it is the main one, and its options if this runner serves it.
+pub(crate) fn registration<'a>(
+    group: &str,
+    settings: &Settings,
+    others: impl Iterator<Item = &'a str>,
+) -> String {
+    let configured = settings.queues().enumerate().map(|(index, queue)| {
+        let is_served = queue.weight > 0;
+        let is_main = index == 0 && is_served && queue.may_have_older_leader(group);
+        let options = is_served.then(|| json!(RegisteredOptions::new(queue, settings.retention)).to_string());
+        json!([queue.name_in(group), is_main, options.unwrap_or_default()])
+    });
+    serde_json::Value::from_iter(configured.chain(others.map(name_only))).to_string()
+}
+
+/// What a client registers: only the name of its queue.
+pub(super) fn client_registration(name: &str) -> String {
+    json!([name_only(name)]).to_string()
+}
+
+fn name_only(name: &str) -> serde_json::Value {
+    json!([name, false, ""])
+}

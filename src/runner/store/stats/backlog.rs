@@ -1,0 +1,110 @@
+//! The entries of a stream that a group has not acknowledged, and how long they have waited.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+
+use crate::runner::model::predicted_wait;
+use crate::runner::store::registry::instances::InstanceCount;
+use crate::runner::store::reply::{list, text, unsigned};
+use crate::runner::store::{QueueKeys, Script, script};
+
+const BACKLOG: Script = script!("stats/read_backlog");
+
+/// How many bytes of entries the server may read to count them, if it does not know their number.
+const COUNTED_BYTES: u32 = 256 << 10;
+
+/// The entries of a stream that a group has not acknowledged.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Backlog {
+    pub(crate) length: u64,
+    /// Counting all entries would have taken too long.
+    pub(crate) is_estimate: bool,
+    pub(crate) pending: u64,
+    /// The pending entries that were not handed back.
+    pub(super) fetched: u64,
+    pub(super) oldest: Option<Duration>,
+    /// The age of the oldest entry that no instance holds.
+    pub(super) longest_wait: Option<Duration>,
+    /// The age of the oldest entry that was never delivered.
+    pub(super) oldest_new: Option<Duration>,
+    /// The idle time of the first entry that was handed back.
+    pub(super) returned_idle: Option<Duration>,
+    /// The pending entries that wait for an instance that knows their task.
+    pub(super) unhandled: u64,
+    pub(crate) has_group: bool,
+    /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others.
+    pub(super) lane_and_delivered: Option<[String; 2]>,
+}
+
+/// How long a new queue may wait for its first instance before that counts as a delay.
+const FIRST_START: Duration = Duration::from_secs(60);
+
+impl Backlog {
+    /// How many entries an instance runs or has prefetched.
+    pub(crate) fn running(&self) -> u64 {
+        self.fetched.saturating_sub(self.unhandled)
+    }
+
+    /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
+    /// workers. The ages of the waiting and running tasks do.
+    pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
+        let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START).unwrap_or_default();
+        let ahead = self.length.saturating_sub(self.unhandled);
+        predicted_wait(average, ahead, instances.queue_workers).max(waited).max(instances.stalled)
+    }
+}
+
+pub(super) fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
+    BACKLOG.eval_with(&[&keys.stream], &backlog_arguments(keys, delete_on_ack))
+}
+
+/// The arguments that the function in `backlog.lua` takes.
+pub(super) fn backlog_arguments(keys: &QueueKeys, delete_on_ack: bool) -> [String; 5] {
+    let is_deleted = u8::from(delete_on_ack).to_string();
+    [keys.group.clone(), is_deleted, COUNTED_BYTES.to_string(), keys.returned(), keys.waiting_for("")]
+}
+
+/// Reads the reply of `read_backlog.lua`, whose first comment lists these values in order.
+pub(super) fn parse_backlog(reply: Value) -> Option<Backlog> {
+    let values = list(reply)?;
+    let number = |index: usize| unsigned(values.get(index)?);
+    let age = |index| number(index).map(Duration::from_millis);
+    let string = |index: usize| text(values.get(index)?).map(str::to_owned);
+    Some(Backlog {
+        length: number(0)?,
+        pending: number(1)?,
+        oldest: age(2),
+        has_group: number(3) == Some(1),
+        is_estimate: number(4) == Some(1),
+        fetched: number(1)?.saturating_sub(number(5).unwrap_or(0)),
+        longest_wait: age(6),
+        unhandled: number(7).unwrap_or(0),
+        oldest_new: age(8),
+        returned_idle: age(9),
+        lane_and_delivered: string(10).zip(string(11)).map(Into::into),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_is_read_with_and_without_an_oldest_entry() {
+        let found =
+            parse_backlog(Value::Array([5, 3, 900, 1, 1, 1].map(Value::Int).into())).expect("a backlog");
+        assert_eq!(
+            (found.length, found.pending, found.fetched, found.oldest),
+            (5, 3, 2, Some(Duration::from_millis(900)))
+        );
+        assert!(found.has_group && found.is_estimate);
+        let found =
+            parse_backlog(Value::Array(vec![Value::Int(5), Value::Int(0), Value::Nil, Value::Int(0)]));
+        assert_eq!(found, Some(Backlog { length: 5, ..Backlog::default() }));
+        assert_eq!(parse_backlog(Value::Array(vec![Value::Int(0), Value::Int(0)])), Some(Backlog::default()));
+        for odd in [Value::Nil, Value::Array(vec![Value::Int(-1), Value::Int(0)]), Value::Int(1)] {
+            assert_eq!(parse_backlog(odd), None);
+        }
+    }
+}
