@@ -21,6 +21,8 @@ const NEWEST_READS: usize = 10;
 const MAX_NAMES: usize = 10;
 /// How many reads the search for the start of an outage takes. Each can go back by an hour.
 const MAX_READS: u32 = 30;
+/// How many letters it reads first in each hour. During an outage, one of the first is usually the one that it needs.
+const FIRST_READ: usize = 25;
 
 impl QueueStore {
     /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
@@ -106,12 +108,6 @@ struct LetterSearch<'a> {
     reads_left: u32,
 }
 
-#[derive(Clone, Copy)]
-enum Order {
-    OldestFirst,
-    NewestFirst,
-}
-
 enum Found {
     /// When its task was given up.
     Letter(SystemTime),
@@ -124,54 +120,49 @@ impl LetterSearch<'_> {
     /// The outage that was under way at this time. It goes back for as long as each hour has a letter with this error,
     /// since a success ends a streak. `None` if that is too far, as for a task that always has some.
     fn outage(&mut self, mut began: SystemTime, pattern: &str) -> Result<Option<Outage>, Error> {
+        // The letters between this time and `began` have been read.
+        let mut read_from = began;
+        let mut unrelated = Vec::new();
         loop {
-            match self.find(&hour_before(began), Order::OldestFirst, Some(pattern))? {
-                Found::Letter(at) => began = at,
-                Found::Nothing => break,
+            let hour_before = began.checked_sub(NEW_DEAD_LETTER).unwrap_or(began);
+            match self.find_oldest(&(hour_before..read_from), pattern, &mut unrelated)? {
+                Found::Letter(at) => (began, read_from) = (at, hour_before),
+                Found::Nothing => {
+                    let earlier = unrelated.into_iter().filter(|at| *at < began);
+                    let quiet_since = earlier.fold(hour_before, SystemTime::max);
+                    return Ok(Some(Outage { began, quiet_since }));
+                }
                 Found::Unknown => return Ok(None),
             }
         }
-
-        let hour = hour_before(began);
-        let quiet_since = match self.find(&hour, Order::NewestFirst, None)? {
-            Found::Letter(at) => at,
-            Found::Nothing => hour.start,
-            Found::Unknown => began,
-        };
-        Ok(Some(Outage { began, quiet_since }))
     }
 
-    /// With a pattern, it finds only a letter whose error has that.
-    fn find(
+    /// Finds the oldest letter whose error has this pattern. The times of those that it passes are added to `unrelated`.
+    fn find_oldest(
         &mut self,
         period: &Range<SystemTime>,
-        order: Order,
-        pattern: Option<&str>,
+        pattern: &str,
+        unrelated: &mut Vec<SystemTime>,
     ) -> Result<Found, Error> {
-        let [start, end] = [period.start, period.end].map(|time| unix_ms(time).to_string());
-        let (command, mut from, to) = match order {
-            Order::OldestFirst => ("XRANGE", start, end),
-            Order::NewestFirst => ("XREVRANGE", end, start),
-        };
+        let [mut from, to] = [period.start, period.end].map(|time| unix_ms(time).to_string());
+        let mut count = FIRST_READ;
         while self.reads_left > 0 {
             self.reads_left -= 1;
-            let batch = read_letters(self.connection, self.keys, [command, &from, &to], MAX_ENTRIES, true)?;
+            let batch = read_letters(self.connection, self.keys, ["XRANGE", &from, &to], count, true)?;
             let own = batch.letters.iter().filter(|letter| is_own(letter, self.keys));
-            let same = own.filter(|letter| task_name(letter).as_deref() == Some(self.task));
-            let same = same.filter(|letter| pattern.is_none_or(|pattern| cause(letter).1 == pattern));
-            let mut deaths = same.filter_map(|letter| from_unix_ms(died_at(letter)?));
-            if let Some(at) = deaths.find(|at| period.contains(at)) {
-                return Ok(Found::Letter(at));
+            for letter in own.filter(|letter| task_name(letter).as_deref() == Some(self.task)) {
+                match died_at(letter).and_then(from_unix_ms) {
+                    Some(at) if period.contains(&at) && cause(letter).1 == pattern => {
+                        return Ok(Found::Letter(at));
+                    }
+                    at => unrelated.extend(at),
+                }
             }
             match batch.letters.last().filter(|_| batch.has_more) {
-                Some(last) => from = format!("({}", last.id),
+                Some(last) => (from, count) = (format!("({}", last.id), MAX_ENTRIES),
                 None => return Ok(Found::Nothing),
             }
         }
         Ok(Found::Unknown)
     }
-}
-
-fn hour_before(time: SystemTime) -> Range<SystemTime> {
-    time.checked_sub(NEW_DEAD_LETTER).unwrap_or(time)..time
 }
