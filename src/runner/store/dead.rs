@@ -222,6 +222,8 @@ struct DeadLetterParts<'a> {
     /// How many entries the next part has at most.
     next_size: usize,
     skips_payloads: bool,
+    /// A part may leave out the letters of these tasks, except for the last one of each.
+    known_names: Vec<String>,
 }
 
 impl<'a> DeadLetterParts<'a> {
@@ -256,7 +258,17 @@ impl<'a> DeadLetterParts<'a> {
         if newest_first {
             ranges.iter_mut().for_each(|(first, last)| std::mem::swap(first, last));
         }
-        Ok(Self { keys, filter, command, ranges, died, up_to, next_size: MAX_ENTRIES, skips_payloads: false })
+        Ok(Self {
+            keys,
+            filter,
+            command,
+            ranges,
+            died,
+            up_to,
+            next_size: MAX_ENTRIES,
+            skips_payloads: false,
+            known_names: Vec::new(),
+        })
     }
 
     /// Leaves out large payloads, so that a part has more letters.
@@ -268,8 +280,9 @@ impl<'a> DeadLetterParts<'a> {
     fn next(&mut self, connection: &mut BoundedConnection) -> Result<Option<Vec<Entry>>, Error> {
         let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
         let (keys, size) = (self.keys, std::mem::replace(&mut self.next_size, MAX_ENTRIES));
+        let range = [self.command, from, to];
         let LetterBatch { letters: entries, has_more, .. } =
-            read_letters(connection, keys, [self.command, from, to], size, self.skips_payloads)?;
+            read_letters_except(connection, keys, range, size, self.skips_payloads, &self.known_names)?;
         match entries.last() {
             Some(last) if has_more && *last.id != **to => *from = format!("({}", last.id),
             _ => _ = self.ranges.pop_front(),
@@ -300,8 +313,21 @@ pub(super) fn read_letters(
     count: usize,
     skips_payloads: bool,
 ) -> Result<LetterBatch, Error> {
+    read_letters_except(connection, keys, range, count, skips_payloads, &[])
+}
+
+/// Like [`read_letters`], but may leave out the letters with a known task name, except for the last one of each.
+fn read_letters_except(
+    connection: &mut BoundedConnection,
+    keys: &QueueKeys,
+    range: [&str; 3],
+    count: usize,
+    skips_payloads: bool,
+    known_names: &[String],
+) -> Result<LetterBatch, Error> {
     let mut eval = READ_DEAD_LETTERS.eval_with(&[&keys.dead_letters], &range);
-    let reply = connection.query(&keys.dead_letters, eval.arg(count).arg(MAX_BYTES).arg(skips_payloads));
+    eval.arg(count).arg(MAX_BYTES).arg(skips_payloads).arg(known_names);
+    let reply = connection.query(&keys.dead_letters, &eval);
     let (stream_length, has_more, letters): (_, _, Vec<Value>) =
         reply.map_err(|error| reading(keys, error))?;
     let letters: Option<_> = letters.into_iter().map(Entry::from_value).collect();

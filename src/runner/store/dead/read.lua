@@ -1,13 +1,16 @@
 -- Reads one step of the dead letters from one id to another.
 -- KEYS: dead letters.
 -- ARGV: XRANGE or XREVRANGE, the ids to begin and to end with, most letters, the length at which a value is cut so that it
--- arrives in time, whether to leave out large payloads (1 or 0).
+-- arrives in time, whether to leave out large payloads (1 or 0), and any number of known task names. Of the letters with such a
+-- name, the caller needs only the last one of each group.
 -- Returns the stream's length, whether the range may have more letters (1 or 0), and the letters.
 --#include "../includes/streams.lua"
 
 local dead = KEYS[1]
 local command, first, last, most, longest = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
 local name_fields = ARGV[6] == '1' and {payload = 'task_name', delayed = 'task'} or {}
+local known_names = {}
+for i = 7, #ARGV do known_names[ARGV[i]] = true end
 
 -- Other producers may put the payload before the name. Such a message is sent whole.
 local function without_payload(message, name_field)
@@ -17,13 +20,37 @@ local function without_payload(message, name_field)
   return is_json and task[name_field] and head or message
 end
 
-local found = {}
-local _, has_more = walk_stream(command, dead, first, last, most, function(id, fields)
+local function shortened(fields)
   for i = 1, #fields do
     local name_field = #fields[i] > 1000 and name_fields[fields[i - 1]]
     if name_field then fields[i] = without_payload(fields[i], name_field) end
     if #fields[i] > longest then fields[i] = string.sub(fields[i], 1, longest) end
   end
-  found[#found + 1] = {id, fields}
+  return fields
+end
+
+-- A letter's name and group, if the name is known. Decoding a message costs more than sending it, so this recognizes only the
+-- usual layout. A migrated letter is always sent, since it is older than its id.
+local function known_name_and_group(fields)
+  if fields[1] ~= 'payload' or fields[#fields - 3] ~= 'group' or fields[#fields - 9] == 'migrated' then return nil end
+  local message, group = fields[2], fields[#fields - 2]
+  local _, before_name = string.find(message, '"task_name":"', 1, true)
+  if not before_name or before_name > (string.find(message, '"payload":', 1, true) or 0) then return nil end
+  local name = string.match(message, '^([^"\\]*)"', before_name + 1)
+  return known_names[name] and name .. '"' .. group
+end
+
+local ids, letters, last_ids = {}, {}, {}
+local _, has_more = walk_stream(command, dead, first, last, most, function(id, fields)
+  ids[#ids + 1], letters[id] = id, fields
+  local known = next(known_names) and known_name_and_group(fields)
+  if not known then return end
+  if last_ids[known] then letters[last_ids[known]] = nil end
+  last_ids[known] = id
 end)
+
+local found = {}
+for _, id in ipairs(ids) do
+  if letters[id] then found[#found + 1] = {id, shortened(letters[id])} end
+end
 return {redis.call('XLEN', dead), has_more and 1 or 0, found}

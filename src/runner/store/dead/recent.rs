@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use super::letter::{cause, died_at, is_own, task_name};
-use super::{DeadLetterParts, MAX_ENTRIES, read_letters};
+use super::{DeadLetterParts, MAX_ENTRIES, read_letters_except};
 use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -37,11 +37,14 @@ impl QueueStore {
             return Ok(names);
         }
 
+        let all_names = task_names(&names);
         for NewDeadLetters { latest, outage, .. } in &mut names {
             let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
-            let mut search = LetterSearch { connection, keys: &self.keys, task, reads_left: MAX_READS };
+            let other_names = all_names.iter().filter(|name| *name != task).cloned().collect();
+            let mut search =
+                LetterSearch { connection, keys: &self.keys, task, other_names, reads_left: MAX_READS };
             let pattern = error_pattern(latest.error.as_deref().unwrap_or_default());
             *outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
         }
@@ -55,6 +58,7 @@ impl QueueStore {
         for _ in 0..NEWEST_READS {
             let Some(letters) = newest.next(connection)? else { return Ok(names) };
             self.add_to_names(connection, &letters, &mut names)?;
+            newest.known_names = task_names(&names);
         }
 
         let mut oldest = DeadLetterParts::begin(connection, &self.keys, &own, false)?.without_payloads();
@@ -100,11 +104,17 @@ impl QueueStore {
     }
 }
 
+fn task_names(names: &[NewDeadLetters]) -> Vec<String> {
+    names.iter().filter_map(|known| known.latest.task.clone()).collect()
+}
+
 /// A search among the dead letters of one task.
 struct LetterSearch<'a> {
     connection: &'a mut BoundedConnection,
     keys: &'a QueueKeys,
     task: &'a str,
+    /// The server need not send the letters of these tasks.
+    other_names: Vec<String>,
     reads_left: u32,
 }
 
@@ -148,7 +158,9 @@ impl LetterSearch<'_> {
         let mut count = FIRST_READ;
         while self.reads_left > 0 {
             self.reads_left -= 1;
-            let batch = read_letters(self.connection, self.keys, ["XRANGE", &from, &to], count, true)?;
+            let range = ["XRANGE", &from, &to];
+            let batch =
+                read_letters_except(self.connection, self.keys, range, count, true, &self.other_names)?;
             let own = batch.letters.iter().filter(|letter| is_own(letter, self.keys));
             for letter in own.filter(|letter| task_name(letter).as_deref() == Some(self.task)) {
                 match died_at(letter).and_then(from_unix_ms) {

@@ -157,6 +157,38 @@ fn the_dead_letters_of_each_name_are_reported_and_requeued() {
 }
 
 #[test]
+fn a_rare_name_is_found_among_many_dead_letters_without_downloading_them() {
+    let shop = Shop::new();
+    shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+    let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - HOUR / 2).as_millis() as u64;
+    let (mut admin, payload) = (shop.server.admin(), "1".repeat(800));
+    for number in 0..900 {
+        let (task, group) = match number {
+            0 => ("mail", "audit"),
+            440 | 450 => ("sync", "shop"),
+            _ => ("mail", "shop"),
+        };
+        let (id, error) = (format!("{}-0", first_ms + number), format!("order {number}"));
+        let message = format!(r#"{{"task_name":"{task}","payload":"{payload}"}}"#);
+        let fields = ["payload", &message, "id", &id, "attempts", "1", "group", group, "error", &error];
+        admin.command(&[&["XADD", "shop:queue:dead", &id], &fields[..]].concat()).text();
+    }
+
+    admin.command(&["CONFIG", "RESETSTAT"]);
+    let problems = shop.diagnosis().into_iter().filter(|it| it.kind == ProblemKind::DeadLetters);
+    let found = Vec::from_iter(problems.map(|it| (it.since, it.error)));
+    for (oldest, latest) in [(1, 899), (440, 450)] {
+        let since = UNIX_EPOCH + Duration::from_millis(first_ms + oldest);
+        assert!(found.contains(&(Some(since), Some(format!("order {latest}")))), "{found:?}");
+    }
+
+    let stats = admin.command(&["INFO", "stats"]);
+    let sent = stats.text().lines().find_map(|line| line.strip_prefix("total_net_output_bytes:"));
+    let sent: usize = sent.and_then(|bytes| bytes.parse().ok()).expect("a number");
+    assert!(sent < 450 * payload.len(), "{sent} bytes");
+}
+
+#[test]
 fn a_final_task_that_misses_members_is_not_requeued_and_the_advice_works() {
     let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
     let works = Arc::clone(&is_fixed);
