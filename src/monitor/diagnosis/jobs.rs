@@ -65,7 +65,8 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let earlier =
         group.runs.iter().filter(|run| run.number < last.number && run.outcome != RunOutcome::Skipped);
     let runs = Vec::from_iter([last].into_iter().chain(earlier));
-    let mut failed = failed_runs(check, &runs, status.schedule.is_some() || last.due.is_some());
+    let is_scheduled = status.schedule.is_some() || last.due.is_some();
+    let mut failed = failed_runs(check, &runs, is_scheduled);
     if failed.is_empty() && status.job.is_embedded() {
         failed = repeated_interruptions(&runs);
     }
@@ -110,11 +111,16 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     }
     let remedy = match run.output.is_empty() {
         _ if status.job.is_embedded() => "Fix the cause",
+        _ if !is_scheduled && last.outcome == RunOutcome::Abandoned => {
+            "Find out why that instance stopped, and start it again unless cron or a supervisor does"
+        }
         true => "Read its output on that machine, and fix the cause",
         false => "Read its output, and fix the cause",
     };
     let sooner = if retry_at.is_some() { "; taskrunner job run then retries it at once" } else { "" };
-    let advice = format!("{remedy}{sooner}. The next success clears this. See its last runs:");
+    // A command without a schedule may be a service, which never succeeds.
+    let recovery = if is_scheduled { "The next success" } else { "A run that lasts or succeeds" };
+    let advice = format!("{remedy}{sooner}. {recovery} clears this. See its last runs:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 

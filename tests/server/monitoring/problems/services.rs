@@ -59,6 +59,21 @@ fn the_problem_of_a_service_whose_only_machine_died_dates_from_its_last_renewal(
 }
 
 #[test]
+fn a_service_whose_only_machine_was_killed_needs_a_start_and_no_success() {
+    let shop = Shop::new();
+    let mut machine = shop.service("web-1", &["--ttl", "4s"], "exec sleep 600");
+    wait_until(|| shop.service_runs().len() == 1);
+    machine.kill();
+
+    let problem = shop.reports("job_failed", &["abandoned"]);
+    let advice = problem["advice"].as_str().expect("a text");
+    assert!(advice.contains("start it again") && !advice.contains("next success"), "{advice}");
+
+    let _machine = shop.service("web-1", &[], "exec sleep 600");
+    shop.has_no_problem();
+}
+
+#[test]
 fn a_service_that_daemonizes_is_reported_but_a_short_loop_with_an_agent_is_not() {
     let (daemon, polls) = (Shop::new(), Shop::new());
     let flags = ["--restart", "--linger", "10ms"];
