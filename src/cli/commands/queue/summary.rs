@@ -20,6 +20,8 @@ pub(super) struct Summary {
 struct QueueSummary {
     queue: QueueSnapshot,
     status: &'static str,
+    /// The severity of its worst problem.
+    severity: Option<Severity>,
 }
 
 impl Summary {
@@ -30,7 +32,10 @@ impl Summary {
         for queue in snapshot.groups.into_iter().flat_map(|group| group.queues.into_values()) {
             match queue {
                 Ok(queue) if is_listed(&queue.stats) => {
-                    queues.push(QueueSummary { status: status(&queue.stats, &problems, stuck_after), queue });
+                    let status = status(&queue.stats, &problems, stuck_after);
+                    let own = problems.iter().filter(|it| it.queue.as_ref() == Some(&queue.stats.queue));
+                    let severity = own.map(|problem| problem.severity).max();
+                    queues.push(QueueSummary { queue, status, severity });
                 }
                 Ok(queue) => problems.retain(|problem| problem.queue.as_ref() != Some(&queue.stats.queue)),
                 Err(error) => console.note(&format!("skipping a queue: {error}")),
@@ -94,9 +99,11 @@ impl QueueSummary {
         let Stats { queue, waiting, running, limited, delayed, failing, dead_letters, queue_workers, .. } =
             stats;
         let waited = stats.longest_wait.max(*longest_limited_wait).map_or_else(|| "-".to_owned(), short);
+        // Scripts compare the status in JSON, so only the table has these words.
+        let status = self.severity.filter(|_| self.status == "ok").map_or(self.status, Severity::as_str);
         let cells: [&dyn ToString; 10] = [
             queue,
-            &self.status,
+            &status,
             waiting,
             running,
             limited,

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 use taskrunner::election::RedisStore;
-use taskrunner::runner::{Monitor, Queue};
+use taskrunner::runner::{Context, Monitor, Queue, Retry};
 
 use super::Shop;
+use crate::support::wait_until;
 use crate::tasks::metrics::promtool;
 
 const GUIDE: &str = include_str!("../../../../src/guide/problems.md");
@@ -81,4 +82,22 @@ fn promtool_finds_that_the_guides_alert_fires_for_a_problem_and_for_missing_data
         &["test", "rules", "tests.yml"],
         &[("problems.yml", rules), ("tests.yml", include_str!("alert.yml"))],
     );
+}
+
+#[test]
+fn a_queue_that_has_a_problem_is_not_listed_as_ok() {
+    let shop = Shop::new();
+    let fail = |_: &Context, _: u32| Err(Retry::never("down"));
+    let _runner = shop.instance().task("mail", fail).start().expect("it starts");
+    let has_status = |status: &str| {
+        let (_, text, _) = shop.shell("taskrunner queue stats --group shop");
+        text.lines().any(|line| line.split_whitespace().take(2).eq(["queue", status]))
+    };
+    wait_until(|| has_status("ok"));
+
+    shop.client.dispatch("mail", &1).expect("an id");
+    shop.reports("dead_letters", &["warning"]);
+    assert!(has_status("warning"));
+    let (_, json, _) = shop.shell("taskrunner queue stats --group shop --format json");
+    assert!(json.contains(r#""status":"ok""#), "{json}");
 }
