@@ -1,11 +1,12 @@
-//! All that the task queue sends to Redis: one typed method for each operation.
+//! All that the task queue sends to Redis. Only this module builds commands, derives keys, decodes replies and knows whether
+//! the server is a cluster.
 //!
-//! Each subject has a folder, with its Lua beside its Rust, and in `cluster.rs` the steps that only a cluster needs.
-//! `includes/` has the Lua that several subjects share.
+//! A [`QueueStore`] has one queue's names and options. A thread binds it to its connection in a [`Session`], and asks that for
+//! a subject, as in `session.dead_letters().requeue(..)`. `subjects.rs` lists them all. A method that only the leader may call
+//! takes its [`ChoreFence`].
 //!
-//! Only this module builds commands, derives keys, decodes replies and knows whether the server is a cluster.
-//! [`QueueStore`] has the operations that anyone may run, and [`ChoreFence`] those of the leader. Neither owns a
-//! connection: each thread passes its own.
+//! A subject's Lua is beside its Rust, and the steps that only a cluster needs are in its folder's `cluster.rs`. `includes/` has
+//! the Lua that several subjects share.
 //!
 //! # Beside Go and releases before 9215a0f
 //!

@@ -11,7 +11,7 @@ use crate::runner::model::{
     AnyTask, BatchInfo, Cancellation, Completion, DelayedDraft, PreparedTask, UniqueLock,
 };
 use crate::runner::settings::Queue;
-use crate::runner::store::{BatchChange, BoundedConnection, QueueStore, RecordName};
+use crate::runner::store::{BatchChange, QueueStore, RecordName, Session};
 
 /// Keeps the tasks of one queue.
 pub(super) struct Backend(Storage);
@@ -183,12 +183,12 @@ impl Backend {
         self.server()?.store()
     }
 
-    /// Calls `body` with the [store](Self::store) and a connection.
-    pub(super) fn with_store<T>(
+    /// Calls `body` with a session of the [store](Self::store).
+    pub(super) fn with_session<T>(
         &self,
-        body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
+        body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.server()?.with_store(body)
+        self.server()?.with_session(body)
     }
 
     fn server(&self) -> Result<&RedisQueue, Error> {

@@ -16,7 +16,7 @@ use crate::runner::error::Error;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{AnyTask, TasksByName, by_name};
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::store::{QueueStore, Session};
 use crate::runner::threads::StopSignal;
 
 /// How many queues a client remembers.
@@ -321,11 +321,11 @@ impl Client {
         self.backend().store()
     }
 
-    pub(super) fn with_store<T>(
+    pub(super) fn with_session<T>(
         &self,
-        body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
+        body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.backend().with_store(body)
+        self.backend().with_session(body)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::runner::model::{
     FinishedTask, InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,
 };
 use crate::runner::settings::Queue;
-use crate::runner::store::{BoundedConnection, InspectedQueue, Purged};
+use crate::runner::store::{InspectedQueue, Purged};
 
 /// Looks into a group's queues, and pauses, resumes and purges them. It works from any process.
 ///
@@ -54,7 +54,7 @@ impl Inspector {
     /// [`Permanent`](ErrorKind::Permanent) for an invalid argument, a missing permission, a key of the wrong type or a
     /// test client.
     pub fn group_exists(&self) -> Result<bool, Error> {
-        self.client.with_store(|store, connection| store.session(connection).inspection().group_exists())
+        self.client.with_session(|session| session.inspection().group_exists())
     }
 
     /// The names of the group's queues, sorted. The client's own queue is always among them.
@@ -63,7 +63,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn queue_names(&self) -> Result<Vec<String>, Error> {
-        self.client.with_store(|store, connection| store.session(connection).inspection().queue_names())
+        self.client.with_session(|session| session.inspection().queue_names())
     }
 
     /// The same queues as [`queue_names`](Self::queue_names), with their statistics. It fails if any cannot be read; to
@@ -73,7 +73,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
-        self.client.with_store(|store, connection| store.session(connection).inspection().queue_infos())
+        self.client.with_session(|session| session.inspection().queue_infos())
     }
 
     /// The live instances, sorted by host. Go instances are not listed, and a killed instance stays for up to 15 s.
@@ -85,7 +85,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn instances(&self) -> Result<Vec<InstanceInfo>, Error> {
-        self.client.with_store(|store, connection| store.session(connection).inspection().instance_infos())
+        self.client.with_session(|session| session.inspection().instance_infos())
     }
 
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
@@ -111,7 +111,7 @@ impl Inspector {
     /// Those of [`group_exists`](Self::group_exists).
     pub fn task_within(&self, queue: &str, id: &str, limit: Duration) -> Result<TaskLookup, Error> {
         let deadline = Instant::now() + limit;
-        self.with_queue(queue, |queue, connection| queue.find(connection, id, deadline))
+        self.with_queue(queue, |queue| queue.find(id, deadline))
     }
 
     /// What became of a task that has finished. Returns `None` unless its queue has [kept](Queue::keep_finished) it. Call
@@ -121,9 +121,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn finished(&self, queue: &str, id: &str) -> Result<Option<FinishedTask>, Error> {
-        self.client
-            .for_queue(queue)?
-            .with_store(|store, connection| store.session(connection).finished().read(id))
+        self.client.for_queue(queue)?.with_session(|session| session.finished().read(id))
     }
 
     /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`. Tasks that
@@ -133,7 +131,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists).
     pub fn list(&self, queue: &str, query: &TaskQuery) -> Result<TaskPage, Error> {
-        self.with_queue(queue, |queue, connection| queue.list(connection, query))
+        self.with_queue(queue, |queue| queue.list(query))
     }
 
     /// Stops the group from starting this queue's tasks until it is [resumed](Self::resume), even across restarts.
@@ -145,11 +143,11 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
     pub fn pause(&self, queue: &str) -> Result<bool, Error> {
-        self.with_queue(queue, |queue, connection| {
+        self.with_queue(queue, |queue| {
             // So that it is listed even if nothing has used it yet.
-            let limit = connection.call_limit();
-            queue.store.session(connection).registry().register(limit)?;
-            queue.store.session(connection).consumer_group().set_paused(true)
+            let limit = queue.session.call_limit();
+            queue.session.registry().register(limit)?;
+            queue.session.consumer_group().set_paused(true)
         })
     }
 
@@ -159,9 +157,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
     pub fn resume(&self, queue: &str) -> Result<bool, Error> {
-        self.with_queue(queue, |queue, connection| {
-            queue.store.session(connection).consumer_group().set_paused(false)
-        })
+        self.with_queue(queue, |queue| queue.session.consumer_group().set_paused(false))
     }
 
     /// Deletes the queue's tasks in these states, usually [`TaskState::QUEUED`], and releases their unique locks.
@@ -196,7 +192,7 @@ impl Inspector {
         if states.contains(&TaskState::Running) {
             return Err(Error::options("running tasks cannot be purged; cancel them instead"));
         }
-        self.with_queue(queue, |queue, connection| queue.purge(connection, states, &mut progress))
+        self.with_queue(queue, |queue| queue.purge(states, &mut progress))
     }
 
     /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it after a rollback to a
@@ -211,9 +207,7 @@ impl Inspector {
     /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. It is refused while a worker
     /// that has the limits runs, and for 3 s after that.
     pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
-        self.with_queue(queue, |queue, connection| {
-            queue.store.session(connection).limits().admit_all(&mut progress)
-        })
+        self.with_queue(queue, |queue| queue.session.limits().admit_all(&mut progress))
     }
 
     /// Moves a queue's [stranded tasks](crate::guide::upgrading#stranded-tasks) to where Go instances and older releases can
@@ -227,7 +221,7 @@ impl Inspector {
     ///
     /// Those of [`admit_all`](Self::admit_all); call it again for the remaining tasks.
     pub fn hand_over(&self, queue: &str) -> Result<u64, Error> {
-        self.with_queue(queue, InspectedQueue::hand_over)
+        self.with_queue(queue, |queue| queue.hand_over())
     }
 
     /// The group's server and its name.
@@ -238,22 +232,19 @@ impl Inspector {
 
     /// Reads the queues of [`queue_names`](Self::queue_names), and the default queue if that can be read.
     pub(crate) fn queue_snapshots(&self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
-        self.client
-            .with_store(|store, connection| store.session(connection).inspection().queue_snapshots(leader))
+        self.client.with_session(|session| session.inspection().queue_snapshots(leader))
     }
 
     /// Deletes what is left of the group's queues once they are empty.
     pub(crate) fn forget_group(&self) -> Result<(), Error> {
-        self.client.with_store(|store, connection| store.session(connection).inspection().forget_group())
+        self.client.with_session(|session| session.inspection().forget_group())
     }
 
     pub(super) fn with_queue<T>(
         &self,
         name: &str,
-        body: impl FnOnce(&InspectedQueue, &mut BoundedConnection) -> Result<T, Error>,
+        body: impl FnOnce(&mut InspectedQueue<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.client.with_store(|store, connection| {
-            body(&store.session(connection).inspection().inspect(&Queue::named(name))?, connection)
-        })
+        self.client.with_session(|session| session.inspection().with_queue(&Queue::named(name), body))
     }
 }

@@ -14,8 +14,7 @@ impl Client {
     ///
     /// The same as [`stats`](Self::stats).
     pub fn legacy_queue(&self) -> Result<Option<LegacyQueue>, Error> {
-        let left = self.with_store(|store, connection| {
-            let mut session = store.session(connection);
+        let left = self.with_session(|session| {
             let Some(mut migration) = session.migration() else { return Ok(None) };
             if migration.may_access()? { Ok(migration.survey()?.left) } else { Ok(None) }
         });
@@ -39,7 +38,7 @@ impl Client {
             ));
         }
         let mut done = Migrated::default();
-        let migrated = self.with_store(|store, connection| match store.session(connection).migration() {
+        let migrated = self.with_session(|session| match session.migration() {
             Some(mut migration) => migration.migrate_all(&mut done),
             None => Ok(()),
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::handle::Client;
 use crate::runner::error::Error;
 use crate::runner::model::QueueSnapshots;
-use crate::runner::store::{BatchChange, InspectedQueue};
+use crate::runner::store::BatchChange;
 
 /// Where a group has tasks that a purge has left with dead instances.
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl GroupOrphans {
     pub(crate) fn take_from(client: &Client, queues: &mut QueueSnapshots) -> Result<Self, Error> {
         let mut found = Self::default();
         for queue in queues.values_mut().flatten().filter(|queue| queue.stats.running > 0) {
-            let orphans = client.inspector().with_queue(&queue.stats.queue, InspectedQueue::count_orphans)?;
+            let orphans = client.inspector().with_queue(&queue.stats.queue, |queue| queue.count_orphans())?;
             queue.stats.length = queue.stats.length.saturating_sub(orphans.count);
             found.queues.push(queue.stats.queue.clone());
             for (batch, members) in orphans.batches {
@@ -48,13 +48,12 @@ impl GroupOrphans {
         let inspector = client.inspector();
         let mut deleted = 0;
         for queue in &self.queues {
-            deleted += inspector.with_queue(queue, InspectedQueue::delete_orphans)?;
+            deleted += inspector.with_queue(queue, |queue| queue.delete_orphans())?;
         }
 
         // A batch that has finished notifies the other queues through the outbox of its own.
         for client in self.batches.keys().filter_map(|batch| client.for_batch(batch)) {
-            client
-                .with_store(|store, connection| store.session(connection).endings().clean_up_for_client())?;
+            client.with_session(|session| session.endings().clean_up_for_client())?;
         }
         Ok(deleted)
     }

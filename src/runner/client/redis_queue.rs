@@ -13,7 +13,7 @@ use crate::runner::model::{
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::{
-    BatchChange, BoundedConnection, DelayedSet, DueTime, QueueStore, Registry, set_for_plain_tasks,
+    BatchChange, DelayedSet, DueTime, QueueStore, Registry, Session, set_for_plain_tasks,
 };
 use crate::runner::threads::StopSignal;
 
@@ -89,21 +89,18 @@ impl RedisQueue {
         task: &AnyTask,
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Result<Vec<Result<String, Error>>, Error> {
-        self.with_store(|store, connection| {
+        self.with_session(|session| {
             let began = Instant::now();
             // A task that this one replaces may have a result that only the runners know of.
-            let served = if task.limits().coalesces() { self.served_store(connection) } else { None };
-            let added = served.as_ref().unwrap_or(store).session(connection).dispatch().send(
-                self.shared.replicas,
-                task,
-                tasks,
-            );
+            let served = if task.limits().coalesces() { self.served_store(session) } else { None };
+            let store = served.as_ref().unwrap_or(session.store);
+            let added = session.for_queue(store).dispatch().send(self.shared.replicas, task, tasks);
 
             if added.iter().any(Result::is_ok) {
                 // A single dispatch shares its call limit with the registration of its queue.
                 let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
                 // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.
-                self.registry(connection, connection.call_limit().saturating_sub(spent)).ok();
+                self.registry(session, self.shared.call_limit.saturating_sub(spent)).ok();
             }
             Ok(added)
         })
@@ -117,22 +114,23 @@ impl RedisQueue {
         draft: impl Fn(P, bool) -> Result<DelayedDraft, Error>,
     ) -> Result<AddedDrafts, Error> {
         let DelayedDispatch { task, due, .. } = *dispatch;
-        self.with_store(|store, connection| {
+        self.with_session(|session| {
             let is_single = payloads.size_hint().1 == Some(1);
 
-            let call_limit = connection.call_limit();
+            let call_limit = self.shared.call_limit;
             let began = Instant::now();
-            let registry = self.registry(connection, call_limit);
+            let registry = self.registry(session, call_limit);
             // A dispatch with an idempotency key may repeat its call, and gets more time for that.
             let time_allowed = if dispatch.has_idempotency_key { 2 * call_limit } else { call_limit };
             let time_left = time_allowed.saturating_sub(began.elapsed());
 
-            let is_only_queue = registry.as_ref().is_ok_and(|registry| registry.names().eq([&*store.name]));
+            let is_only_queue =
+                registry.as_ref().is_ok_and(|registry| registry.names().eq([&*self.store.name]));
             let stores_lock = dispatch.should_store_lock(is_only_queue);
             let mut drafts = payloads.map(|payload| draft(payload, stores_lock)).peekable();
 
             let set = match registry {
-                Ok(registry) => dispatch.delayed_set(store, &registry),
+                Ok(registry) => dispatch.delayed_set(&self.store, &registry),
                 Err(error) => {
                     let error = error.and(&format!(", so task {:?} was not dispatched", task.name()));
                     return Ok(drafts.map(|draft| draft.and(Err(error.clone()))).collect());
@@ -142,46 +140,45 @@ impl RedisQueue {
             // A single dispatch shares its call limit with the registration. The time to prepare its payload does not
             // count: `drafts` is lazy, and `peek` prepares the draft before the deadline is set.
             if is_single && drafts.peek().is_some() {
-                connection.set_deadline(Instant::now() + time_left);
+                session.connection.set_deadline(Instant::now() + time_left);
             }
-            Ok(store.session(connection).delayed().dispatch(self.shared.replicas, task, set, due, drafts))
+            Ok(session.delayed().dispatch(self.shared.replicas, task, set, due, drafts))
         })
     }
 
     pub(super) fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
-        self.with_store(|store, connection| store.session(connection).cancellations().cancel(id))
+        self.with_session(|session| session.cancellations().cancel(id))
     }
 
     pub(super) fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
-        self.with_store(|store, connection| store.session(connection).cancellations().cancel_entry(entry))
+        self.with_session(|session| session.cancellations().cancel_entry(entry))
     }
 
     pub(super) fn result(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
-        self.with_store(|store, connection| store.session(connection).records().read_result(id))
+        self.with_session(|session| session.records().read_result(id))
     }
 
     pub(super) fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
-        self.with_store(|store, connection| store.session(connection).batches().read(id))
+        self.with_session(|session| session.batches().read(id))
     }
 
     pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
-        self.with_store(|store, connection| {
-            let was_unfinished =
-                store.session(connection).batches().change(self.shared.replicas, id, change)?;
+        self.with_session(|session| {
+            let was_unfinished = session.batches().change(self.shared.replicas, id, change)?;
             if matches!(change, BatchChange::Open(_)) {
                 // If this fails, a runner that serves the queue registers it.
-                self.registry(connection, connection.call_limit()).ok();
+                self.registry(session, self.shared.call_limit).ok();
             }
             Ok(was_unfinished)
         })
     }
 
     pub(super) fn coalesce_members(&self, batch: &str, ids: &[String]) -> Result<(), Error> {
-        self.with_store(|store, connection| store.session(connection).coalescing().seal_members(batch, ids))
+        self.with_session(|session| session.coalescing().seal_members(batch, ids))
     }
 
     pub(super) fn release_locks(&self, locks: &[UniqueLock]) -> Result<(), Error> {
-        self.with_store(|store, connection| store.session(connection).locks().release_requested(locks))
+        self.with_session(|session| session.locks().release_requested(locks))
     }
 
     /// The store, unless the client has been stopped.
@@ -192,27 +189,27 @@ impl RedisQueue {
         Ok(&self.store)
     }
 
-    pub(super) fn with_store<T>(
+    pub(super) fn with_session<T>(
         &self,
-        body: impl FnOnce(&QueueStore, &mut BoundedConnection) -> Result<T, Error>,
+        body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let store = self.store()?;
         let SharedByQueues { stop, call_limit, max_connections, .. } = &*self.shared;
-        body(store, &mut store.client_connection(stop, *call_limit, *max_connections))
+        body(&mut store.session(&mut store.client_connection(stop, *call_limit, *max_connections)))
     }
 
     /// The queue's store with the options that its runners have registered, if those can be read quickly.
-    fn served_store(&self, connection: &mut BoundedConnection) -> Option<QueueStore> {
-        let registry = self.registry(connection, connection.call_limit() / 4).ok()?;
+    fn served_store(&self, session: &mut Session<'_>) -> Option<QueueStore> {
+        let registry = self.registry(session, self.shared.call_limit / 4).ok()?;
         let options = registry.served(&self.store.name)?;
         self.store.sibling(&options).ok()
     }
 
     /// The group's queues. Unless it has done so lately, this registers the queue, within `limit`.
-    fn registry(&self, connection: &mut BoundedConnection, limit: Duration) -> Result<Arc<Registry>, Error> {
+    fn registry(&self, session: &mut Session<'_>, limit: Duration) -> Result<Arc<Registry>, Error> {
         let is_due = locked(&self.registered).is_none_or(|at| at.elapsed() >= REGISTER_EVERY);
         if is_due {
-            let registry = self.store.session(connection).registry().register(limit)?;
+            let registry = session.registry().register(limit)?;
             if !registry.is_empty() {
                 *locked(&self.shared.registry) = Arc::new(registry);
             }

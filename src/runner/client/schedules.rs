@@ -41,8 +41,7 @@ impl Client {
         };
         let id = self.add_prepared(&task, iter::once(prepared)).swap_remove(0)?;
         // The task is in the queue even if this fails.
-        self.with_store(|store, connection| store.session(connection).schedules().set_last_run(name, &id))
-            .ok();
+        self.with_session(|session| session.schedules().set_last_run(name, &id)).ok();
         Ok(id)
     }
 
@@ -66,9 +65,7 @@ impl Client {
     }
 
     fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        let exists = self.with_store(|store, connection| {
-            store.session(connection).schedules().set_paused(name, is_paused)
-        })?;
+        let exists = self.with_session(|session| session.schedules().set_paused(name, is_paused))?;
         if exists { Ok(()) } else { Err(self.no_schedule(name)) }
     }
 
@@ -81,6 +78,6 @@ impl Client {
     }
 
     fn read_schedules(&self) -> Result<Vec<StoredSchedule>, Error> {
-        self.with_store(|store, connection| store.session(connection).schedules().scan())
+        self.with_session(|session| session.schedules().scan())
     }
 }

@@ -10,7 +10,7 @@ use crate::election::{Leader, RedisStore};
 use crate::runner::error::Error;
 use crate::runner::model::{QueueSnapshots, Stats};
 use crate::runner::settings::{Queue, Settings};
-use crate::runner::store::{BoundedConnection, QueueStore, Registry, ServerConnections};
+use crate::runner::store::{Registry, ServerConnections, Session};
 
 /// For all the queues of one group.
 const QUEUES_LIMIT: Duration = Duration::from_secs(4);
@@ -39,27 +39,26 @@ impl ServerQueues {
         group: &str,
         leader: Option<&Leader>,
     ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        self.read_each(group, |queue, connection, registry| {
-            queue.session(connection).stats().read_with(registry, leader.cloned())
-        })
+        self.read_each(group, |queue, registry| queue.stats().read_with(registry, leader.cloned()))
     }
 
     pub(crate) fn snapshots(&self, group: &str, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
-        self.read_each(group, |queue, connection, registry| {
-            queue.session(connection).inspection().read_snapshot(registry, leader.cloned())
-        })
+        self.read_each(group, |queue, registry| queue.inspection().read_snapshot(registry, leader.cloned()))
     }
 
     /// Reads each queue that the group has registered.
     fn read_each<T>(
         &self,
         group: &str,
-        read: impl Fn(&QueueStore, &mut BoundedConnection, &Registry) -> Result<T, Error>,
+        read: impl Fn(&mut Session<'_>, &Registry) -> Result<T, Error>,
     ) -> Result<BTreeMap<String, Result<T, Error>>, Error> {
-        self.client(group)?.with_store(|store, connection| {
-            connection.set_deadline(Instant::now() + QUEUES_LIMIT);
-            let registry = store.session(connection).registry().read()?;
-            let read = |queue| read(&store.sibling(&queue)?, connection, &registry);
+        self.client(group)?.with_session(|session| {
+            session.connection.set_deadline(Instant::now() + QUEUES_LIMIT);
+            let registry = session.registry().read()?;
+            let read = |queue| {
+                let store = session.store.sibling(&queue)?;
+                read(&mut session.for_queue(&store), &registry)
+            };
             Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
         })
     }

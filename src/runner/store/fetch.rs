@@ -14,7 +14,7 @@ use crate::base::millis;
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::error::Error;
 
-pub(crate) const OTHER_GROUPS: Script = script!("fetch/other_groups");
+const OTHER_GROUPS: Script = script!("fetch/other_groups");
 const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");

@@ -169,7 +169,7 @@ fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
 
 /// Whether another suspect may have caused the crashes so far.
 fn has_other_suspect(instance: &Instance, queue: &QueueState) -> bool {
-    let pending = queue.store.session(&mut instance.worker_connection(queue)).inspection().pending_suspects();
+    let pending = queue.store.session(&mut instance.worker_connection(queue)).pending().list_suspects();
     // In this order: one that has ended here before the server was asked had been noted by then.
     !pending.is_ok_and(|all| all.len() <= 1) || instance.suspects.has_met_one_lately()
 }

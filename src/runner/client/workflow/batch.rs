@@ -331,9 +331,7 @@ impl Client {
     ///
     /// Those of [`batch_info`](Self::batch_info). It needs a server, and the command `ZSCAN`.
     pub fn unfinished_batches(&self, limit: u32) -> Result<Vec<BatchInfo>, Error> {
-        self.with_store(|store, connection| {
-            store.session(connection).batches().list_unfinished(limit as usize)
-        })
+        self.with_session(|session| session.batches().list_unfinished(limit as usize))
     }
 
     /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout.

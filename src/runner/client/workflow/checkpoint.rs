@@ -56,7 +56,7 @@ impl Context {
             None => self
                 .client()
                 .for_queue(self.queue())?
-                .with_store(|store, connection| store.session(connection).runs().read(self.id()))?,
+                .with_session(|session| session.runs().read(self.id()))?,
         };
         let Some(json) = saved.checkpoint else { return Ok(None) };
         self.workflow().effects.has_saved = true;
@@ -87,8 +87,8 @@ impl Context {
 
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
         if !fetched.is_foreign()
-            && client.with_store(|store, connection| {
-                store.session(connection).runs().save(fetched.entry(), &fetched.batch.consumer, update)
+            && client.with_session(|session| {
+                session.runs().save(fetched.entry(), &fetched.batch.consumer, update)
             })?
         {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::runner::store::reply::{list, text, unsigned};
 use crate::runner::store::script::fits_script;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::settle::end_runs::EndRequest;
-use crate::runner::store::{Script, script};
+use crate::runner::store::{Script, Session, script};
 
 const MOVE_DEAD_LETTER: Script = script!("dead/add");
 
@@ -38,6 +38,21 @@ pub(crate) enum Moved {
     Deleted,
 }
 
+/// One call of `add.lua`.
+struct ScriptMove<'a> {
+    id: &'a str,
+    /// The script moves the entry only while this consumer has it, by this delivery.
+    consumer: &'a str,
+    deliveries: u32,
+    /// The attempts to add to those that the entry's fields already count.
+    attempts: i64,
+    error: &'a str,
+    /// The task's [`Tag`](crate::runner::model::Tag), or empty if the entry was not read.
+    tag: &'a str,
+    /// The script releases it.
+    lock: Option<&'a UniqueLock>,
+}
+
 impl DeadLetterStore<'_> {
     /// Moves an entry to the dead letters, and releases its lock. Returns its id there, or `None` if another instance
     /// has taken it over or handled it. The lock is left in `dead_letter` if it has still to be released.
@@ -51,66 +66,34 @@ impl DeadLetterStore<'_> {
         dead_letter: &mut PendingDeadLetter,
     ) -> Result<Option<String>, Error> {
         let keys = self.session.keys;
-        let failed = |error: CallError| {
+        let failed = |error| {
             Error::call(format!("move the entry {} to the stream {:?}", entry.id, keys.dead_letters), error)
         };
-        if !self.session.keys.is_cluster && fits_script(entry) {
-            let PendingDeadLetter { error, lock, .. } = &*dead_letter;
-            let counts = (entry.deliveries, i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()));
-            let tag = entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string();
-            let moved = self.move_on_server(&entry.id, counts, consumer, (error, &tag), lock.as_ref());
-            let moved_to = match moved.map_err(failed)? {
-                Moved::To(id) => Some(Some(id)),
-                Moved::NotPending => Some(None),
-                Moved::Deleted => None,
+
+        if !keys.is_cluster && fits_script(entry) {
+            let request = ScriptMove {
+                id: &entry.id,
+                consumer,
+                deliveries: entry.deliveries,
+                attempts: i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()),
+                error: &dead_letter.error,
+                tag: &entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string(),
+                lock: dead_letter.lock.as_ref(),
             };
-            if let Some(moved_to) = moved_to {
-                dead_letter.lock = None;
-                return Ok(moved_to);
+            match self.move_by_script(&request).map_err(failed)? {
+                Moved::To(id) => {
+                    dead_letter.lock = None;
+                    return Ok(Some(id));
+                }
+                Moved::NotPending => {
+                    dead_letter.lock = None;
+                    return Ok(None);
+                }
+                // Only this instance still has its content.
+                Moved::Deleted => {}
             }
         }
-        if dead_letter.copied_to.is_none() {
-            if !self.still_has(entry, consumer).map_err(failed)? {
-                let is_stray = dead_letter.lock.is_some()
-                    && !dead_letter.may_be_taken_over
-                    && self.session.locks().may_be_stray(entry).map_err(failed)?;
-                dead_letter.lock.take_if(|_| !is_stray);
-                return Ok(None);
-            }
-            // First, since a task that is requeued takes its lock again under the same value.
-            dead_letter
-                .lock
-                .take_if(|lock| self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok());
-            // A task that was cancelled has ended.
-            let cancelled = keys.cancelled();
-            let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
-            let scores = self
-                .session
-                .connection
-                .send_all(&cancelled, ids.map(|id| cmd("ZSCORE").arg(&cancelled).arg(id).take()));
-            if Result::<Vec<_>, _>::from_iter(scores)
-                .map_err(failed)?
-                .iter()
-                .all(|score| *score == Value::Nil)
-            {
-                dead_letter.copied_to =
-                    Some(self.copy_to_dead_letters(entry, &dead_letter.error).map_err(failed)?);
-            }
-        }
-        let ending = if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled };
-        let effects = &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone());
-        let request = EndRequest {
-            run: None,
-            letter: dead_letter.copied_to.as_deref(),
-            entry,
-            consumer,
-            ending,
-            lock: None,
-            effects,
-            is_uncharged: false,
-        };
-        self.session.endings().end_runs(vec![request], false).map_err(failed)?;
-        Ok(dead_letter.copied_to.take())
+        self.copy_and_end(entry, consumer, dead_letter).map_err(failed)
     }
 
     /// Moves an entry that is too large to read. Returns `None` on a cluster, where the two streams can be on different
@@ -125,60 +108,116 @@ impl DeadLetterStore<'_> {
         if self.session.keys.is_cluster {
             return Ok(None);
         }
-        self.move_on_server(id, (deliveries, deliveries.into()), consumer, (error, ""), None).map(Some)
+        let request =
+            ScriptMove { id, consumer, deliveries, attempts: deliveries.into(), error, tag: "", lock: None };
+        Ok(Some(self.move_by_script(&request)?))
     }
 
-    /// Copies an entry to the dead letters. Returns the new one's id.
-    fn copy_to_dead_letters(&mut self, entry: &Entry, error: &str) -> Result<String, CallError> {
-        let keys = self.session.keys;
-        let mut add = cmd("XADD");
-        add.arg(&keys.dead_letters).arg("*");
-        let headers = entry.headers_without_batch();
-        for (field, value) in entry.task_fields() {
-            add.arg(field).arg(
-                headers.as_deref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes()).unwrap_or(value),
-            );
-        }
-        // Last, so that they replace fields of the same name.
-        add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
-        add.arg("group").arg(&keys.group).arg("error").arg(error);
-        let id = self.session.send(&keys.dead_letters, &add)?;
-        let id = text(&id).unwrap_or_default();
-        self.session.indexes().add_letter(entry.task_id(), id);
-        Ok(id.to_owned())
-    }
+    /// Moves an entry on the server, without sending its content.
+    fn move_by_script(&mut self, request: &ScriptMove<'_>) -> Result<Moved, CallError> {
+        let Session { store, keys, .. } = self.session;
+        let mut extra_keys = vec![keys.dead_letters.clone(), keys.dead_index(), keys.dead_keys()];
+        extra_keys.extend(request.lock.map(|lock| unique_lock(&lock.name)));
+        let mut eval =
+            eval_ending(store, MOVE_DEAD_LETTER, &Vec::from_iter(extra_keys.iter().map(String::as_str)));
+        eval.arg(request.id).arg(request.deliveries).arg(request.consumer);
+        eval.arg(request.error).arg(request.attempts).arg(request.tag);
 
-    /// Whether an entry is still pending by the delivery that this instance has got.
-    fn still_has(&mut self, entry: &Entry, consumer: &str) -> Result<bool, CallError> {
-        let keys = self.session.keys;
-        let mut pending = cmd("XPENDING");
-        pending.arg(&keys.stream).arg(&keys.group).arg(&*entry.id).arg(&*entry.id).arg(1);
-        let reply = self.session.send(&keys.stream, pending.arg(consumer))?;
-        let found = list(reply).and_then(|mut found| list(found.pop()?));
-        Ok(found.is_some_and(|found| found.get(3).and_then(unsigned) == Some(entry.deliveries.into())))
-    }
-
-    /// Moves an entry that a consumer still has to the dead letters by a script, without sending its content. Releases
-    /// its lock in the same step.
-    fn move_on_server(
-        &mut self,
-        id: &str,
-        (deliveries, attempts): (u32, i64),
-        consumer: &str,
-        (error, tag): (&str, &str),
-        lock: Option<&UniqueLock>,
-    ) -> Result<Moved, CallError> {
-        let keys = self.session.keys;
-        let lock_key = lock.map(|lock| unique_lock(&lock.name));
-        let (index, dead_keys) = (keys.dead_index(), keys.dead_keys());
-        let own = [&keys.dead_letters, &index, &dead_keys].into_iter().chain(&lock_key).map(String::as_str);
-        let mut eval = eval_ending(self.session.store, MOVE_DEAD_LETTER, &Vec::from_iter(own));
-        eval.arg(id).arg(deliveries).arg(consumer).arg(error).arg(attempts).arg(tag);
         let reply = self.session.send(&keys.stream, &eval)?;
         Ok(match text(&reply) {
             None => Moved::NotPending,
             Some("deleted") => Moved::Deleted,
             Some(id) => Moved::To(id.to_owned()),
         })
+    }
+
+    /// Does [`add`](Self::add) in two steps. A repeat after a failure of the second does not copy the entry again.
+    fn copy_and_end(
+        &mut self,
+        entry: &Entry,
+        consumer: &str,
+        dead_letter: &mut PendingDeadLetter,
+    ) -> Result<Option<String>, CallError> {
+        if dead_letter.copied_to.is_none() {
+            if !self.is_still_pending(entry, consumer)? {
+                // The lock belongs to the task's next holder, unless a failover has lost the task.
+                let is_stray = dead_letter.lock.is_some()
+                    && !dead_letter.may_be_taken_over
+                    && self.session.locks().may_be_stray(entry)?;
+                if !is_stray {
+                    dead_letter.lock = None;
+                }
+                return Ok(None);
+            }
+
+            // First, since a task that is requeued takes its lock again under the same value.
+            if let Some(lock) = &dead_letter.lock
+                && self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok()
+            {
+                dead_letter.lock = None;
+            }
+            // A cancelled task ends without a letter.
+            if !self.is_cancelled(entry)? {
+                dead_letter.copied_to = Some(self.copy(entry, &dead_letter.error)?);
+            }
+        }
+
+        let request = EndRequest {
+            entry,
+            consumer,
+            ending: if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled },
+            lock: None,
+            effects: &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone()),
+            is_uncharged: false,
+            run: None,
+            letter: dead_letter.copied_to.as_deref(),
+        };
+        self.session.endings().end_runs(vec![request], false)?;
+        Ok(dead_letter.copied_to.take())
+    }
+
+    /// Whether an entry is still pending by the delivery that this instance has got.
+    fn is_still_pending(&mut self, entry: &Entry, consumer: &str) -> Result<bool, CallError> {
+        let keys = self.session.keys;
+        let mut pending = cmd("XPENDING");
+        pending.arg(&keys.stream).arg(&keys.group).arg(&*entry.id).arg(&*entry.id).arg(1).arg(consumer);
+        let reply = self.session.send(&keys.stream, &pending)?;
+
+        // A row has the id, the consumer, the idle time and the deliveries.
+        let row = list(reply).and_then(|mut rows| list(rows.pop()?)).unwrap_or_default();
+        Ok(row.get(3).and_then(unsigned) == Some(entry.deliveries.into()))
+    }
+
+    /// Whether the task or its batch was cancelled.
+    fn is_cancelled(&mut self, entry: &Entry) -> Result<bool, CallError> {
+        let key = self.session.keys.cancelled();
+        let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
+        let replies =
+            self.session.connection.send_all(&key, ids.map(|id| cmd("ZSCORE").arg(&key).arg(id).take()));
+
+        let scores: Vec<Value> = Result::from_iter(replies)?;
+        Ok(scores.iter().any(|score| *score != Value::Nil))
+    }
+
+    /// Copies an entry to the dead letters. Returns the letter's id.
+    fn copy(&mut self, entry: &Entry, error: &str) -> Result<String, CallError> {
+        let keys = self.session.keys;
+        let mut add = cmd("XADD");
+        add.arg(&keys.dead_letters).arg("*");
+
+        // Its batch counts it as dead now, and must not count it again after a requeue.
+        let headers = entry.headers_without_batch();
+        for (field, value) in entry.task_fields() {
+            let replaced = headers.as_deref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes());
+            add.arg(field).arg(replaced.unwrap_or(value));
+        }
+        // Last, so that they replace fields of the same name.
+        add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
+        add.arg("group").arg(&keys.group).arg("error").arg(error);
+
+        let reply = self.session.send(&keys.dead_letters, &add)?;
+        let id = text(&reply).unwrap_or_default();
+        self.session.indexes().add_letter(entry.task_id(), id);
+        Ok(id.to_owned())
     }
 }

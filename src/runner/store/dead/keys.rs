@@ -29,16 +29,20 @@ impl DeadLetterStore<'_> {
         }
     }
 
+    /// Forgets the coalescing keys of these letters, which were deleted.
     pub(super) fn forget_letters(&mut self, ids: &[String]) -> Result<(), CallError> {
-        let (stream, dead_keys) = (&self.session.keys.stream, &self.session.keys.dead_keys());
+        let keys = self.session.keys;
+        let dead_keys = &keys.dead_keys();
         // Most queues have none, and a cluster refuses a script with a missing key while its slot migrates.
-        if self.session.query(dead_keys, cmd("EXISTS").arg(dead_keys))? {
-            self.session
-                .send(stream, FORGET_LETTERS.eval_behind(FenceCheck::None, &[stream, dead_keys]).arg(ids))?;
+        let has_keys = self.session.query(dead_keys, cmd("EXISTS").arg(dead_keys))?;
+        if has_keys {
+            let mut eval = FORGET_LETTERS.eval_behind(FenceCheck::None, &[&keys.stream, dead_keys]);
+            self.session.send(&keys.stream, eval.arg(ids))?;
         }
         Ok(())
     }
 
+    /// Forgets the coalescing keys of all letters that no longer exist.
     pub(in crate::runner::store) fn forget_missing_letters(&mut self) -> Result<(), CallError> {
         let mut cursor = Some(Vec::new());
         while cursor.is_some() {
@@ -48,20 +52,26 @@ impl DeadLetterStore<'_> {
         Ok(())
     }
 
-    /// Checks the next remembered letters. The cursor is the last id: empty at first, and `None` at the end.
+    /// Checks the next remembered letters, and returns the ids of those that no longer exist. The cursor is the last id:
+    /// empty at first, and `None` at the end or after an error.
     fn next_missing_letters(&mut self, cursor: &mut Option<Vec<u8>>) -> Result<Vec<String>, CallError> {
         let Some(last) = cursor.take() else { return Ok(Vec::new()) };
-        let (dead, dead_keys) = (&self.session.keys.dead_letters, self.session.keys.dead_keys());
+        let keys = self.session.keys;
+        let dead_keys = keys.dead_keys();
+
+        // A letter's member begins with `letter <id> `, and `~` sorts after what can follow.
         let mut range = cmd("ZRANGE");
         range.arg(&dead_keys).arg([b"(letter ", &last[..], b" ~"].concat()).arg("(letter ~");
-        let members: Vec<String> =
-            self.session.query(&dead_keys, range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS))?;
+        range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS);
+        let members: Vec<String> = self.session.query(&dead_keys, &range)?;
         let ids = Vec::from_iter(members.iter().filter_map(|member| member.split(' ').nth(1)));
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let (last, missing) = self.session.query(dead, &FIND_MISSING.eval_with(&[dead], &ids))?;
-        *cursor = Some(last);
+
+        let find = FIND_MISSING.eval_with(&[&keys.dead_letters], &ids);
+        let (last_checked, missing) = self.session.query(&keys.dead_letters, &find)?;
+        *cursor = Some(last_checked);
         Ok(missing)
     }
 
@@ -71,16 +81,14 @@ impl DeadLetterStore<'_> {
         fence: &ChoreFence<'_>,
         cursor: &mut Option<Vec<u8>>,
     ) -> Result<u64, ChoreError> {
-        let (stream, dead_keys) = (&self.session.keys.stream, &self.session.keys.dead_keys());
+        let keys = self.session.keys;
+        let dead_keys = &keys.dead_keys();
         let action = || format!("clean up {dead_keys:?}");
+
         let missing = self.next_missing_letters(cursor).map_err(|error| Error::call(action(), error))?;
         if !missing.is_empty() {
-            fence.send(
-                &mut self.session,
-                stream,
-                fence.eval(FORGET_LETTERS, &[stream, dead_keys]).arg(&missing),
-                action,
-            )?;
+            let mut eval = fence.eval(FORGET_LETTERS, &[&keys.stream, dead_keys]);
+            fence.send(&mut self.session, &keys.stream, eval.arg(&missing), action)?;
         }
         Ok(missing.len() as u64)
     }

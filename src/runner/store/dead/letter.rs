@@ -13,10 +13,13 @@ use crate::runner::store::reply::lossy;
 /// How many bytes of dead letters one call reads or moves. A single one can have more, and is then cut when it is read.
 pub(crate) const MAX_BYTES: usize = 1 << 20;
 
+/// Whether this group has given the task up. A letter without a group counts for every group.
 pub(super) fn is_own(entry: &Entry, keys: &QueueKeys) -> bool {
     added(entry, "group").is_none_or(|group| group == keys.group.as_bytes())
 }
 
+/// The task's name and the pattern of its error, by which letters are counted.
+///
 /// A summary gets messages without their payloads, so the payload must not affect the result.
 pub(super) fn cause(entry: &Entry) -> CauseKey {
     let error = String::from_utf8_lossy(added(entry, "error").unwrap_or_default());
@@ -61,9 +64,11 @@ pub(super) fn delayed_set(member: &[u8], keys: &QueueKeys) -> String {
 
 /// The id that a dead letter's task got when it was dispatched, or else the letter's own.
 pub(crate) fn task_id(entry: &Entry) -> String {
-    let of_delayed =
-        || Some(DelayedMessage::parse(&without_cut_payload(delayed(entry)?)).ok()?.id.into_owned());
-    let id = added(entry, "id").map(lossy).or_else(of_delayed);
+    let id_of_delayed = || {
+        let member = without_cut_payload(delayed(entry)?);
+        Some(DelayedMessage::parse(&member).ok()?.id.into_owned())
+    };
+    let id = added(entry, "id").map(lossy).or_else(id_of_delayed);
     id.filter(|id| !id.is_empty()).unwrap_or_else(|| entry.id.to_string())
 }
 
@@ -79,16 +84,18 @@ pub(super) fn own_fields(entry: &Entry) -> Vec<Field<'_>> {
 /// The field with which a task starts afresh in the group that has given it up, and keeps its first id.
 pub(super) fn retry_field(entry: &Entry, keys: &QueueKeys) -> String {
     let added = |name| added(entry, name).and_then(|value| std::str::from_utf8(value).ok());
-    let (first_id, group) = (added("id").unwrap_or(&entry.id), added("group").unwrap_or(&keys.group));
+    let first_id = added("id").unwrap_or(&entry.id);
+    let group = added("group").unwrap_or(&keys.group);
     Retried { first_id, attempts: 0, group }.to_field()
 }
 
-/// A message that can be parsed for all but its payload, which comes last, if it was cut when it was read.
+/// Makes a message parsable that was cut at [`MAX_BYTES`] when it was read, by dropping its payload, which comes last.
 pub(crate) fn without_cut_payload(message: &[u8]) -> Cow<'_, [u8]> {
     let shortened = if message.len() == MAX_BYTES { without_payload(message) } else { None };
     shortened.map_or(message.into(), Cow::Owned)
 }
 
+/// The message up to its payload, closed with a null one.
 fn without_payload(message: &[u8]) -> Option<Vec<u8>> {
     const PAYLOAD: &[u8] = br#""payload":"#;
     let at = message.windows(PAYLOAD.len()).position(|part| part == PAYLOAD)?;
@@ -103,10 +110,12 @@ pub(super) struct NeededLock {
     pub(super) lasts: Duration,
 }
 
+/// `None` unless the letter has a unique task whose message can be read.
 pub(super) fn needed_lock(entry: &Entry, keys: &QueueKeys) -> Option<NeededLock> {
     let message = without_cut_payload(entry.message()?);
     let message = TaskMessage::parse(&message).ok()?;
-    let (stored, lasts) = (message.lock()?, message.lock_lasts());
+    let stored = message.lock()?;
+    let lasts = message.lock_lasts();
     let keys = keys.stored_lock_keys(&stored.name, &UniqueLock::scope_of(&keys.stream, &message.task_name));
     (!lasts.is_zero()).then_some(NeededLock { stored, keys, lasts })
 }
@@ -127,7 +136,8 @@ fn name_in(entry: &Entry, message: &[u8]) -> Option<String> {
 
 impl DeadLetter {
     pub(crate) fn new(entry: &Entry) -> Self {
-        let (message, delayed) = (entry.message(), delayed(entry));
+        let message = entry.message();
+        let delayed = delayed(entry);
         let payload = match (message.map(TaskMessage::parse), delayed.map(DelayedMessage::parse)) {
             (Some(Ok(read)), _) => Some(read.payload),
             (None, Some(Ok(read))) => Some(read.payload),

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::SystemTime;
 
+use super::DeadLetterStore;
 use super::letter::{cause, died_at, is_own, task_name};
-use super::{DeadLetterParts, DeadLetterStore, MAX_ENTRIES, read_letters};
+use super::read::{LetterRead, MAX_ENTRIES, Order, Selection};
 use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
     DeadLetter, DeadLetterFilter, Entry, NEW_DEAD_LETTER, NewDeadLetters, Outage, REPORT_DELAY, TaskStreaks,
     error_pattern,
 };
-use crate::runner::store::fetch::OTHER_GROUPS;
-use crate::runner::store::{BoundedConnection, QueueKeys};
+use crate::runner::store::Session;
 
 /// How many reads the search for new letters takes from the newest back. It then reads the oldest ones, too.
 const NEWEST_READS: usize = 10;
@@ -21,6 +21,8 @@ const NEWEST_READS: usize = 10;
 const MAX_NAMES: usize = 10;
 /// How many reads the search for the start of an outage takes. Each can go back by an hour.
 const MAX_READS: u32 = 30;
+/// How many letters it reads first in each hour. During an outage, one of the first is usually the one that it needs.
+const FIRST_READ: usize = 25;
 
 impl DeadLetterStore<'_> {
     /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
@@ -34,35 +36,43 @@ impl DeadLetterStore<'_> {
             return Ok(names);
         }
 
+        let all_names = task_names(&names);
         for NewDeadLetters { latest, outage, .. } in &mut names {
             let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
+            // The outage was under way when its streak of failures began, or else at the latest letter.
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
-            let mut search = LetterSearch {
-                connection: self.session.connection,
-                keys: self.session.keys,
+            let under_way_at = first_failure.map_or(failed_at, |at| at.min(failed_at));
+
+            let search = OutageSearch {
+                session: self.session.reborrow(),
                 task,
+                pattern: error_pattern(latest.error.as_deref().unwrap_or_default()),
+                other_names: all_names.iter().filter(|name| *name != task).cloned().collect(),
+                unrelated: Vec::new(),
                 reads_left: MAX_READS,
             };
-            let pattern = error_pattern(latest.error.as_deref().unwrap_or_default());
-            *outage = search.outage(first_failure.map_or(failed_at, |at| at.min(failed_at)), &pattern)?;
+            *outage = search.run(under_way_at)?;
         }
         Ok(names)
     }
 
+    /// The names among the newest letters of the last hour, and if there are many letters, among its oldest too.
     fn names_of_new_letters(&mut self) -> Result<Vec<NewDeadLetters>, Error> {
         let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
         let mut names = Vec::new();
-        let mut newest = DeadLetterParts::begin(self.session.connection, self.session.keys, &own, true)?
-            .without_payloads();
+
+        let mut newest = Selection::begin(&mut self.session, &own, Order::NewestFirst)?;
+        newest.skips_payloads = true;
         for _ in 0..NEWEST_READS {
-            let Some(letters) = newest.next(self.session.connection)? else { return Ok(names) };
+            let Some(letters) = newest.next(&mut self.session)? else { return Ok(names) };
             self.add_to_names(&letters, &mut names)?;
+            newest.known_names = task_names(&names);
         }
 
-        let mut oldest = DeadLetterParts::begin(self.session.connection, self.session.keys, &own, false)?
-            .without_payloads();
-        let mut letters = oldest.next(self.session.connection)?.unwrap_or_default();
+        let mut oldest = Selection::begin(&mut self.session, &own, Order::OldestFirst)?;
+        oldest.skips_payloads = true;
+        let mut letters = oldest.next(&mut self.session)?.unwrap_or_default();
         letters.reverse();
         self.add_to_names(&letters, &mut names)?;
         Ok(names)
@@ -72,18 +82,20 @@ impl DeadLetterStore<'_> {
     fn add_to_names(&mut self, letters: &[Entry], names: &mut Vec<NewDeadLetters>) -> Result<(), Error> {
         let tasks = Vec::from_iter(letters.iter().map(task_name));
         let has_new_name = tasks.iter().any(|task| names.iter().all(|known| known.latest.task != *task));
-        let superseded = match has_new_name && names.len() < MAX_NAMES {
-            true => self.superseded_among(letters)?,
-            false => Vec::new(),
-        };
+        let may_add_name = has_new_name && names.len() < MAX_NAMES;
+        let superseded = if may_add_name { self.superseded_among(letters)? } else { Vec::new() };
 
         for (letter, task) in letters.iter().zip(tasks) {
             let since = died_at(letter).and_then(from_unix_ms);
             if let Some(known) = names.iter_mut().find(|known| known.latest.task == task) {
                 known.since = known.since.min(since);
             } else if names.len() < MAX_NAMES && !superseded.iter().any(|id| **id == *letter.id) {
-                let (latest, batch) = (DeadLetter::new(letter), letter.finished_batch());
-                names.push(NewDeadLetters { latest, batch, since, outage: None });
+                names.push(NewDeadLetters {
+                    latest: DeadLetter::new(letter),
+                    batch: letter.finished_batch(),
+                    since,
+                    outage: None,
+                });
             }
         }
         Ok(())
@@ -91,27 +103,28 @@ impl DeadLetterStore<'_> {
 
     /// Whether another group reads the stream.
     fn is_shared(&mut self) -> Result<bool, Error> {
-        let QueueKeys { stream, group, .. } = self.session.keys;
-        let others: Vec<Vec<u8>> =
-            self.session
-                .query(stream, &OTHER_GROUPS.eval_with(&[stream], &[group]))
-                .map_err(|error| Error::call(format!("list the groups of {stream:?}"), error))?;
+        let stream = &self.session.keys.stream;
+        let others = self.session.consumer_group().others();
+        let others = others.map_err(|error| Error::call(format!("list the groups of {stream:?}"), error))?;
         Ok(!others.is_empty())
     }
 }
 
-/// A search among the dead letters of one task.
-struct LetterSearch<'a> {
-    connection: &'a mut BoundedConnection,
-    keys: &'a QueueKeys,
-    task: &'a str,
-    reads_left: u32,
+fn task_names(names: &[NewDeadLetters]) -> Vec<String> {
+    names.iter().filter_map(|known| known.latest.task.clone()).collect()
 }
 
-#[derive(Clone, Copy)]
-enum Order {
-    OldestFirst,
-    NewestFirst,
+/// A search among the dead letters of one task for the start of an outage.
+struct OutageSearch<'a> {
+    session: Session<'a>,
+    task: &'a str,
+    /// That of the outage's error.
+    pattern: String,
+    /// The server need not send the letters of these tasks.
+    other_names: Vec<String>,
+    /// The times of the task's other letters that it has passed.
+    unrelated: Vec<SystemTime>,
+    reads_left: u32,
 }
 
 enum Found {
@@ -122,58 +135,64 @@ enum Found {
     Unknown,
 }
 
-impl LetterSearch<'_> {
+impl OutageSearch<'_> {
     /// The outage that was under way at this time. It goes back for as long as each hour has a letter with this error,
     /// since a success ends a streak. `None` if that is too far, as for a task that always has some.
-    fn outage(&mut self, mut began: SystemTime, pattern: &str) -> Result<Option<Outage>, Error> {
+    fn run(mut self, mut began: SystemTime) -> Result<Option<Outage>, Error> {
+        // The letters between this time and `began` have been read.
+        let mut read_from = began;
         loop {
-            match self.find(&hour_before(began), Order::OldestFirst, Some(pattern))? {
-                Found::Letter(at) => began = at,
-                Found::Nothing => break,
+            let hour_before = began.checked_sub(NEW_DEAD_LETTER).unwrap_or(began);
+            match self.find_oldest(&(hour_before..read_from))? {
+                Found::Letter(at) => {
+                    began = at;
+                    read_from = hour_before;
+                }
+                Found::Nothing => {
+                    let earlier = self.unrelated.into_iter().filter(|at| *at < began);
+                    let quiet_since = earlier.fold(hour_before, SystemTime::max);
+                    return Ok(Some(Outage { began, quiet_since }));
+                }
                 Found::Unknown => return Ok(None),
             }
         }
-
-        let hour = hour_before(began);
-        let quiet_since = match self.find(&hour, Order::NewestFirst, None)? {
-            Found::Letter(at) => at,
-            Found::Nothing => hour.start,
-            Found::Unknown => began,
-        };
-        Ok(Some(Outage { began, quiet_since }))
     }
 
-    /// With a pattern, it finds only a letter whose error has that.
-    fn find(
-        &mut self,
-        period: &Range<SystemTime>,
-        order: Order,
-        pattern: Option<&str>,
-    ) -> Result<Found, Error> {
-        let [start, end] = [period.start, period.end].map(|time| unix_ms(time).to_string());
-        let (command, mut from, to) = match order {
-            Order::OldestFirst => ("XRANGE", start, end),
-            Order::NewestFirst => ("XREVRANGE", end, start),
-        };
+    /// Finds the oldest letter of this period that has the outage's error.
+    fn find_oldest(&mut self, period: &Range<SystemTime>) -> Result<Found, Error> {
+        let keys = self.session.keys;
+        let mut from = unix_ms(period.start).to_string();
+        let to = &unix_ms(period.end).to_string();
+        let mut count = FIRST_READ;
+
         while self.reads_left > 0 {
             self.reads_left -= 1;
-            let batch = read_letters(self.connection, self.keys, [command, &from, &to], MAX_ENTRIES, true)?;
-            let own = batch.letters.iter().filter(|letter| is_own(letter, self.keys));
-            let same = own.filter(|letter| task_name(letter).as_deref() == Some(self.task));
-            let same = same.filter(|letter| pattern.is_none_or(|pattern| cause(letter).1 == pattern));
-            let mut deaths = same.filter_map(|letter| from_unix_ms(died_at(letter)?));
-            if let Some(at) = deaths.find(|at| period.contains(at)) {
-                return Ok(Found::Letter(at));
+            let known_names = &self.other_names;
+            let read = LetterRead {
+                order: Order::OldestFirst,
+                from: &from,
+                to,
+                count,
+                skips_payloads: true,
+                known_names,
+            };
+            let batch = read.send(&mut self.session)?;
+
+            let own = batch.letters.iter().filter(|letter| is_own(letter, keys));
+            for letter in own.filter(|letter| task_name(letter).as_deref() == Some(self.task)) {
+                let Some(at) = died_at(letter).and_then(from_unix_ms) else { continue };
+                if period.contains(&at) && cause(letter).1 == self.pattern {
+                    return Ok(Found::Letter(at));
+                }
+                self.unrelated.push(at);
             }
-            match batch.letters.last().filter(|_| batch.has_more) {
-                Some(last) => from = format!("({}", last.id),
-                None => return Ok(Found::Nothing),
-            }
+
+            let Some(last) = batch.letters.last().filter(|_| batch.has_more) else {
+                return Ok(Found::Nothing);
+            };
+            from = format!("({}", last.id);
+            count = MAX_ENTRIES;
         }
         Ok(Found::Unknown)
     }
-}
-
-fn hour_before(time: SystemTime) -> Range<SystemTime> {
-    time.checked_sub(NEW_DEAD_LETTER).unwrap_or(time)..time
 }

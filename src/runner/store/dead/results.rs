@@ -4,6 +4,7 @@
 //! deleted after it, unless a new run has replaced them by then, which shows in their expiry.
 
 use super::DeadLetterStore;
+use super::letter::task_id;
 use crate::runner::error::Error;
 use crate::runner::model::Entry;
 use crate::runner::store::reply::texts;
@@ -12,39 +13,43 @@ use crate::runner::store::{Script, script};
 
 const FORGET: Script = script!("dead/forget_failures");
 
-/// For each result: the id of its dead letter, its name, and its expiry.
-pub(super) struct StoredFailures(Vec<String>);
+/// A `Failed` result as it was before a requeue: the id of its dead letter, its name, and its expiry.
+pub(super) type StoredFailure = [String; 3];
 
 impl DeadLetterStore<'_> {
-    /// Takes dead letters with the ids of their tasks.
-    pub(super) fn stored_failures<'a>(
-        &mut self,
-        letters: impl Iterator<Item = (&'a Entry, String)>,
-    ) -> Result<StoredFailures, Error> {
-        let unread = letters.flat_map(|(letter, id)| {
-            [letter.id.to_string(), RecordName::Result(&id).to_string(), String::new()]
+    /// Notes the results with which the tasks of these letters have failed.
+    pub(super) fn note_failures(&mut self, letters: &[Entry]) -> Result<Vec<StoredFailure>, Error> {
+        // No result has an empty expiry, so the script deletes none and returns all.
+        let unknown = letters.iter().map(|letter| {
+            [letter.id.to_string(), RecordName::Result(&task_id(letter)).to_string(), String::new()]
         });
-        self.forget_failures(&StoredFailures(unread.collect()), &[])
+        self.delete_unchanged(&Vec::from_iter(unknown))
     }
 
-    /// Deletes those that are unchanged, except for the dead letters in `kept`. Returns those with another expiry.
+    /// Deletes the results that have not changed since they were noted, except for those of the dead letters in `kept`.
     pub(super) fn forget_failures(
         &mut self,
-        failures: &StoredFailures,
+        failures: &[StoredFailure],
         kept: &[String],
-    ) -> Result<StoredFailures, Error> {
-        let failures = Vec::from_iter(failures.0.chunks(3).filter(|failure| !kept.contains(&failure[0])));
+    ) -> Result<(), Error> {
+        let requeued = failures.iter().filter(|[letter, ..]| !kept.contains(letter));
+        self.delete_unchanged(&Vec::from_iter(requeued.cloned()))?;
+        Ok(())
+    }
+
+    /// Deletes the results that still have these expiries. Returns those that have another.
+    fn delete_unchanged(&mut self, failures: &[StoredFailure]) -> Result<Vec<StoredFailure>, Error> {
         if failures.is_empty() {
-            return Ok(StoredFailures(Vec::new()));
+            return Ok(Vec::new());
         }
-        let eval = FORGET.eval_with(
-            &[&self.session.keys.records(), &self.session.keys.expiries()],
-            &[serde_json::json!(failures).to_string()],
-        );
-        let reply = self.session.send(&self.session.keys.stream, &eval);
-        let action = || {
-            format!("requeue dead letters in {:?} and clear their results", self.session.keys.dead_letters)
-        };
-        Ok(StoredFailures(texts(reply.map_err(|error| Error::call(action(), error))?)))
+
+        let keys = self.session.keys;
+        let eval = FORGET
+            .eval_with(&[&keys.records(), &keys.expiries()], &[serde_json::json!(failures).to_string()]);
+        let action = || format!("requeue dead letters in {:?} and clear their results", keys.dead_letters);
+        let reply = self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
+
+        let values: Vec<String> = texts(reply);
+        Ok(values.as_chunks().0.to_vec())
     }
 }

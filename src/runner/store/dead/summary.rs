@@ -2,37 +2,34 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::DeadLetterStore;
 use super::letter::{cause, died_at, is_own, task_id};
-use super::{DeadLetterStore, LetterBatch, read_letters};
+use super::read::{LetterBatch, LetterRead, Order};
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
-use crate::runner::store::QueueStore;
 
 const LETTERS_PER_STEP: usize = 250;
 
 impl DeadLetterStore<'_> {
-    /// Takes at least one step, and no further one after `deadline`.
+    /// Brings a summary up to date, in steps. It takes at least one, and no further one after `deadline`.
     pub(crate) fn summarize(
         &mut self,
         summary: &mut DeadLetterSummary,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let key = format!("{}\n{}", self.session.keys.dead_letters, self.session.keys.group);
+        // A summary of another queue or group starts over.
+        let keys = self.session.keys;
+        let key = format!("{}\n{}", keys.dead_letters, keys.group);
         if summary.key != key {
             *summary = DeadLetterSummary::of_key(&key);
         }
+
         summary.is_complete = false;
         loop {
-            if summary.counted() > summary.length {
-                let batch = self.read_next(summary.range_to_recount())?;
-                batch
-                    .letters
-                    .iter()
-                    .for_each(|letter| summary.recount(self.session.store.own_cause(letter), tally(letter)));
-                if !batch.has_more {
-                    summary.finish_segment();
-                }
+            let has_counted_deleted = summary.counted() > summary.length;
+            if has_counted_deleted {
+                self.recount_letters(summary)?;
             } else {
                 self.count_new_letters(summary)?;
             }
@@ -42,12 +39,26 @@ impl DeadLetterStore<'_> {
         }
     }
 
+    /// Counts the next letters of a segment again, to find out which were deleted.
+    fn recount_letters(&mut self, summary: &mut DeadLetterSummary) -> Result<(), Error> {
+        let (after, last) = summary.range_to_recount();
+        let batch = self.read_after(after, last)?;
+        for letter in &batch.letters {
+            summary.recount(self.own_cause(letter), tally(letter));
+        }
+        if !batch.has_more {
+            summary.finish_segment();
+        }
+        Ok(())
+    }
+
+    /// Counts the next letters after the newest one of the summary.
     fn count_new_letters(&mut self, summary: &mut DeadLetterSummary) -> Result<(), Error> {
-        let batch = self.read_next((summary.newest_id(), "+"))?;
-        batch
-            .letters
-            .iter()
-            .for_each(|letter| summary.append(self.session.store.own_cause(letter), tally(letter)));
+        let batch = self.read_after(summary.newest_id(), "+")?;
+        for letter in &batch.letters {
+            summary.append(self.own_cause(letter), tally(letter));
+        }
+
         if !batch.has_more && summary.counted() < batch.stream_length {
             // Deleted letters are back, as after a failover or a restore.
             *summary = DeadLetterSummary::of_key(&summary.key);
@@ -59,24 +70,26 @@ impl DeadLetterStore<'_> {
         Ok(())
     }
 
-    fn read_next(&mut self, (after, last): (Option<&str>, &str)) -> Result<LetterBatch, Error> {
-        let first = format!("({}", after.unwrap_or("0-0"));
-        read_letters(
-            self.session.connection,
-            self.session.keys,
-            ["XRANGE", &first, last],
-            LETTERS_PER_STEP,
-            true,
-        )
-    }
-}
-
-impl QueueStore {
+    /// `None` for a letter of another group.
     fn own_cause(&self, letter: &Entry) -> Option<CauseKey> {
-        is_own(letter, &self.keys).then(|| cause(letter))
+        is_own(letter, self.session.keys).then(|| cause(letter))
+    }
+
+    /// Reads the next letters after an id, or from the oldest on, up to `last`.
+    fn read_after(&mut self, after: Option<&str>, last: &str) -> Result<LetterBatch, Error> {
+        let read = LetterRead {
+            order: Order::OldestFirst,
+            from: &format!("({}", after.unwrap_or("0-0")),
+            to: last,
+            count: LETTERS_PER_STEP,
+            skips_payloads: true,
+            known_names: &[],
+        };
+        read.send(&mut self.session)
     }
 }
 
+/// The count of a single letter.
 fn tally(letter: &Entry) -> LetterTally {
     let at = UNIX_EPOCH + Duration::from_millis(died_at(letter).unwrap_or(0));
     LetterTally {

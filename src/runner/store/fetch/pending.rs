@@ -1,5 +1,6 @@
 //! Pending entries: keeping them with heartbeats, claiming idle ones, and returning them to the group.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +10,10 @@ use sha1::{Digest, Sha1};
 
 use crate::base::{Instant, millis};
 use crate::redis::CallError;
-use crate::runner::model::{Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT};
+use crate::runner::error::Error;
+use crate::runner::model::{CRASHES, Entry, NextInstance, ReturnedEntry, UNKNOWN_TASK_WAIT};
 use crate::runner::store::reply::{list, malformed, text, texts};
-use crate::runner::store::{Script, Session, script};
+use crate::runner::store::{QueueKeys, Script, Session, script};
 
 const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
@@ -23,6 +25,9 @@ const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
 /// The most entries that one call of this module may name.
 pub(crate) const MAX_IDS: usize = 500;
+
+/// How many of the oldest pending entries a search for suspects reads.
+const SEARCHED_FOR_SUSPECTS: u32 = 200;
 
 /// The most bytes of entries that one heartbeat compares. A single entry can have more.
 const MAX_COMPARED: usize = 1 << 20;
@@ -299,6 +304,24 @@ impl PendingStore<'_> {
             let Some((last, ..)) = rows.get(MAX_IDS - 1) else { return Ok(all) };
             from = format!("({last}");
         }
+    }
+
+    /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
+    pub(crate) fn list_suspects(&mut self) -> Result<Vec<(String, u64)>, Error> {
+        let QueueKeys { stream, group, .. } = self.session.keys;
+        let mut pending: Vec<(String, String, u64, u64)> = self
+            .session
+            .query(
+                stream,
+                cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(SEARCHED_FOR_SUSPECTS),
+            )
+            .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
+
+        pending.sort_by_key(|(.., deliveries)| Reverse(*deliveries));
+        Ok(pending
+            .into_iter()
+            .filter_map(|(id, _, _, count)| (count >= CRASHES).then_some((id, count)))
+            .collect())
     }
 
     /// Ends this consumer's search for idle entries, so that another instance can search at once.

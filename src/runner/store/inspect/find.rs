@@ -1,86 +1,102 @@
 //! Looking a task up by its id.
 
 use super::queue::InspectedQueue;
+use super::row::ReadStep;
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{TaskLookup, TaskState};
 use crate::runner::store::reply::parse_id;
-use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::store::{Script, Session, script};
 
 const FIND: Script = script!("inspect/find");
 
-impl InspectedQueue {
+/// Keys of one slot that `find.lua` searches together.
+struct Place {
+    /// The script's name for it.
+    kind: &'static str,
+    keys: Vec<String>,
+    /// Where its scan goes on: empty at first, and `None` at the end.
+    cursor: Option<Vec<u8>>,
+}
+
+impl InspectedQueue<'_> {
     /// Checks every place at least once, and stops scanning at `deadline`.
-    pub(crate) fn find(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<TaskLookup, Error> {
-        let mut lookup = self.locate(connection, id, deadline)?;
+    pub(crate) fn find(&mut self, id: &str, deadline: Instant) -> Result<TaskLookup, Error> {
+        let mut lookup = self.locate(id, deadline)?;
         if let TaskLookup::Found(task) = &mut lookup {
-            let saved = self.store.session(connection).runs().read(id)?;
-            (task.progress, task.checkpoint) = (saved.progress, saved.checkpoint);
-            self.store.session(connection).runs().add_crashed_hosts(task)?;
-            self.store.session(connection).history().add_start_times(std::slice::from_mut(&mut **task))?;
+            let saved = self.session.runs().read(id)?;
+            task.progress = saved.progress;
+            task.checkpoint = saved.checkpoint;
+            self.session.runs().add_crashed_hosts(task)?;
+            self.session.history().add_start_times(std::slice::from_mut(&mut **task))?;
         }
         Ok(lookup)
     }
 
-    fn locate(
-        &self,
-        connection: &mut BoundedConnection,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<TaskLookup, Error> {
+    /// Finds the task, without what its runs have recorded.
+    fn locate(&mut self, id: &str, deadline: Instant) -> Result<TaskLookup, Error> {
         if id.is_empty() || id.contains(char::is_whitespace) {
             return Ok(TaskLookup::NotFound);
         }
-        let (keys, score) = (&self.store.keys, delayed_score(id));
-        let mut step = |(place, place_keys): &(&str, Vec<String>), cursor: &[u8]| {
-            let mut eval = FIND.eval(&Vec::from_iter(place_keys.iter().map(String::as_str)));
-            eval.arg(place).arg(&keys.group).arg(cursor).arg(id).arg(&score);
-            let action = || format!("look up task {id:?} in queue {:?}", self.store.name);
-            self.read_step(connection, &place_keys[0], &eval).map_err(|error| Error::call(action(), error))
-        };
-        // In the order in which tasks move, so that one that moves meanwhile is found in the next place.
-        let mut places =
-            Vec::from_iter(self.keys_of(TaskState::Delayed).into_iter().map(|key| ("delayed", vec![key])));
-        let queue = (
-            "queue",
-            vec![
-                keys.stream.clone(),
-                keys.stream_index(),
-                keys.retries(),
-                keys.retries_index(),
-                keys.limits(),
-                keys.limit_lanes(),
-                keys.limit_tasks(),
-            ],
-        );
-        places.extend([queue, ("dead", vec![keys.dead_letters.clone(), keys.dead_index()])]);
+
         // The places take turns, so that a long scan of one does not delay a quick hit in another.
-        let mut cursors = vec![Some(Vec::new()); places.len()];
-        while cursors.iter().any(Option::is_some) {
-            for (place, cursor) in places.iter().zip(&mut cursors) {
-                let Some(from) = cursor else { continue };
-                let mut read = step(place, from)?;
-                if let Some(task) = read.tasks.pop() {
+        let mut places = self.places();
+        loop {
+            for place in &mut places {
+                let Some(cursor) = &place.cursor else { continue };
+                let mut step = self.search(place, cursor, id)?;
+                if let Some(task) = step.tasks.pop() {
                     return Ok(TaskLookup::Found(task.into()));
                 }
-                *cursor = read.cursor;
+                place.cursor = step.cursor;
             }
-            if Instant::now() >= deadline && cursors.iter().any(Option::is_some) {
+
+            if places.iter().all(|place| place.cursor.is_none()) {
+                break;
+            }
+            if Instant::now() >= deadline {
                 return Ok(TaskLookup::Unfinished);
             }
         }
+
         // The task may have been requeued, or have moved during a scan.
-        for place in places.iter().filter(|(place, _)| *place != "delayed") {
-            if let Some(task) = step(place, &[])?.tasks.pop() {
+        for place in places.iter().filter(|place| place.kind != "delayed") {
+            if let Some(task) = self.search(place, &[], id)?.tasks.pop() {
                 return Ok(TaskLookup::Found(task.into()));
             }
         }
         Ok(TaskLookup::NotFound)
+    }
+
+    /// In the order in which tasks move, so that one that moves meanwhile is found in the next place.
+    fn places(&self) -> Vec<Place> {
+        let keys = self.session.keys;
+        let place = |kind, keys| Place { kind, keys, cursor: Some(Vec::new()) };
+        let queue_keys = vec![
+            keys.stream.clone(),
+            keys.stream_index(),
+            keys.retries(),
+            keys.retries_index(),
+            keys.limits(),
+            keys.limit_lanes(),
+            keys.limit_tasks(),
+        ];
+
+        let mut places = Vec::from_iter(
+            self.keys_of(TaskState::Delayed).into_iter().map(|set| place("delayed", vec![set])),
+        );
+        places.push(place("queue", queue_keys));
+        places.push(place("dead", vec![keys.dead_letters.clone(), keys.dead_index()]));
+        places
+    }
+
+    /// Does one step of the search in a place.
+    fn search(&mut self, place: &Place, cursor: &[u8], id: &str) -> Result<ReadStep, Error> {
+        let Session { store, keys, .. } = self.session;
+        let mut eval = FIND.eval(&Vec::from_iter(place.keys.iter().map(String::as_str)));
+        eval.arg(place.kind).arg(&keys.group).arg(cursor).arg(id).arg(delayed_score(id));
+        self.read_step(&place.keys[0], &eval)
+            .map_err(|error| Error::call(format!("look up task {id:?} in queue {:?}", store.name), error))
     }
 }
 

@@ -4,42 +4,48 @@ use std::time::Duration;
 
 use super::queue::InspectedQueue;
 use crate::runner::error::Error;
-use crate::runner::store::{BoundedConnection, DelayedSet};
+use crate::runner::store::DelayedSet;
 
-impl InspectedQueue {
+/// The sets of delayed tasks that Go and some older releases do not know.
+const NEWER_SETS: [DelayedSet; 2] = [DelayedSet::Own, DelayedSet::Workflow];
+
+impl InspectedQueue<'_> {
     /// Returns how many tasks it has moved.
-    pub(crate) fn hand_over(&self, connection: &mut BoundedConnection) -> Result<u64, Error> {
-        let store = &self.store;
-        let (instances, stats) =
-            (store.session(connection).instances().read()?, store.session(connection).stats().read(None)?);
-        let mut count = stats.outbox;
-        for set in [DelayedSet::Own, DelayedSet::Workflow] {
-            count += store.session(connection).delayed().enqueue_all_due(set)?;
+    pub(crate) fn hand_over(&mut self) -> Result<u64, Error> {
+        let instances = self.session.instances().read()?;
+        let stats = self.session.stats().read(None)?;
+
+        let mut moved = stats.outbox;
+        for set in NEWER_SETS {
+            moved += self.session.delayed().enqueue_all_due(set)?;
         }
-        store.session(connection).outbox().drain()?;
+        self.session.outbox().drain()?;
+
         // The remaining steps give something up, which only helps if instances are left and all are older.
-        let is_led_by_go = store.leader()?.is_some_and(|leader| leader.token.is_none());
-        if instances.iter().any(|instance| instance.stream.is_some()) || instances.is_empty() && !is_led_by_go
-        {
-            return Ok(count);
+        let is_led_by_go = self.session.store.leader()?.is_some_and(|leader| leader.token.is_none());
+        let has_instances = is_led_by_go || !instances.is_empty();
+        let are_all_older = instances.iter().all(|instance| instance.stream.is_none());
+        if !has_instances || !are_all_older {
+            return Ok(moved);
         }
+
         if self.has_shared_set() && !self.has_other_main {
-            for set in [DelayedSet::Own, DelayedSet::Workflow] {
-                count += store.session(connection).delayed().share(set)?;
+            for set in NEWER_SETS {
+                moved += self.session.delayed().share(set)?;
             }
         }
         if stats.failing > 0 {
-            // Release 4f39bc6 moves retries when they are due.
+            // Release 4f39bc6 moves retries when they are due. Go instances, which have no record, never do.
             if instances.is_empty() {
-                store.session(connection).retries().make_due(None)?;
+                self.session.retries().make_due(None)?;
             }
-            while store.session(connection).retries().move_due(Duration::ZERO)?.is_some() {}
-            count += stats.failing.saturating_sub(store.session(connection).stats().read(None)?.failing);
+            while self.session.retries().move_due(Duration::ZERO)?.is_some() {}
+            moved += stats.failing.saturating_sub(self.session.stats().read(None)?.failing);
         }
         // Last, since the other steps can add to them.
-        match store.session(connection).limits().exist()? {
-            true => Ok(count + store.session(connection).limits().admit_all(&mut drop)?),
-            false => Ok(count),
+        if self.session.limits().exist()? {
+            moved += self.session.limits().admit_all(&mut |_| {})?;
         }
+        Ok(moved)
     }
 }

@@ -13,6 +13,7 @@
 
 use redis::{Value, cmd};
 
+use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
 use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
@@ -25,31 +26,34 @@ pub(crate) fn index_member(task_id: &str, entry_id: &str) -> String {
     format!("{task_id} {entry_id}")
 }
 
+/// The position of the current pass in each index. It is `None` for one that the pass has finished or skipped.
+#[derive(Default)]
+pub(crate) struct SweepCursor {
+    dead_keys: Option<Vec<u8>>,
+    stream: Option<Vec<u8>>,
+    retries: Option<Vec<u8>>,
+    dead_letters: Option<Vec<u8>>,
+}
+
+impl SweepCursor {
+    pub(crate) fn is_finished(&self) -> bool {
+        [&self.dead_keys, &self.stream, &self.retries, &self.dead_letters].into_iter().all(Option::is_none)
+    }
+}
+
 /// The indexes of a queue's tasks.
 pub(crate) struct IndexStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl IndexStore<'_> {
-    /// Indexes a dead letter that was not added by a script.
+    /// Indexes a dead letter that was not added by a script. A failure only makes a search slower, and is ignored.
     pub(crate) fn add_letter(&mut self, task_id: &str, letter_id: &str) {
-        let (dead, index) = (&self.session.keys.dead_letters, &self.session.keys.dead_index());
-        // A failure only makes a search slower.
-        self.session.send(dead, &INDEX_ENTRY.eval_with(&[dead, index], &[task_id, letter_id])).ok();
+        let keys = self.session.keys;
+        let eval = INDEX_ENTRY.eval_with(&[&keys.dead_letters, &keys.dead_index()], &[task_id, letter_id]);
+        self.session.send(&keys.dead_letters, &eval).ok();
     }
-}
 
-/// The position in each index that the current pass has not finished.
-#[derive(Default)]
-pub(crate) struct SweepCursor([Option<Vec<u8>>; 4]);
-
-impl SweepCursor {
-    pub(crate) fn is_finished(&self) -> bool {
-        self.0.iter().all(Option::is_none)
-    }
-}
-
-impl IndexStore<'_> {
     /// Checks the next batch of each index, starting a new pass if the last one is finished. Returns the number of stale
     /// members that it removed.
     pub(crate) fn sweep(
@@ -57,30 +61,52 @@ impl IndexStore<'_> {
         fence: &ChoreFence<'_>,
         cursor: &mut SweepCursor,
     ) -> Result<u64, ChoreError> {
-        let keys = self.session.keys;
-        let action = || format!("clean up the indexes of queue {:?}", self.session.store.name);
-        let places = [("queue", &keys.stream), ("failing", &keys.retries()), ("dead", &keys.dead_letters)];
-        let indexes = [keys.dead_keys(), keys.stream_index(), keys.retries_index(), keys.dead_index()];
+        let Session { store, keys, .. } = self.session;
+        let action = || format!("clean up the indexes of queue {:?}", store.name);
         if cursor.is_finished() {
-            // On a cluster, the last one is in another slot.
-            let in_slot = if keys.is_cluster { 3 } else { 4 };
-            for (indexes, positions) in indexes.chunks(in_slot).zip(cursor.0.chunks_mut(in_slot)) {
-                let count = self.session.send(&indexes[0], cmd("EXISTS").arg(indexes));
-                if count.map_err(|error| Error::call(action(), error))? != Value::Int(0) {
-                    positions.fill(Some(Vec::new()));
-                }
-            }
+            self.begin_pass(cursor).map_err(|error| Error::call(action(), error))?;
         }
-        let mut removed = self.session.dead_letters().sweep_keys(fence, &mut cursor.0[0])?;
-        for (((place, key), index), position) in places.into_iter().zip(&indexes[1..]).zip(&mut cursor.0[1..])
-        {
+
+        let mut removed = self.session.dead_letters().sweep_keys(fence, &mut cursor.dead_keys)?;
+        // Each place has its name in the script, the key with its tasks, its index, and its position.
+        let places = [
+            ("queue", &keys.stream, keys.stream_index(), &mut cursor.stream),
+            ("failing", &keys.retries(), keys.retries_index(), &mut cursor.retries),
+            ("dead", &keys.dead_letters, keys.dead_index(), &mut cursor.dead_letters),
+        ];
+        for (place, key, index, position) in places {
             let Some(from) = &*position else { continue };
-            let mut eval = fence.eval(SWEEP, &[key, index]);
-            let (next, count): (Value, u64) =
-                fence.query(&mut self.session, key, eval.arg(place).arg(&keys.group).arg(from), action)?;
-            *position = bytes(next);
+            let mut eval = fence.eval(SWEEP, &[key, &index]);
+            eval.arg(place).arg(&keys.group).arg(from);
+
+            let (next_position, count): (Value, u64) = fence.query(&mut self.session, key, &eval, action)?;
+            *position = bytes(next_position);
             removed += count;
         }
         Ok(removed)
+    }
+
+    /// Puts the cursor at the start of the indexes. Most queues have none, so it skips those of a slot if none exists there.
+    fn begin_pass(&mut self, cursor: &mut SweepCursor) -> Result<(), CallError> {
+        let keys = self.session.keys;
+        let mut indexes = vec![keys.dead_keys(), keys.stream_index(), keys.retries_index()];
+        if !keys.is_cluster {
+            indexes.push(keys.dead_index());
+        }
+        let start = self.start_if_any_exists(&indexes)?;
+        cursor.dead_keys.clone_from(&start);
+        cursor.stream.clone_from(&start);
+        cursor.retries.clone_from(&start);
+
+        // On a cluster, the dead letters are in another slot.
+        cursor.dead_letters =
+            if keys.is_cluster { self.start_if_any_exists(&[keys.dead_index()])? } else { start };
+        Ok(())
+    }
+
+    /// The position at which a pass starts, or `None` if none of these indexes exists.
+    fn start_if_any_exists(&mut self, indexes: &[String]) -> Result<Option<Vec<u8>>, CallError> {
+        let count = self.session.send(&indexes[0], cmd("EXISTS").arg(indexes))?;
+        Ok((count != Value::Int(0)).then(Vec::new))
     }
 }

@@ -39,7 +39,8 @@ impl InspectionStore<'_> {
                 .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
 
             for (task, id, error, has_started) in rows {
-                let (id, error) = (lossy(&id), lossy(&error));
+                let id = lossy(&id);
+                let error = lossy(&error);
                 let reason = if has_started { WaitReason::Backoff } else { WaitReason::of_refusal(&error) };
                 details.add_wait(Wait { task: lossy(&task), since: dispatched_at(&id), id, reason, error });
             }
@@ -49,7 +50,7 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// The tasks of each name without a handler wait with a consumer of their own.
+    /// Adds the oldest task of each name without a handler. The tasks of each such name wait with a consumer of their own.
     pub(super) fn add_unhandled(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         type Summary = (u64, Option<String>, Option<String>, Option<Vec<(Vec<u8>, u64)>>);
         let QueueKeys { stream, group, .. } = self.session.keys;
@@ -75,7 +76,7 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// `count` says how many tasks were handed back. They come first among those that wait.
+    /// Adds the tasks that instances have handed back, of which there are `count`. They come first among those that wait.
     pub(super) fn add_handed_back(
         &mut self,
         registry: &Registry,
@@ -83,9 +84,9 @@ impl InspectionStore<'_> {
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
         let query = TaskQuery::new(TaskState::Waiting).limit(count.min(MAX_HANDED_BACK) as u32);
-        let page = self
-            .inspect_with(registry, &self.session.store.options)?
-            .list(self.session.connection, &query)?;
+        let options = &self.session.store.options;
+        let page = self.with_queue_in(registry, options, |queue| queue.list(&query))?;
+
         // One that has crashed its instance has been running until then.
         for task in page.tasks.into_iter().filter(|task| task.crashes == 0) {
             details.add_wait(Wait {

@@ -12,7 +12,7 @@ use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::store::reply::bytes;
 use crate::runner::store::settle::command::eval_ending;
-use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::store::{Script, Session, script};
 
 const NOTE_PURGE: Script = script!("inspect/note_purge");
 const ORPHANS: Script = script!("settle/orphans");
@@ -27,27 +27,30 @@ pub(crate) struct Orphans {
     pub(crate) batches: BTreeMap<String, u64>,
 }
 
-impl InspectedQueue {
-    pub(super) fn note_purge(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let keys = &self.store.keys;
+impl InspectedQueue<'_> {
+    /// Stores the time of a purge, if instances hold any tasks. From then on those can become orphans.
+    pub(super) fn note_purge(&mut self) -> Result<(), Error> {
+        let Session { store, keys, .. } = self.session;
         let eval = NOTE_PURGE.eval_with(&[&keys.stream], &[&keys.group, &keys.purged()]);
-        let failed = |error| Error::call(format!("note the purge of queue {:?}", self.store.name), error);
-        connection.send(&keys.stream, &eval).map(drop).map_err(failed)
+        let failed = |error| Error::call(format!("note the purge of queue {:?}", store.name), error);
+        self.session.send(&keys.stream, &eval).map_err(failed)?;
+        Ok(())
     }
 
-    pub(crate) fn count_orphans(&self, connection: &mut BoundedConnection) -> Result<Orphans, Error> {
-        self.walk_orphans(connection, "count")
+    pub(crate) fn count_orphans(&mut self) -> Result<Orphans, Error> {
+        self.walk_orphans("count")
     }
 
     /// Only for a group without a live instance. Returns how many it has deleted.
-    pub(crate) fn delete_orphans(&self, connection: &mut BoundedConnection) -> Result<u64, Error> {
-        let orphans = self.walk_orphans(connection, "end")?;
-        self.store.session(connection).endings().clean_up_for_client()?;
+    pub(crate) fn delete_orphans(&mut self) -> Result<u64, Error> {
+        let orphans = self.walk_orphans("end")?;
+        self.session.endings().clean_up_for_client()?;
         Ok(orphans.count)
     }
 
-    fn walk_orphans(&self, connection: &mut BoundedConnection, action: &str) -> Result<Orphans, Error> {
-        let (store, keys) = (&self.store, &self.store.keys);
+    /// Goes through all orphans in steps. `action` tells the script to `count` them, or to `end` them too.
+    fn walk_orphans(&mut self, action: &str) -> Result<Orphans, Error> {
+        let Session { store, keys, .. } = self.session;
         let failed = |error| {
             Error::call(format!("{action} the tasks of dead instances in queue {:?}", store.name), error)
         };
@@ -57,13 +60,14 @@ impl InspectedQueue {
         while let Some(from) = cursor {
             let mut eval = eval_ending(store, ORPHANS, &[]);
             eval.arg(action).arg(keys.purged()).arg(millis(ORPHANED_AFTER)).arg(from);
-            let (next, count, batches): (Value, u64, Vec<String>) =
-                connection.query(&keys.stream, &eval).map_err(failed)?;
+            let (next_cursor, count, batches): (Value, u64, Vec<String>) =
+                self.session.query(&keys.stream, &eval).map_err(failed)?;
+
             orphans.count += count;
             for batch in batches {
                 *orphans.batches.entry(batch).or_default() += 1;
             }
-            cursor = bytes(next);
+            cursor = bytes(next_cursor);
         }
         Ok(orphans)
     }

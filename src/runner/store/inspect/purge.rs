@@ -11,10 +11,9 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Ending, TaskState};
 use crate::runner::settings::Queue;
-use crate::runner::store::fetch::OTHER_GROUPS;
-use crate::runner::store::reply::{bytes, list, malformed};
+use crate::runner::store::reply::bytes;
 use crate::runner::store::settle::command::{eval_ending, is_awaited};
-use crate::runner::store::{BoundedConnection, Script, script};
+use crate::runner::store::{Script, Session, script};
 
 const PURGE: Script = script!("settle/purge");
 const PURGE_SHARED: Script = script!("delayed/purge_shared");
@@ -52,139 +51,197 @@ impl Purged {
     }
 }
 
-impl InspectedQueue {
+impl InspectedQueue<'_> {
+    /// Deletes the tasks in these states, and passes the number so far to `progress` after each step.
+    pub(crate) fn purge(
+        &mut self,
+        states: &[TaskState],
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Purged, Error> {
+        let purges_waiting = states.contains(&TaskState::Waiting);
+        let is_shared = self.is_shared()?;
+        if is_shared && purges_waiting {
+            self.check_group_has_read()?;
+        }
+
+        let purges_follow_ups = purges_waiting || states.contains(&TaskState::Limited);
+        let missed_outboxes = if purges_follow_ups { self.drain_outboxes()? } else { Vec::new() };
+        let is_paused = purges_waiting && self.session.consumer_group().is_paused().unwrap_or(false);
+
+        let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
+        for state in ORDER.into_iter().filter(|state| states.contains(state)) {
+            self.delete_all(state, &mut purge)?;
+        }
+        // The instances hand back what they have prefetched from a paused queue, and then it waits again.
+        if is_paused {
+            self.wait_for_prefetched()?;
+            self.delete_all(TaskState::Waiting, &mut purge)?;
+        }
+
+        if states.contains(&TaskState::Dead) {
+            // If this fails, the leader sweeps them up.
+            self.session.dead_letters().forget_missing_letters().ok();
+        }
+        if purges_waiting && let Err(error) = self.note_purge() {
+            log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
+        }
+        if is_paused {
+            self.warn_of_held_tasks();
+        }
+
+        // Also for the locks that an earlier step or purge has left.
+        let after = format!(" (after deleting {})", counted(purge.deleted, "task"));
+        self.session.endings().clean_up_for_client().map_err(|error| error.and(&after))?;
+        Ok(Purged { deleted: purge.deleted, missed_outboxes })
+    }
+
+    /// Whether other groups read the stream.
+    fn is_shared(&mut self) -> Result<bool, Error> {
+        let name = &self.session.store.name;
+        let others = self.session.consumer_group().others();
+        Ok(!others.map_err(|error| Error::call(format!("purge queue {name:?}"), error))?.is_empty())
+    }
+
+    /// Keeps a misspelt group from purging a stream that only others read.
+    fn check_group_has_read(&mut self) -> Result<(), Error> {
+        if self.session.stats().read_backlog()?.has_group {
+            return Ok(());
+        }
+        Err(Error::options(format!(
+            "queue {:?} was not purged: other groups use it, and group {:?} has never read it; check both names",
+            self.session.store.name, self.session.keys.group,
+        )))
+    }
+
+    /// Empties the outbox of each of the group's queues, since any can have follow-ups for this one. Returns the queues for
+    /// which that has failed.
+    fn drain_outboxes(&mut self) -> Result<Vec<String>, Error> {
+        let mut missed = Vec::new();
+        for name in self.session.inspection().queue_names()? {
+            let queue = self.session.store.sibling(&Queue::named(&name));
+            if let Err(error) = queue.and_then(|queue| self.session.for_queue(&queue).outbox().drain()) {
+                log::warn!("the purge may miss follow-ups that are still in an outbox: {error}");
+                missed.push(name);
+            }
+        }
+        Ok(missed)
+    }
+
     /// Waits until the instances have handed back what they had prefetched. The server cannot tell that from running tasks,
     /// so this ends when the number of both is zero or stays the same.
-    fn wait_for_prefetched(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
-        let (end, mut changed_at, mut before) = (Instant::now() + LONGEST_HAND_BACK, Instant::now(), None);
+    fn wait_for_prefetched(&mut self) -> Result<(), Error> {
+        let end = Instant::now() + LONGEST_HAND_BACK;
+        let mut last_held = None;
+        let mut changed_at = Instant::now();
         loop {
-            let held = self.store.session(connection).stats().read_backlog()?.running();
-            if before.replace(held) != Some(held) {
+            let held = self.session.stats().read_backlog()?.running();
+            if last_held != Some(held) {
+                last_held = Some(held);
                 changed_at = Instant::now();
             }
-            if held == 0 || !connection.pause_before(CHECK_EVERY, end.min(changed_at + HAND_BACK_WAIT)) {
+            if held == 0
+                || !self.session.connection.pause_before(CHECK_EVERY, end.min(changed_at + HAND_BACK_WAIT))
+            {
                 return Ok(());
             }
         }
     }
 
-    pub(crate) fn purge(
-        &self,
-        connection: &mut BoundedConnection,
-        states: &[TaskState],
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<Purged, Error> {
-        let (store, keys) = (&self.store, &self.store.keys);
-        let others = connection.send(&keys.stream, &OTHER_GROUPS.eval_with(&[&keys.stream], &[&keys.group]));
-        let others = others.and_then(|others| list(others).ok_or_else(malformed));
-        let is_shared =
-            !others.map_err(|error| Error::call(format!("purge queue {:?}", store.name), error))?.is_empty();
-        if is_shared
-            && states.contains(&TaskState::Waiting)
-            && !store.session(connection).stats().read_backlog()?.has_group
-        {
-            return Err(Error::options(format!(
-                "queue {:?} was not purged: other groups use it, and group {:?} has never read it; check both names",
-                store.name, keys.group,
-            )));
-        }
-        let mut missed_outboxes = Vec::new();
-        if states.iter().any(|state| matches!(state, TaskState::Waiting | TaskState::Limited)) {
-            // Follow-ups for this queue can wait in any queue's outbox.
-            for name in store.session(connection).inspection().queue_names()? {
-                if let Err(error) = store
-                    .sibling(&Queue::named(&name))
-                    .and_then(|queue| queue.session(connection).outbox().drain())
-                {
-                    log::warn!("the purge may miss follow-ups that are still in an outbox: {error}");
-                    missed_outboxes.push(name);
-                }
-            }
-        }
-        let (mut deleted, mut can_release) = (0, true);
-        let is_paused = states.contains(&TaskState::Waiting)
-            && store.session(connection).consumer_group().is_paused().unwrap_or(false);
-        let passes = ORDER.into_iter().filter(|state| states.contains(state)).map(|state| (state, false));
-        for (state, is_for_prefetched) in passes.chain(is_paused.then_some((TaskState::Waiting, true))) {
-            if is_for_prefetched {
-                self.wait_for_prefetched(connection)?;
-            }
-            for key in self.keys_of(state) {
-                let mut cursor = Some(Vec::new());
-                while let Some(from) = cursor {
-                    let (next, count) =
-                        self.purge_step(connection, (state, &key), is_shared, &from).map_err(|error| {
-                            let tasks = counted(deleted, "task");
-                            Error::call(
-                                format!("finish purging queue {:?} after deleting {tasks}", store.name),
-                                error,
-                            )
-                        })?;
-                    (cursor, deleted) = (bytes(next), deleted + count);
-                    if count > 0 {
-                        progress(deleted);
-                        can_release =
-                            can_release && store.session(connection).endings().clean_up_for_client().is_ok();
-                    }
-                }
-            }
-        }
-        if states.contains(&TaskState::Dead) {
-            // If this fails, the leader sweeps them up.
-            store.session(connection).dead_letters().forget_missing_letters().ok();
-        }
-        if states.contains(&TaskState::Waiting)
-            && let Err(error) = self.note_purge(connection)
-        {
-            log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
-        }
-        if is_paused
-            && let Ok(held @ 1..) =
-                store.session(connection).stats().read_backlog().map(|backlog| backlog.running())
-        {
+    fn warn_of_held_tasks(&mut self) {
+        let held = self.session.stats().read_backlog().map_or(0, |backlog| backlog.running());
+        if held > 0 {
             log::warn!(
                 "the purge of queue {:?} has left {} that instances are running or have fetched",
-                store.name,
+                self.session.store.name,
                 counted(held, "task")
             );
         }
-        // Also for the locks that an earlier step or purge has left.
-        let after = format!(" (after deleting {})", counted(deleted, "task"));
-        store.session(connection).endings().clean_up_for_client().map_err(|error| error.and(&after))?;
-        Ok(Purged { deleted, missed_outboxes })
     }
 
-    /// Returns the next cursor, and the number of deleted tasks.
-    fn purge_step(
-        &self,
-        connection: &mut BoundedConnection,
-        (state, key): (TaskState, &str),
-        is_shared: bool,
-        cursor: &[u8],
-    ) -> Result<(Value, u64), CallError> {
-        let (store, keys) = (&self.store, &self.store.keys);
-        let mut eval = match state {
-            TaskState::Dead => {
-                let mut eval = PURGE_DEAD.eval(&[key, &keys.dead_index()]);
-                return connection.query(key, eval.arg(&keys.group).arg(cursor).arg(is_shared));
-            }
-            TaskState::Delayed if key == keys.delayed => {
-                let mut eval = PURGE_SHARED.eval(&[key]);
-                let (next, heads): (_, Vec<Vec<u8>>) =
-                    connection.query(key, eval.arg(cursor).arg(self.has_other_main).arg(&*store.name))?;
-                let awaited =
-                    Vec::from_iter(heads.iter().map(Vec::as_slice).filter(|head| is_awaited(store, head)));
-                if !awaited.is_empty() {
-                    store.session(connection).endings().end_delayed(None, &awaited, Ending::Cancelled, "")?;
+    /// Deletes the tasks in one state, step by step.
+    fn delete_all(&mut self, state: TaskState, purge: &mut Purge<'_>) -> Result<(), Error> {
+        let name = &self.session.store.name;
+        for key in self.keys_of(state) {
+            let mut cursor = Some(Vec::new());
+            while let Some(from) = cursor {
+                let step = self.delete_step(state, &key, &from, purge.is_shared).map_err(|error| {
+                    let tasks = counted(purge.deleted, "task");
+                    Error::call(format!("finish purging queue {name:?} after deleting {tasks}"), error)
+                })?;
+                cursor = step.cursor;
+
+                if step.deleted > 0 {
+                    purge.deleted += step.deleted;
+                    (purge.progress)(purge.deleted);
+                    purge.can_release =
+                        purge.can_release && self.session.endings().clean_up_for_client().is_ok();
                 }
-                return Ok((next, heads.len() as u64));
             }
-            TaskState::Delayed => eval_ending(store, PURGE, &[key]),
-            TaskState::Failing => eval_ending(store, PURGE, &[key, &keys.retries_index()]),
-            _ => eval_ending(store, PURGE, &[]),
-        };
-        // Runners that delete what they acknowledge would never remove skipped entries.
-        let keeps = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);
-        connection.query(key, eval.arg(state.as_str()).arg(cursor).arg(keeps))
+        }
+        Ok(())
     }
+
+    /// Deletes the next tasks in one of the [keys of a state](Self::keys_of).
+    fn delete_step(
+        &mut self,
+        state: TaskState,
+        key: &str,
+        cursor: &[u8],
+        is_shared: bool,
+    ) -> Result<PurgeStep, CallError> {
+        let Session { store, keys, .. } = self.session;
+        if state == TaskState::Delayed && key == keys.delayed {
+            return self.delete_shared_delayed(cursor);
+        }
+
+        let eval = if state == TaskState::Dead {
+            PURGE_DEAD.eval(&[key, &keys.dead_index()]).arg(&keys.group).arg(cursor).arg(is_shared).take()
+        } else {
+            let extra_keys: &[&str] = match state {
+                TaskState::Delayed => &[key],
+                TaskState::Failing => &[key, &keys.retries_index()],
+                _ => &[],
+            };
+            // The group only skips entries that other groups may need. But runners that delete what they acknowledge would
+            // never remove those, so it deletes them if it knows that they do.
+            let keeps_entries = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);
+            eval_ending(store, PURGE, extra_keys).arg(state.as_str()).arg(cursor).arg(keeps_entries).take()
+        };
+
+        let (next_cursor, deleted) = self.session.query(key, &eval)?;
+        Ok(PurgeStep { cursor: bytes(next_cursor), deleted })
+    }
+
+    /// Deletes this queue's next tasks in the delayed set that the group shares. That can be in another slot, so a second
+    /// call ends those that somebody awaits.
+    fn delete_shared_delayed(&mut self, cursor: &[u8]) -> Result<PurgeStep, CallError> {
+        let Session { store, keys, .. } = self.session;
+        let mut eval = PURGE_SHARED.eval(&[&keys.delayed]);
+        eval.arg(cursor).arg(self.has_other_main).arg(&*store.name);
+        let (next_cursor, deleted): (Value, Vec<Vec<u8>>) = self.session.query(&keys.delayed, &eval)?;
+
+        let awaited =
+            Vec::from_iter(deleted.iter().map(Vec::as_slice).filter(|member| is_awaited(store, member)));
+        if !awaited.is_empty() {
+            self.session.endings().end_delayed(None, &awaited, Ending::Cancelled, "")?;
+        }
+        Ok(PurgeStep { cursor: bytes(next_cursor), deleted: deleted.len() as u64 })
+    }
+}
+
+/// A purge that is under way.
+struct Purge<'a> {
+    /// Other groups read the stream.
+    is_shared: bool,
+    deleted: u64,
+    /// Each step releases the locks of its tasks, until that has failed once.
+    can_release: bool,
+    progress: &'a mut dyn FnMut(u64),
+}
+
+/// The result of one call.
+struct PurgeStep {
+    /// `None` at the end of its key.
+    cursor: Option<Vec<u8>>,
+    deleted: u64,
 }

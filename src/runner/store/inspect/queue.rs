@@ -6,70 +6,92 @@ use crate::runner::settings::Queue;
 use crate::runner::store::delayed::sets::delayed_keys;
 use crate::runner::store::{QueueStore, Registry, Session};
 
-pub(crate) struct InspectedQueue {
-    pub(crate) store: QueueStore,
-    delayed_sets: Vec<String>,
-    /// Whether the store's options are those of the queue's runners, rather than a guess.
-    pub(super) has_registered_options: bool,
-    /// Whether a delayed task that names no queue may be meant for another main queue.
-    pub(in crate::runner::store) has_other_main: bool,
-}
-
-/// The inspector's view of a queue and of its group.
+/// The inspector's view of a group, from one of its queues.
 pub(crate) struct InspectionStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
+/// One of the group's queues, with the options that its runners have registered.
+pub(crate) struct InspectedQueue<'a> {
+    pub(crate) session: Session<'a>,
+    delayed_sets: Vec<String>,
+    /// Whether the options are those of the queue's runners, rather than a guess.
+    pub(super) has_registered_options: bool,
+    /// Whether a delayed task that names no queue may be meant for another main queue.
+    pub(super) has_other_main: bool,
+}
+
 impl InspectionStore<'_> {
-    /// A queue of the same group, with the options that its runners have registered.
-    pub(crate) fn inspect(&mut self, queue: &Queue) -> Result<InspectedQueue, Error> {
+    /// Calls `body` with a queue of the same group.
+    pub(crate) fn with_queue<T>(
+        &mut self,
+        queue: &Queue,
+        body: impl FnOnce(&mut InspectedQueue<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         queue.check(&self.session.keys.group)?;
         let registry = self.session.registry().read()?;
-        self.inspect_with(&registry, queue)
+        self.with_queue_in(&registry, queue, body)
     }
 
-    pub(super) fn inspect_with(
+    /// Like [`with_queue`](Self::with_queue), for a caller that has read the registry.
+    pub(super) fn with_queue_in<T>(
         &mut self,
         registry: &Registry,
         queue: &Queue,
-    ) -> Result<InspectedQueue, Error> {
-        let name = queue.name_in(&self.session.keys.group);
-        let unregistered = if name == *self.session.store.name { &self.session.store.options } else { queue };
+        body: impl FnOnce(&mut InspectedQueue<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let own = self.session.store;
+        let name = queue.name_in(&own.keys.group);
         let registered = registry.served(&name);
-        let (store, has_registered_options) =
-            (self.session.store.sibling(registered.as_ref().unwrap_or(unregistered))?, registered.is_some());
-        let mut delayed_sets = delayed_keys(&store, registry);
+        let unregistered = if name == *own.name { &own.options } else { queue };
+        let store = own.sibling(registered.as_ref().unwrap_or(unregistered))?;
+
         // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
         // misspelt or newly added queue would delete them.
-        let live = registry.main_queues();
-        let has_other_main = live.len() != 1 && registry.past_main_queues().len() > 1;
-        let is_main = if !live.is_empty() {
-            live.contains(&&*name)
-        } else {
-            let is_likely = match self.session.store.options.has_prefix() {
-                true => name == *self.session.store.name && registry.get(&name).is_some(),
-                false => queue.is_own(&self.session.keys.group),
-            };
-            is_likely
-                || !registry.past_main_queues().is_empty()
-                || self.session.for_queue(&store).stats().read_backlog()?.has_group
-        };
-        if !is_main {
-            delayed_sets.retain(|key| *key != self.session.keys.delayed);
+        let mut delayed_sets = delayed_keys(&store, registry);
+        if !self.may_be_main(registry, queue, &store)? {
+            delayed_sets.retain(|key| *key != own.keys.delayed);
         }
-        Ok(InspectedQueue { store, delayed_sets, has_registered_options, has_other_main })
+
+        body(&mut InspectedQueue {
+            session: self.session.for_queue(&store),
+            delayed_sets,
+            has_registered_options: registered.is_some(),
+            has_other_main: registry.main_queues().len() != 1 && registry.past_main_queues().len() > 1,
+        })
+    }
+
+    /// Whether there is evidence that a queue is a main one. `asked` is how the caller has named it, and `store` is its store.
+    fn may_be_main(&mut self, registry: &Registry, asked: &Queue, store: &QueueStore) -> Result<bool, Error> {
+        let live = registry.main_queues();
+        if !live.is_empty() {
+            return Ok(live.contains(&&*store.name));
+        }
+
+        // A client with a prefix is set up like the group's older instances. Otherwise they have the default queue.
+        let own = self.session.store;
+        let is_likely = if own.options.has_prefix() {
+            store.name == own.name && registry.get(&store.name).is_some()
+        } else {
+            asked.is_own(&own.keys.group)
+        };
+        // If some queue has been a main one, `delayed_keys` has already checked that this is it.
+        if is_likely || !registry.past_main_queues().is_empty() {
+            return Ok(true);
+        }
+        Ok(self.session.for_queue(store).stats().read_backlog()?.has_group)
     }
 }
 
-impl InspectedQueue {
+impl InspectedQueue<'_> {
     /// Whether a Go or older leader moves the group's shared set of delayed tasks to this queue.
-    pub(in crate::runner::store) fn has_shared_set(&self) -> bool {
-        self.delayed_sets.contains(&self.store.keys.delayed)
+    pub(super) fn has_shared_set(&self) -> bool {
+        self.delayed_sets.contains(&self.session.keys.delayed)
     }
 
     /// The keys that hold the tasks in a state.
     pub(super) fn keys_of(&self, state: TaskState) -> Vec<String> {
-        let keys = &self.store.keys;
+        let keys = self.session.keys;
         match state {
             TaskState::Waiting | TaskState::Running | TaskState::Unhandled => vec![keys.stream.clone()],
             TaskState::Delayed => self.delayed_sets.clone(),

@@ -10,7 +10,7 @@ use crate::redis::CallError;
 use crate::runner::model::{
     DeadLetter, DelayedMessage, Entry, LaneList, Tag, TaskInfo, TaskMessage, TaskState, due_time,
 };
-use crate::runner::store::BoundedConnection;
+use crate::runner::store::Session;
 use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};
 use crate::runner::store::limits::inspect::parse_limit;
 use crate::runner::store::reply::{array, bytes, lossy, malformed, text, unsigned};
@@ -25,102 +25,113 @@ pub(super) struct Row {
 }
 
 impl Row {
+    fn parse(row: Value) -> Option<Self> {
+        let [kind, entry, detail, number] = array(row)?;
+        let entry = Entry { deliveries: 0, ..Entry::from_value(entry)? };
+        Some(Self { kind: text(&kind)?.to_owned(), entry, detail: lossy(&bytes(detail)?), number })
+    }
+
     pub(super) fn score(&self) -> Option<f64> {
         text(&self.number)?.parse().ok()
     }
 }
 
-/// Runs a script that returns a cursor, which is `None` at the end, and rows.
-pub(super) fn read_rows(
-    connection: &mut BoundedConnection,
-    key: &str,
-    eval: &Cmd,
-) -> Result<(Option<Vec<u8>>, Vec<Row>), CallError> {
-    let (cursor, rows): (Value, Vec<Value>) = connection.query(key, eval)?;
-    let row = |row| {
-        let [kind, entry, detail, number] = array(row)?;
-        let entry = Entry { deliveries: 0, ..Entry::from_value(entry)? };
-        Some(Row { kind: text(&kind)?.to_owned(), entry, detail: lossy(&bytes(detail)?), number })
-    };
-    Ok((bytes(cursor), rows.into_iter().map(row).collect::<Option<_>>().ok_or_else(malformed)?))
+/// The rows that one call of a script has read.
+pub(super) struct RowStep {
+    /// `None` at the end.
+    pub(super) cursor: Option<Vec<u8>>,
+    pub(super) rows: Vec<Row>,
 }
 
-/// What one call of a script has read.
+/// The same rows as tasks.
 pub(super) struct ReadStep {
     /// `None` at the end.
     pub(super) cursor: Option<Vec<u8>>,
     pub(super) tasks: Vec<TaskInfo>,
 }
 
-impl InspectedQueue {
-    /// Like [`read_rows`], for the tasks of this queue.
-    pub(super) fn read_step(
-        &self,
-        connection: &mut BoundedConnection,
-        key: &str,
-        eval: &Cmd,
-    ) -> Result<ReadStep, CallError> {
-        let (cursor, rows) = read_rows(connection, key, eval)?;
-        let mut tasks: Vec<_> =
-            rows.into_iter().map(|row| self.decode_row(row)).collect::<Option<_>>().ok_or_else(malformed)?;
-        tasks.retain(|task| task.queue == *self.store.name);
+/// Runs a script that returns a cursor and rows.
+pub(super) fn read_rows(session: &mut Session<'_>, key: &str, eval: &Cmd) -> Result<RowStep, CallError> {
+    let (cursor, rows): (Value, Vec<Value>) = session.query(key, eval)?;
+    let rows = Option::from_iter(rows.into_iter().map(Row::parse)).ok_or_else(malformed)?;
+    Ok(RowStep { cursor: bytes(cursor), rows })
+}
+
+impl InspectedQueue<'_> {
+    /// Like [`read_rows`], for the tasks of this queue. The set that the group shares can also have those of others.
+    pub(super) fn read_step(&mut self, key: &str, eval: &Cmd) -> Result<ReadStep, CallError> {
+        let RowStep { cursor, rows } = read_rows(&mut self.session, key, eval)?;
+        let tasks = Option::from_iter(rows.into_iter().map(|row| self.decode_row(row)));
+
+        let mut tasks: Vec<TaskInfo> = tasks.ok_or_else(malformed)?;
+        tasks.retain(|task| task.queue == *self.session.store.name);
         Ok(ReadStep { cursor, tasks })
     }
 
+    /// `None` if the row does not fit its kind.
     fn decode_row(&self, row: Row) -> Option<TaskInfo> {
-        let (score, Row { kind, entry, detail, number }) = (row.score(), row);
-        Some(match &*kind {
-            "delayed" => TaskInfo { due: due_time(score?), ..self.describe(&entry, TaskState::Delayed) },
-            "failing" => TaskInfo {
-                due: due_time(score? / 1000.0),
-                error: Some(detail),
-                ..self.describe(&entry, TaskState::Failing)
-            },
-            "limited" => {
-                let [limit, latest, postponed] = array(number)?;
-                let limit = parse_limit(&detail, &limit);
-                let is_serial = limit.as_ref().is_some_and(|limit| (limit.count, limit.period) == (1, None));
-                let waits_for = text(&latest).filter(|_| is_serial).map(str::to_owned);
-                let limit_key =
-                    LaneList::key_of(&detail).filter(|_| limit.as_ref().is_some_and(|limit| limit.per_key));
-                TaskInfo {
-                    state: TaskState::Limited,
-                    limit,
-                    limit_key,
-                    waits_for,
-                    due: unsigned(&postponed).map(|micros| UNIX_EPOCH + Duration::from_micros(micros)),
-                    ..self.describe_queued(&entry, "")
-                }
-            }
-            "dead" => {
-                let letter = DeadLetter::new(&entry);
-                TaskInfo {
-                    queue: self.store.name.to_string(),
-                    id: task_id(&entry),
-                    attempts: letter.attempts.unwrap_or(0),
-                    error: letter.error,
-                    since: letter.failed_at,
-                    dead_letter_id: Some(letter.id),
-                    ..self.describe(&entry, TaskState::Dead)
-                }
-            }
+        match &*row.kind {
+            "delayed" => Some(TaskInfo {
+                due: due_time(row.score()?),
+                ..self.describe(&row.entry, TaskState::Delayed)
+            }),
+            "failing" => Some(TaskInfo {
+                due: due_time(row.score()? / 1000.0),
+                error: Some(row.detail),
+                ..self.describe(&row.entry, TaskState::Failing)
+            }),
+            "limited" => self.describe_limited(row),
+            "dead" => Some(self.describe_dead(&row.entry)),
             _ => {
-                let deliveries = unsigned(&number)?.try_into().unwrap_or(u32::MAX);
-                self.describe_queued(&Entry { deliveries, ..entry }, &detail)
+                let deliveries = unsigned(&row.number)?.try_into().unwrap_or(u32::MAX);
+                Some(self.describe_queued(&Entry { deliveries, ..row.entry }, &row.detail))
             }
+        }
+    }
+
+    /// A task that a limit holds back.
+    fn describe_limited(&self, row: Row) -> Option<TaskInfo> {
+        let lane = &row.detail;
+        let [limit, latest_task, postponed_until] = array(row.number)?;
+        let limit = parse_limit(lane, &limit);
+        let is_one_at_a_time = limit.as_ref().is_some_and(|limit| limit.count == 1 && limit.period.is_none());
+        let is_per_key = limit.as_ref().is_some_and(|limit| limit.per_key);
+
+        Some(TaskInfo {
+            state: TaskState::Limited,
+            limit,
+            limit_key: LaneList::key_of(lane).filter(|_| is_per_key),
+            waits_for: text(&latest_task).filter(|_| is_one_at_a_time).map(str::to_owned),
+            due: unsigned(&postponed_until).map(|micros| UNIX_EPOCH + Duration::from_micros(micros)),
+            ..self.describe_queued(&row.entry, "")
         })
+    }
+
+    fn describe_dead(&self, entry: &Entry) -> TaskInfo {
+        let letter = DeadLetter::new(entry);
+        TaskInfo {
+            queue: self.session.store.name.to_string(),
+            id: task_id(entry),
+            attempts: letter.attempts.unwrap_or(0),
+            error: letter.error,
+            since: letter.failed_at,
+            dead_letter_id: Some(letter.id),
+            ..self.describe(entry, TaskState::Dead)
+        }
     }
 
     /// An entry of the queue's stream. `consumer` is empty if nobody has fetched it.
     fn describe_queued(&self, entry: &Entry, consumer: &str) -> TaskInfo {
-        let keys = &self.store.keys;
-        let state = match consumer {
-            _ if consumer.is_empty() || consumer == keys.returned() || consumer == keys.suspects() => {
-                TaskState::Waiting
-            }
-            _ if consumer.starts_with(&keys.waiting_for("")) => TaskState::Unhandled,
-            _ => TaskState::Running,
+        let keys = self.session.keys;
+        let state = if consumer.is_empty() || consumer == keys.returned() || consumer == keys.suspects() {
+            TaskState::Waiting
+        } else if consumer.starts_with(&keys.waiting_for("")) {
+            TaskState::Unhandled
+        } else {
+            TaskState::Running
         };
+
+        // An instance's consumers are called `<group>_<host>_<number>`.
         let host = || Some(consumer.strip_prefix(&keys.group)?.strip_prefix('_')?.rsplit_once('_')?.0);
         let added_ms = entry.id.split('-').next().and_then(|ms| ms.parse().ok());
         TaskInfo {
@@ -133,14 +144,20 @@ impl InspectedQueue {
     /// What a task's own fields say about it.
     fn describe(&self, entry: &Entry, state: TaskState) -> TaskInfo {
         let message = entry.message().and_then(|message| TaskMessage::parse(message).ok());
+        let can_expire = entry.deliveries == 0 && !entry.has_run() && state != TaskState::Dead;
+        // The last delivery of a task that waits again has crashed too.
+        let has_just_crashed = state == TaskState::Waiting && entry.deliveries > 0;
+
         let mut task = TaskInfo {
-            queue: self.store.name.to_string(),
+            queue: self.session.store.name.to_string(),
             id: entry.task_id().to_owned(),
             state,
             task: task_name(entry),
             idempotency_key: message.as_ref().and_then(|message| message.idempotency_key.clone()),
-            expires_at: (message.as_ref().and_then(|message| from_unix_ms(message.expires_at?)))
-                .filter(|_| entry.deliveries == 0 && !entry.has_run() && state != TaskState::Dead),
+            expires_at: message
+                .as_ref()
+                .filter(|_| can_expire)
+                .and_then(|message| from_unix_ms(message.expires_at?)),
             payload: message.map(|message| message.payload.get().to_owned()),
             headers: entry.headers(),
             attempts: entry.attempt(),
@@ -156,28 +173,34 @@ impl InspectedQueue {
             batch: entry.tag().batch.map(str::to_owned).or_else(|| Some(entry.finished_batch()?.id)),
             progress: None,
             checkpoint: None,
-            // The last delivery of a task that waits again has crashed too.
-            crashes: entry
-                .counts()
-                .crashes
-                .saturating_add((state == TaskState::Waiting && entry.deliveries > 0).into()),
+            crashes: entry.counts().crashes.saturating_add(has_just_crashed.into()),
             crashed_on: Vec::new(),
         };
         if matches!(state, TaskState::Delayed | TaskState::Dead)
             && let Some(member) = delayed(entry)
-            && let Ok(message) = DelayedMessage::parse(&without_cut_payload(member))
         {
-            // The set that the group shares with Go can hold the tasks of several queues.
-            if !message.belongs_to(&task.queue) {
-                task.queue = message.queue.to_string();
-            }
-            task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
-            (task.id, task.headers) = (message.id.into_owned(), message.headers);
-            task.idempotency_key = message.idempotency_key;
-            task.expires_at = message.expires_at.and_then(from_unix_ms);
-            task.batch =
-                task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
+            describe_delayed(&mut task, member);
         }
         task
     }
+}
+
+/// Fills a task in from its member of a delayed set, if that can be read.
+fn describe_delayed(task: &mut TaskInfo, member: &[u8]) {
+    let parsable = without_cut_payload(member);
+    let Ok(message) = DelayedMessage::parse(&parsable) else { return };
+
+    // The set that the group shares with Go can hold the tasks of several queues.
+    if !message.belongs_to(&task.queue) {
+        task.queue = message.queue.to_string();
+    }
+    task.id = message.id.into_owned();
+    // A payload that was cut is left out.
+    task.payload = DelayedMessage::parse(member).ok().map(|whole| whole.payload.get().to_owned());
+    task.idempotency_key = message.idempotency_key;
+    task.expires_at = message.expires_at.and_then(from_unix_ms);
+
+    // One header is ours, and names the batch.
+    task.headers = message.headers;
+    task.batch = task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
 }

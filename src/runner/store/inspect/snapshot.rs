@@ -1,10 +1,7 @@
 //! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-use redis::cmd;
 
 use super::queue::InspectionStore;
 use crate::base::{between, from_unix_ms};
@@ -15,7 +12,7 @@ use crate::runner::model::{
     TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::reply::parse_id;
-use crate::runner::store::{DelayedSet, QueueKeys, Registry, Script, is_denied, script};
+use crate::runner::store::{DelayedSet, Registry, Script, Session, is_denied, script};
 
 const PROBE: Script = script!("inspect/probe");
 
@@ -29,87 +26,120 @@ const CHECKED_SUSPECTS: usize = 50;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 
+/// The details of a queue are read in these parts, each of which can fail by itself.
+enum DetailPart {
+    Sets,
+    Runs,
+    Examples,
+}
+
+/// A sorted set's number of members, and the score of the first.
+type SetReply = (u64, Option<f64>);
+
 impl InspectionStore<'_> {
-    /// Fails only if the statistics cannot be read.
+    /// Fails only if the statistics cannot be read. The snapshot has any other error, and the details that could be read.
     pub(crate) fn read_snapshot(
         &mut self,
         registry: &Registry,
         leader: Option<Leader>,
     ) -> Result<QueueSnapshot, Error> {
-        type DetailReader<'a> =
-            fn(&mut InspectionStore<'a>, &Registry, &Stats, &mut QueueDetails) -> Result<(), Error>;
         let stats = self.session.stats().read_with(registry, leader)?;
-        let (mut details, mut failure) =
-            (QueueDetails { now: registry.read_at(), ..QueueDetails::default() }, None);
-        for read in [Self::probe as DetailReader<'_>, Self::read_runs, Self::read_examples] {
+        let mut details = QueueDetails { now: registry.read_at(), ..QueueDetails::default() };
+
+        let mut failure = None;
+        for part in [DetailPart::Sets, DetailPart::Runs, DetailPart::Examples] {
+            let read = match part {
+                DetailPart::Sets => self.read_sets(&stats, &mut details),
+                DetailPart::Runs => self.read_runs(&stats, &mut details),
+                DetailPart::Examples => self.read_examples(registry, &stats, &mut details),
+            };
+            // A user who may not read a part does without it.
+            let Some(error) = read.err().filter(|error| !is_denied(error)) else { continue };
+
             // A server that does not answer would cost the call limit again.
-            if let Err(error) = read(self, registry, &stats, &mut details)
-                && !is_denied(&error)
-                && failure.insert(error).kind() != ErrorKind::Permanent
-            {
+            let is_unanswered = error.kind() != ErrorKind::Permanent;
+            failure = Some(error);
+            if is_unanswered {
                 break;
             }
         }
-        let oldest = details.lines.iter().map(|line| line.since).min();
-        let longest_limited_wait = oldest.zip(details.now).map(|(since, now)| between(since, now));
+
+        let oldest_line = details.lines.iter().map(|line| line.since).min();
+        let longest_limited_wait = oldest_line.zip(details.now).map(|(since, now)| between(since, now));
         Ok(QueueSnapshot { stats, longest_limited_wait, details, error: failure })
     }
 
     /// Reads the sorted sets, the schedules and the batches.
-    fn probe(&mut self, _: &Registry, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
-        type ProbeReply = (u64, [(u64, Option<f64>); 4], Vec<(String, u64)>, Option<Vec<String>>);
-        let keys = self.session.keys;
-        let (retries, workflow) = (keys.retries(), keys.delayed_set(DelayedSet::Workflow));
+    fn read_sets(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
+        type ProbeReply = (u64, [SetReply; 4], Vec<(String, u64)>, Option<Vec<String>>);
+        let Session { store, keys, .. } = self.session;
         let eval = PROBE.eval(&[
-            &retries,
+            &keys.retries(),
             &keys.own_delayed(),
-            &workflow,
+            &keys.delayed_set(DelayedSet::Workflow),
             &keys.outbox(),
             &keys.expiries(),
             &keys.schedules(),
         ]);
-        let (now, [retries, own, workflow, outbox], batches, schedules): ProbeReply = self
+        let (now_ms, [retries, own, workflow, outbox], batch_expiries, schedule_names): ProbeReply = self
             .session
-            .query(&retries, &eval)
-            .map_err(|error| Error::call(format!("inspect queue {:?}", self.session.store.name), error))?;
-        let set = |(count, first): (u64, Option<f64>), per_second: f64| WaitingSet {
-            count,
-            first_due: first.and_then(|score| due_time(score / per_second)),
-        };
-        details.now = from_unix_ms(now);
-        (details.retries, details.outbox) = (set(retries, 1e3), set(outbox, 1e6));
-        (details.own_delayed, details.workflow_delayed) = (set(own, 1.0), set(workflow, 1.0));
-        if stats.limited + stats.failing + stats.outbox + own.0 + workflow.0 > 0 {
-            details.lacks_recent_instance =
-                self.session.instances().read()?.iter().all(|it| it.stream.is_none());
+            .query(&keys.retries(), &eval)
+            .map_err(|error| Error::call(format!("inspect queue {:?}", store.name), error))?;
+
+        details.now = from_unix_ms(now_ms);
+        details.retries = waiting_set(retries, 1e3);
+        details.outbox = waiting_set(outbox, 1e6);
+        details.own_delayed = waiting_set(own, 1.0);
+        details.workflow_delayed = waiting_set(workflow, 1.0);
+
+        // Go and older releases do not see these tasks.
+        let delayed = details.own_delayed.count + details.workflow_delayed.count;
+        if stats.limited + stats.failing + stats.outbox + delayed > 0 {
+            let instances = self.session.instances().read()?;
+            details.lacks_recent_instance = instances.iter().all(|instance| instance.stream.is_none());
         }
-        let names = schedules.as_ref().map(|names| Vec::from_iter(names.iter().map(String::as_str)));
-        let stored = match names {
-            Some(names) => self.session.schedules().read(&names)?,
+
+        let schedules = match schedule_names {
+            Some(names) => {
+                self.session.schedules().read(&Vec::from_iter(names.iter().map(String::as_str)))?
+            }
             None => self.session.schedules().read_all()?,
         };
-        details.schedules = stored.into_iter().map(Into::into).collect();
+        details.schedules = schedules.into_iter().map(Into::into).collect();
 
+        self.add_idle_batches(batch_expiries, now_ms, details)
+    }
+
+    /// Adds the batches that have been idle for longest. `expiries` has the id of each unfinished one, and when it expires
+    /// in Unix ms.
+    fn add_idle_batches(
+        &mut self,
+        expiries: Vec<(String, u64)>,
+        now_ms: u64,
+        details: &mut QueueDetails,
+    ) -> Result<(), Error> {
         // A batch is kept for a day after its last change, or for 30 once it is sealed.
-        let changed_at = |expiry: u64| {
-            let is_sealed = Duration::from_millis(expiry.saturating_sub(now)) > DAY;
-            from_unix_ms(expiry)?.checked_sub(if is_sealed { 30 * DAY } else { DAY })
+        let changed_at = |expiry_ms: u64| {
+            let is_sealed = Duration::from_millis(expiry_ms.saturating_sub(now_ms)) > DAY;
+            from_unix_ms(expiry_ms)?.checked_sub(if is_sealed { 30 * DAY } else { DAY })
         };
-        let batches = batches.into_iter().filter_map(|(id, expiry)| Some((changed_at(expiry)?, id)));
-        let idle = batches.filter(|(at, _)| Some(*at + BUSY_BATCH) <= details.now);
-        for (changed_at, id) in BTreeSet::from_iter(idle).into_iter().take(MAX_BATCHES) {
-            details
-                .batches
-                .extend(self.session.batches().read(&id)?.map(|info| IdleBatch { info, changed_at }));
+        let batches = expiries.into_iter().filter_map(|(id, expiry_ms)| Some((changed_at(expiry_ms)?, id)));
+        let idle = BTreeSet::from_iter(batches.filter(|(at, _)| Some(*at + BUSY_BATCH) <= details.now));
+
+        for (changed_at, id) in idle.into_iter().take(MAX_BATCHES) {
+            if let Some(info) = self.session.batches().read(&id)? {
+                details.batches.push(IdleBatch { info, changed_at });
+            }
         }
         Ok(())
     }
 
     /// Reads the history, the runs in progress, and the lines behind them.
-    fn read_runs(&mut self, _: &Registry, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
+    fn read_runs(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
         let stored = self.session.history().read()?;
         details.history = Some(stored.over(HistorySpan::Hour));
-        (details.runs, details.streaks) = (stored.long_runs(), stored.streaks());
+        details.runs = stored.long_runs();
+        details.streaks = stored.streaks();
         details.last_runs = stored.last_runs(&details.streaks);
         if stats.limited > 0 {
             let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
@@ -147,18 +177,21 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
+    /// Adds the tasks whose instances have crashed several times, and which of them is to blame, if that is clear.
     fn add_suspects(&mut self, registry: &Registry, details: &mut QueueDetails) -> Result<(), Error> {
-        let suspects = self.pending_suspects()?;
+        let suspects = self.session.pending().list_suspects()?;
         if suspects.iter().all(|(_, deliveries)| *deliveries <= CRASHES) {
             return Ok(());
         }
 
-        let queue = self.inspect_with(registry, &self.session.store.options)?;
         let mut tasks = Vec::new();
-        for state in [TaskState::Running, TaskState::Waiting] {
-            let page = queue.list(self.session.connection, &TaskQuery::new(state).limit(SEARCHED))?;
-            tasks.extend(page.tasks.into_iter().map(|task| TaskInfo { payload: None, ..task }));
-        }
+        self.with_queue_in(registry, &self.session.store.options, |queue| {
+            for state in [TaskState::Running, TaskState::Waiting] {
+                let page = queue.list(&TaskQuery::new(state).limit(SEARCHED))?;
+                tasks.extend(page.tasks.into_iter().map(|task| TaskInfo { payload: None, ..task }));
+            }
+            Ok(())
+        })?;
         let found = suspects
             .iter()
             .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
@@ -171,20 +204,6 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
-    pub(crate) fn pending_suspects(&mut self) -> Result<Vec<(String, u64)>, Error> {
-        let QueueKeys { stream, group, .. } = self.session.keys;
-        let mut pending: Vec<(String, String, u64, u64)> = self
-            .session
-            .query(stream, cmd("XPENDING").arg(stream).arg(group).arg("-").arg("+").arg(SEARCHED))
-            .map_err(|error| Error::call(format!("read the pending entries of {stream:?}"), error))?;
-        pending.sort_by_key(|(.., deliveries)| Reverse(*deliveries));
-        Ok(pending
-            .into_iter()
-            .filter_map(|(id, _, _, count)| (count >= CRASHES).then_some((id, count)))
-            .collect())
-    }
-
     /// The position of the suspect that its crashes single out. The only one needs just one crash that it has not shared.
     fn find_culprit(
         &mut self,
@@ -192,6 +211,7 @@ impl InspectionStore<'_> {
         is_only_one: bool,
     ) -> Result<Option<usize>, Error> {
         for (position, (task, deliveries)) in suspects.iter().enumerate().take(CHECKED_SUSPECTS) {
+            // Each delivery has ended in a crash, except one that is still running.
             let crashes =
                 u32::try_from(deliveries - u64::from(task.state == TaskState::Running)).unwrap_or(u32::MAX);
             let record = self.session.runs().read_crashes(&task.id)?;
@@ -201,6 +221,12 @@ impl InspectionStore<'_> {
         }
         Ok(None)
     }
+}
+
+/// `scores_per_second` is the unit of the set's scores, which count from the Unix epoch.
+fn waiting_set(reply: SetReply, scores_per_second: f64) -> WaitingSet {
+    let (count, first_score) = reply;
+    WaitingSet { count, first_due: first_score.and_then(|score| due_time(score / scores_per_second)) }
 }
 
 /// Removes the task of a pending entry from a list. One that has another id is known only by its time and its attempts.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::Value;
+use redis::{Value, cmd};
 
 use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
@@ -113,6 +113,19 @@ impl TimingStore<'_> {
         // A script may use only the keys that it is given, so what earlier leaders left needs a second call.
         tokens.extend(own.other_tokens.into_iter().take(MAX_INHERITED));
         Ok(self.collect_for(fence, number, &tokens)?.collections)
+    }
+
+    /// The keys in which leaders have left what they collected. The set that lists the others comes after them.
+    pub(in crate::runner::store) fn collected_keys(&mut self) -> Result<Vec<String>, Error> {
+        let metrics = &self.session.keys.metrics;
+        let taken = beside(metrics, "taken");
+        let tokens: Vec<String> = self
+            .session
+            .query(&taken, cmd("SMEMBERS").arg(&taken))
+            .map_err(|error| Error::call(format!("read {taken:?}"), error))?;
+
+        let collections = tokens.iter().map(|token| beside(metrics, token));
+        Ok(collections.chain([taken, beside(metrics, "last")]).collect())
     }
 
     fn collect_for(

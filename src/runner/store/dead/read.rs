@@ -1,0 +1,169 @@
+//! Reading dead letters in parts of a bounded size.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use redis::Value;
+
+use super::letter::{MAX_BYTES, cause, died_at, is_own, task_id, task_name};
+use crate::base::millis;
+use crate::redis::CallError;
+use crate::runner::error::Error;
+use crate::runner::model::{DeadLetterFilter, Entry};
+use crate::runner::store::reply::{malformed, parse_id};
+use crate::runner::store::{QueueKeys, Script, Session, script};
+
+const READ_DEAD_LETTERS: Script = script!("dead/read");
+const NEWEST_DEAD_LETTER: Script = script!("dead/newest");
+
+/// How many dead letters one call reads, moves or deletes at most.
+pub(super) const MAX_ENTRIES: usize = 100;
+
+#[derive(Clone, Copy)]
+pub(super) enum Order {
+    OldestFirst,
+    NewestFirst,
+}
+
+/// One call that reads letters.
+pub(super) struct LetterRead<'a> {
+    pub(super) order: Order,
+    /// The ids to begin and to end with, as `XRANGE` takes them.
+    pub(super) from: &'a str,
+    pub(super) to: &'a str,
+    /// How many letters it reads at most.
+    pub(super) count: usize,
+    /// Whether it leaves out large payloads, so that more letters fit into the call.
+    pub(super) skips_payloads: bool,
+    /// It may leave out the letters of these tasks, except for the last one of each.
+    pub(super) known_names: &'a [String],
+}
+
+/// The reply to a [`LetterRead`].
+pub(super) struct LetterBatch {
+    pub(super) stream_length: u64,
+    pub(super) has_more: bool,
+    pub(super) letters: Vec<Entry>,
+}
+
+impl LetterRead<'_> {
+    pub(super) fn send(&self, session: &mut Session<'_>) -> Result<LetterBatch, Error> {
+        let key = &session.keys.dead_letters;
+        let command = match self.order {
+            Order::OldestFirst => "XRANGE",
+            Order::NewestFirst => "XREVRANGE",
+        };
+        let mut eval = READ_DEAD_LETTERS.eval_with(&[key], &[command, self.from, self.to]);
+        eval.arg(self.count).arg(MAX_BYTES).arg(self.skips_payloads).arg(self.known_names);
+
+        let (stream_length, has_more, letters): (_, _, Vec<Value>) =
+            session.query(key, &eval).map_err(|error| not_read(key, error))?;
+        let letters = Option::from_iter(letters.into_iter().map(Entry::from_value));
+        Ok(LetterBatch {
+            stream_length,
+            has_more,
+            letters: letters.ok_or_else(|| not_read(key, malformed()))?,
+        })
+    }
+}
+
+/// The dead letters that a filter selects, and how far they have been read.
+pub(super) struct Selection<'a> {
+    filter: &'a DeadLetterFilter,
+    order: Order,
+    /// The ids from which and to which it still has to read.
+    ranges: VecDeque<(String, String)>,
+    /// When the selected ones became dead letters, in Unix ms.
+    died: RangeInclusive<u64>,
+    /// The highest id that is selected.
+    up_to: Option<(u64, u64)>,
+    /// How many letters the next part has at most.
+    pub(super) next_size: usize,
+    /// As in a [`LetterRead`].
+    pub(super) skips_payloads: bool,
+    pub(super) known_names: Vec<String>,
+}
+
+impl<'a> Selection<'a> {
+    /// Selects from the letters that there are now. A task that becomes a dead letter again meanwhile is not among them.
+    pub(super) fn begin(
+        session: &mut Session<'_>,
+        filter: &'a DeadLetterFilter,
+        order: Order,
+    ) -> Result<Self, Error> {
+        let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid_id(id))).transpose()?;
+        // Redis takes the first number alone for all ids that begin with it.
+        let is_id = |id: &str| parse_id(id).is_some() || id.parse::<u64>().is_ok();
+        if let Some(id) = filter.ids.iter().flatten().find(|id| !is_id(id)) {
+            return Err(invalid_id(id));
+        }
+
+        let key = &session.keys.dead_letters;
+        let (now_ms, newest): (u64, Option<String>) =
+            session.query(key, &NEWEST_DEAD_LETTER.eval(&[key])).map_err(|error| not_read(key, error))?;
+        let before = |age: Duration| now_ms.saturating_sub(millis(age));
+        let died = filter.newer_than.map_or(0, before)..=filter.older_than.map_or(u64::MAX, before);
+
+        // A migrated letter is older than its id, so old ones can be anywhere up to the newest.
+        let oldest = died.start().to_string();
+        let ranges = match (&filter.ids, newest, order) {
+            (Some(ids), ..) => ids.iter().map(|id| (id.clone(), id.clone())).collect(),
+            (None, Some(newest), Order::OldestFirst) => [(oldest, newest)].into(),
+            (None, Some(newest), Order::NewestFirst) => [(newest, oldest)].into(),
+            (None, None, _) => VecDeque::new(),
+        };
+        Ok(Self {
+            filter,
+            order,
+            ranges,
+            died,
+            up_to,
+            next_size: MAX_ENTRIES,
+            skips_payloads: false,
+            known_names: Vec::new(),
+        })
+    }
+
+    /// The next part, which can be empty. `None` at the end.
+    pub(super) fn next(&mut self, session: &mut Session<'_>) -> Result<Option<Vec<Entry>>, Error> {
+        let Some((from, to)) = self.ranges.pop_front() else { return Ok(None) };
+        let read = LetterRead {
+            order: self.order,
+            from: &from,
+            to: &to,
+            count: mem::replace(&mut self.next_size, MAX_ENTRIES),
+            skips_payloads: self.skips_payloads,
+            known_names: &self.known_names,
+        };
+        let LetterBatch { mut letters, has_more, .. } = read.send(session)?;
+
+        if let Some(last) = letters.last()
+            && has_more
+            && *last.id != *to
+        {
+            self.ranges.push_front((format!("({}", last.id), to));
+        }
+        letters.retain(|letter| self.is_selected(letter, session.keys));
+        Ok(Some(letters))
+    }
+
+    fn is_selected(&self, letter: &Entry, keys: &QueueKeys) -> bool {
+        let filter = self.filter;
+        died_at(letter).is_none_or(|at| self.died.contains(&at))
+            && (filter.task.is_none() || task_name(letter) == filter.task)
+            && (filter.task_ids.is_empty() || filter.task_ids.contains(&task_id(letter)))
+            && (!filter.own_group || is_own(letter, keys))
+            && (self.up_to.is_none() || parse_id(&letter.id) <= self.up_to)
+            && filter.cause.as_ref().is_none_or(|wanted| cause(letter) == *wanted)
+    }
+}
+
+fn invalid_id(id: &str) -> Error {
+    Error::options(format!("{id:?} is not a dead letter's id, such as 1797543585618-0"))
+}
+
+fn not_read(key: &str, error: CallError) -> Error {
+    Error::call(format!("read the dead letters in {key:?}"), error)
+}
