@@ -1,17 +1,20 @@
 -- The counts of one task in a history: its last steps of ten minutes, separated by commas, the newest first. A step is its
 -- start in Unix seconds, and some numbers.
+--#include "../../../lua/time.lua"
+
 local STEP_SECONDS, KEPT_STEPS = 600, 6
 
 -- Lets `change` update the numbers of the current step. Returns the field's old value.
 local function update_step(history, field, now, size, change)
-  local stored, steps, start = redis.call('HGET', history, field), {}, now - now % STEP_SECONDS
-  for step in string.gmatch(stored or '', '[^,]+') do steps[#steps + 1] = step end
-  local numbers = {string.match(steps[1] or '', '^' .. start .. string.rep(' (%d+)', size) .. '$')}
-  if not numbers[1] then table.insert(steps, 1, '') end
+  local stored, start = redis.call('HGET', history, field), digits(now - now % STEP_SECONDS)
+  local newest, older = string.match(stored or '', '^([^,]*)(.*)')
+  local numbers = {string.match(newest, '^' .. start .. string.rep(' (%d+)', size) .. '$')}
+  -- A new step begins, and the oldest may have to go.
+  if stored and not numbers[1] then older = string.match(',' .. stored, string.rep(',?[^,]*', KEPT_STEPS - 1)) end
+
   for i = 1, size do numbers[i] = tonumber(numbers[i] or 0) end
   change(numbers)
-  steps[1] = string.format('%.0f' .. string.rep(' %.0f', size), start, unpack(numbers))
-  redis.call('HSET', history, field, table.concat(steps, ',', 1, math.min(#steps, KEPT_STEPS)))
+  redis.call('HSET', history, field, start .. string.format(string.rep(' %.0f', size), unpack(numbers)) .. older)
   return stored
 end
 
