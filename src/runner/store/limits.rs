@@ -15,7 +15,7 @@
 //!
 //! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
 //!
-//! `rules.lua` has the rules, `line.lua` the lines and `records.lua` the records.
+//! `rules.lua` has the rules, `line.lua` the lines, `records.lua` the records and `encoding.lua` a lane's stored form.
 //!
 //! The last task that a concurrency lane has admitted is the lane's *holder*, if it has no other lane. The lane's record
 //! then names its entry, and `limit-checks` lists the lane instead of the task. So `hand_over.lua` can pass the permit on

@@ -8,9 +8,9 @@
 --#include "swap.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local sent_keys, sent_window, tasks = slice(KEYS, OWN), ARGV[6], cmsgpack.unpack(ARGV[7])
+local sent_keys, sent_window, sent_tasks = slice(KEYS, OWN), ARGV[6], cmsgpack.unpack(ARGV[7])
 
-local swapped = not sent_keys[1] and queue.retention == '' and swap_tasks(queue, tasks)
+local swapped = not sent_keys[1] and queue.retention == '' and swap_tasks(queue, sent_tasks)
 if swapped then return swapped end
 
 -- Only here, so that the shortcut does not pay for their definitions.
@@ -23,8 +23,8 @@ if swapped then return swapped end
 local MOST_BYTES, endings = 1048576, open_endings(queue)
 local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, sent_window)
 check_memory(queue.held)
-local ids = limits_of(queue).reserve_ids(#tasks)
-for i, task in ipairs(tasks) do
+local ids = limits_of(queue).reserve_ids(#sent_tasks)
+for i, task in ipairs(sent_tasks) do
   if (queue.replaced_bytes or 0) >= MOST_BYTES then
     ids[i] = 0
   else

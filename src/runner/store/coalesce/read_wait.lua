@@ -7,6 +7,6 @@
 
 local lanes, name, delivered = KEYS[1], ARGV[1], ARGV[2]
 
--- `place` is the eleventh value of the record; see limits/records.lua.
+-- `place` is the eleventh value of the record; see limits/encoding.lua.
 local place = string.match(redis.call('HGET', lanes, name) or '', '^' .. string.rep('%S* ', 10) .. '(%d+%-%d+)')
 return place and is_before(delivered, place) and math.max(server_millis() - string.match(place, '^%d+'), 0)
