@@ -9,8 +9,11 @@
 //! Coalescing and debouncing replace a waiting task, for which the script has a shortcut. It does not apply if the task has a
 //! result, a batch, an idempotency key or another limit, or is held back with more than 1 KiB. In bulk, one such task keeps up
 //! to 100 others from the shortcut.
+//!
+//! BullMQ's coalescing only drops the new job. The row "Redis commands alone" shows how close tuning could bring a replacement.
 
 mod bullmq;
+mod floor;
 #[path = "../../../../support/report.rs"]
 mod report;
 #[path = "../../../../../tests/support/server.rs"]
@@ -62,24 +65,28 @@ fn main() -> Result<ExitCode> {
     report::header(&["dispatches/s", "taskrunner", "BullMQ", "ratio"]);
     // With the lowest ratios one by one, where a round trip dominates both sides, and in bulk.
     let modes = [
-        ("idempotency key", Mode::Idempotent(HOUR), Some([0.9, 2.0])),
-        ("coalescing", Mode::Coalesce, Some([0.5, 0.7])),
-        ("debouncing", Mode::Debounce, None),
+        ("idempotency key", Mode::Idempotent(HOUR), [0.9, 2.0]),
+        // Not 1.0, since a replacement's commands alone take Redis longer than BullMQ's whole script.
+        ("coalescing", Mode::Coalesce, [0.5, 0.7]),
+        ("debouncing", Mode::Debounce, [1.0, 1.0]),
     ];
     for (name, mode, lowest) in modes {
         for (how, is_bulk, tasks) in [("one by one", false, single), ("in bulk", true, bulk)] {
-            let mut trials = [Vec::new(), Vec::new()];
-            for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
-                trials[index].push(trial(ENGINES[index], mode, is_bulk, tasks)?);
-            }
-            let [ours, theirs] = trials.map(|rates| median(&rates));
-            let ratio = match lowest {
-                Some(lowest) => Goal::AtLeast(lowest[usize::from(is_bulk)]).cell(ours / theirs),
-                None => number(ours / theirs),
-            };
+            let [ours, theirs] = take_turns(
+                rounds,
+                || trial(taskrunner::connect, mode, is_bulk, tasks),
+                || trial(bullmq::connect, mode, is_bulk, tasks),
+            )?;
+            let ratio = Goal::AtLeast(lowest[usize::from(is_bulk)]).cell(ours / theirs);
             report::row(&format!("{name}, {how}"), [number(ours), number(theirs), ratio]);
         }
     }
+    let [floor, theirs] = take_turns(
+        rounds,
+        || floor::replace(single),
+        || trial(bullmq::connect, Mode::Coalesce, false, single),
+    )?;
+    report::row("coalescing, Redis commands alone", [floor, theirs, floor / theirs].map(number));
     // A single `XADD`, which no dispatch with a key can beat.
     let rates = (0..rounds).map(|_| taskrunner::send_plain(single)).collect::<Result<Vec<_>>>()?;
     report::row("no key, one by one", [number(median(&rates)), String::new(), String::new()]);
@@ -96,6 +103,20 @@ fn main() -> Result<ExitCode> {
     let left = number(ours.left) + &report::mark(ours.is_freed(), "under 5% of that");
     report::row("after the window", [left, number(theirs.left)]);
     Ok(report::verdict())
+}
+
+/// Runs both trials in each round, in alternating order. Returns the median of each.
+fn take_turns(
+    rounds: usize,
+    ours: impl Fn() -> Result<f64>,
+    theirs: impl Fn() -> Result<f64>,
+) -> Result<[f64; 2]> {
+    let trials: [&dyn Fn() -> Result<f64>; 2] = [&ours, &theirs];
+    let mut rates = [Vec::new(), Vec::new()];
+    for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
+        rates[index].push(trials[index]()?);
+    }
+    Ok(rates.map(|rates| median(&rates)))
 }
 
 /// Returns the dispatches per second.

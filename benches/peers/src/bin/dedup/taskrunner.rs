@@ -9,8 +9,8 @@ use taskrunner::runner::{Client, Task};
 use crate::server::Server;
 use crate::{HOUR, KEYS, Mode, Producer};
 
-const GROUP: &str = "dedup";
-const STREAM: &str = "dedup:queue";
+pub const GROUP: &str = "dedup";
+pub const STREAM: &str = "dedup:queue";
 
 struct Taskrunner {
     client: Client,
