@@ -71,9 +71,8 @@ pub(crate) use delayed::plan::{EntryFields, plan_task};
 pub(crate) use delayed::sets::set_for_plain_tasks;
 pub(crate) use dispatch::duplicate;
 pub(crate) use fence::{ChoreError, ChoreFence};
-pub(crate) use fetch::pending::WithCancelled;
 pub(crate) use fetch::pending::{
-    Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS,
+    Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS, WithCancelled,
 };
 pub(crate) use fetch::read_new::{READ_BYTES, ReadRequest, read_new};
 pub(crate) use fetch::sizer::BatchSizer;
@@ -81,8 +80,7 @@ pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::purge::Purged;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
-pub(crate) use limits::admit::{Admission, RepairCursor, StartRequest};
-pub(crate) use limits::admit::{StartReply, TimerRun};
+pub(crate) use limits::admit::{Admission, RepairCursor, StartReply, StartRequest, TimerRun};
 pub(crate) use locks::locks_per_call;
 pub(crate) use migration::MigrationStore;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
@@ -101,8 +99,7 @@ pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, LastRun, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
 pub(crate) use stats::history::EndedRuns;
-pub(crate) use stats::timings::RefusedTimes;
-pub(crate) use stats::timings::{ReportedTimes, TimingCollection};
+pub(crate) use stats::timings::{RefusedTimes, ReportedTimes, TimingCollection};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;
 pub(crate) use workflow::records::RecordName;

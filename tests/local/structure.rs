@@ -366,6 +366,26 @@ fn only_the_store_of_the_task_queue_builds_commands_or_asks_about_a_cluster() {
 }
 
 #[test]
+fn each_type_of_the_queues_store_has_its_methods_in_one_subject() {
+    let modules = Modules::of_library();
+    let mut subjects = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (module, extended) in &modules.extended {
+        let Some(subject) = module.get(2).filter(|_| part_of("runner", module) == Some("store")) else {
+            continue;
+        };
+        for name in extended.iter().filter(|name| name.ends_with("Store")) {
+            subjects.entry(name).or_default().insert(subject);
+        }
+    }
+
+    // A queue's store has only its names and connections, and the method that opens a session.
+    assert_eq!(subjects.remove("QueueStore"), Some(BTreeSet::from(["queue", "session"])));
+    assert!(subjects.len() > 1, "no subject is found");
+    subjects.retain(|_, homes| homes.len() > 1);
+    assert_eq!(subjects, BTreeMap::new());
+}
+
+#[test]
 fn the_task_queue_knows_no_record_or_job() {
     for (module, needed) in Modules::of_library().needs() {
         let known = Vec::from_iter(

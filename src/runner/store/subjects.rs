@@ -1,4 +1,4 @@
-//! The subjects that a [`Session`] gives access to.
+//! The subjects that a [`Session`] gives access to. Each is a type with its own methods, and borrows the session.
 
 use super::coalesce::CoalescingStore;
 use super::dead::DeadLetterStore;

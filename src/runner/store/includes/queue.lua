@@ -1,4 +1,4 @@
--- The table `queue` of a script that ends tasks: its first keys and five arguments, from `QueueStore::eval_ending`.
+-- The table `queue` of a script that ends tasks: its first keys and five arguments, from `eval_ending`.
 
 -- The position of the first key after the queue's. Raise it when you add one below.
 local OWN = 20

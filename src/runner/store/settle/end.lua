@@ -33,7 +33,7 @@ local function release_locks(queue, locks, lock_keys)
   return true
 end
 
--- `QueueStore::eval_ending` explains `queue`. A script in which tasks succeed or become dead letters passes `open_dead_keys`' result.
+-- `eval_ending` explains `queue`. A script in which tasks succeed or become dead letters passes `open_dead_keys`' result.
 local function open_endings(queue, lock_keys, dead_keys)
   local endings, workflow, stream_length, is_checked = {}, nil, nil, false
   local acknowledged, deleted, members, locks, limited, known = {}, {}, {}, {}, {}, {}

@@ -52,7 +52,7 @@ pub(crate) struct LastRun<'a> {
     pub(crate) host: &'a str,
 }
 
-/// What [`QueueStore::end_runs`] leaves to its caller.
+/// What [`EndingStore::end_runs`] leaves to its caller.
 pub(crate) struct RunsEnded {
     /// The locks that the caller has to release.
     pub(crate) unreleased: Vec<UniqueLock>,
@@ -62,7 +62,7 @@ pub(crate) struct RunsEnded {
     pub(crate) timer: Option<Duration>,
 }
 
-/// How many of these tasks fit into one call of [`QueueStore::end_runs`]: at least one.
+/// How many of these tasks fit into one call of [`EndingStore::end_runs`]: at least one.
 pub(crate) fn endings_per_call<'a>(
     store: &QueueStore,
     tasks: impl Iterator<Item = (&'a Entry, Ending, &'a Effects)>,
