@@ -9,12 +9,37 @@ use taskrunner::runner::{Context, DeadLetterFilter, Problem, ProblemKind, Retry,
 use super::{HOUR, Shop, completes, succeed};
 use crate::support::{CAP, wait_until};
 
+fn id_from(age: Duration, number: u32) -> String {
+    format!("{}-{number}", (UNIX_EPOCH.elapsed().expect("a time") - age).as_millis())
+}
+
 impl Shop {
     /// Adds a task that was dispatched an hour ago, and returns its id. It must come before any new one.
     fn add_old_task(&self, number: u32, task: &str, payload: &str) -> String {
-        let id = format!("{}-{number}", (UNIX_EPOCH.elapsed().expect("a time") - HOUR).as_millis());
+        let id = id_from(HOUR, number);
         let message = format!(r#"{{"task_name":"{task}","payload":{payload}}}"#);
         self.server.command(&["XADD", "shop:queue", &id, "payload", &message]);
+        id
+    }
+
+    /// Adds a task of this age whose payload is text, and returns its id. It has been refused so often that its next offer
+    /// is a minute away, so a check cannot meet it on its way to an instance.
+    fn add_refused_task(&self, age: Duration, number: u32, task: &str) -> String {
+        let id = id_from(age, number);
+        let message = format!(r#"{{"task_name":"{task}","payload":"text"}}"#);
+        let counts = r#"{"unreadable_ms":600000}"#;
+        let retry = format!("{id} 0 ");
+        self.server.command(&[
+            "XADD",
+            "shop:queue",
+            "*",
+            "payload",
+            &message,
+            "counts",
+            counts,
+            "retry",
+            &retry,
+        ]);
         id
     }
 
@@ -27,10 +52,10 @@ impl Shop {
 #[test]
 fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
     let shop = Shop::new();
-    let old = [shop.add_old_task(1, "mail", r#""text""#), shop.add_old_task(2, "sync", r#""text""#)];
-    assert!(shop.client.dispatch_many("mail", ["text"; 300]).iter().all(Result::is_ok));
-    // A Go leader moves no retries, so each task stays where its first offer leaves it.
-    shop.let_go_lead();
+    for number in 0..300 {
+        shop.add_refused_task(Duration::ZERO, number, "mail");
+    }
+    let old = [shop.add_refused_task(HOUR, 1, "mail"), shop.add_refused_task(HOUR, 2, "sync")];
     let _runner = shop.instance().task("mail", succeed).task("sync", succeed).start().expect("it starts");
     shop.wait_until(|stats| stats.failing == 302 && stats.length == 0);
 
@@ -44,8 +69,7 @@ fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
 #[test]
 fn a_rate_limit_does_not_hide_an_unreadable_payload() {
     let shop = Shop::new();
-    let id = shop.add_old_task(1, "mail", r#""text""#);
-    shop.let_go_lead();
+    let id = shop.add_refused_task(HOUR, 1, "mail");
     let _runner =
         shop.instance().task(Task::new("mail").rate_limit(1, HOUR), succeed).start().expect("it starts");
     shop.wait_until(|stats| stats.failing == 1);
