@@ -1,5 +1,4 @@
-//! Where a client's tasks go: to Redis, or to the memory of a [`TestClient`](super::TestClient). Only this file tells the
-//! two apart.
+//! Where a client's tasks go: to Redis, or to the memory of a [`TestClient`](super::TestClient). A `Client` does not know which it has.
 
 use std::sync::Arc;
 use std::time::Duration;

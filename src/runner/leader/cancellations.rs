@@ -86,7 +86,7 @@ impl Cancellations {
         Ok(has_stepped)
     }
 
-    /// Releases the locks of ended tasks and forwards the outbox, each for a moment. Returns whether to go on at once.
+    /// Releases the locks of ended tasks and forwards the outbox, each for a moment. Returns whether work remains.
     fn clean_up(&mut self, term: &mut LeaderTerm<'_>) -> Result<bool, Error> {
         let report = |error| term.chores.callbacks.report(error);
         let released = term.session.locks().release_ended(CLEAN_UP_FOR);

@@ -166,7 +166,7 @@ impl DelayedScheduler {
         let max_bytes = self.max_bytes();
         let mut left = 0;
 
-        // One call has one target. So each round takes the entries that go where the first one does.
+        // One call has one target: a queue's stream or its dead letters. Each round takes the entries for the first one's.
         while let Some(queue) = moves.first().and_then(|first| first.other_queue.clone()) {
             let is_unreadable = moves[0].is_unreadable();
             let (alike, rest) = moves.into_iter().partition(|planned| {

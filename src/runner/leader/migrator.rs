@@ -28,7 +28,7 @@ pub(super) struct Migrator {
     /// What was migrated since the last message about it.
     unlogged: Migrated,
     progress_logged_at: Option<Instant>,
-    /// When the reason for waiting was logged, and whether it was unclear ownership.
+    /// When the reason for waiting was logged, and whether that was an operator.
     waiting_logged: Option<(Instant, bool)>,
 }
 
@@ -46,7 +46,7 @@ impl Migrator {
         Ok(Instant::now() + pause)
     }
 
-    /// How long to wait after an error. Most groups have no legacy queue, so the chore itself fails only if this one has.
+    /// How long to wait after an error. It passes the error on only if this group has a legacy queue, and may read it.
     fn pause_after(&self, chores: &Chores, error: Error) -> Result<Duration, Error> {
         if self.is_relevant && !is_denied(&error) {
             return Err(error);
@@ -89,16 +89,18 @@ impl Migrator {
             return Ok(Duration::ZERO);
         }
 
-        if !self.has_recent_progress() {
+        if !self.has_logged_lately() {
             self.log_progress(chores);
         }
         if let Some(left) = &survey.left {
             self.log_waiting(chores, left);
         }
+
+        // It checks often while more is about to come: from an instance that is left, or lately from old producers.
         Ok(match survey.left {
             _ if !self.is_relevant => CHECK_ABSENT_EVERY,
-            Some(left) if left.command.is_none() => CHECK_ACTIVE_EVERY,
-            None if self.has_recent_progress() => CHECK_ACTIVE_EVERY,
+            Some(left) if !left.needs_operator() => CHECK_ACTIVE_EVERY,
+            None if self.has_logged_lately() => CHECK_ACTIVE_EVERY,
             _ => CHECK_IDLE_EVERY,
         })
     }
@@ -113,7 +115,8 @@ impl Migrator {
         Ok(!self.was_absent)
     }
 
-    fn has_recent_progress(&self) -> bool {
+    /// Whether it has migrated something, and logged that, within [`LOG_EVERY`].
+    fn has_logged_lately(&self) -> bool {
         self.progress_logged_at.is_some_and(|at| at.elapsed() < LOG_EVERY)
     }
 
@@ -129,22 +132,22 @@ impl Migrator {
 
     /// Logs why something is left, unless it has lately logged the same reason.
     fn log_waiting(&mut self, chores: &Chores, left: &LegacyQueue) {
-        let is_unclear = left.command.is_some();
-        let is_repeat = self
-            .waiting_logged
-            .is_some_and(|(at, was_unclear)| was_unclear == is_unclear && at.elapsed() < LOG_EVERY);
-        let is_under_way = !is_unclear && left.used_by.is_none();
-        if is_repeat || is_under_way {
+        let needs_operator = left.needs_operator();
+        let is_repeat = self.waiting_logged.is_some_and(|(at, needed_operator)| {
+            needed_operator == needs_operator && at.elapsed() < LOG_EVERY
+        });
+        let is_migrating_normally = !needs_operator && left.used_by.is_none();
+        if is_repeat || is_migrating_normally {
             return;
         }
 
         // An instance that still uses it is normal during a rolling upgrade, and worth a warning only if that lasts.
         let group = &chores.store.keys.group;
-        if !is_unclear && self.waiting_logged.is_none() {
+        if !needs_operator && self.waiting_logged.is_none() {
             log::info!("group {group:?}: {left}");
         } else {
             log::warn!("group {group:?}: {left}");
         }
-        self.waiting_logged = Some((Instant::now(), is_unclear));
+        self.waiting_logged = Some((Instant::now(), needs_operator));
     }
 }

@@ -73,7 +73,7 @@ impl PeriodicScheduler {
     /// Adds the tasks that are due. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        let mut pause = self.reconcile_if_due(term, began)?;
+        let mut pause = self.reconcile_if_due(term, began)?.unwrap_or(Duration::MAX);
         let now =
             term.session.server_millis().map_err(|error| Error::call("read the server's time", error))?;
         let schedules = self.read_due(term, now)?;
@@ -99,19 +99,22 @@ impl PeriodicScheduler {
         Ok(began + pause.min(term.unless_polled(longest)))
     }
 
-    /// Has the server apply the declarations, unless it has just done so. Returns how soon that has to be made up for,
-    /// which is never if it was done.
-    fn reconcile_if_due(&mut self, term: &mut LeaderTerm<'_>, now: Instant) -> Result<Duration, Error> {
+    /// Has the server apply the declarations. If it has just done so, this returns the time until it may again.
+    fn reconcile_if_due(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        now: Instant,
+    ) -> Result<Option<Duration>, Error> {
         let due_at = self.reconciled_at.map_or(now, |at| at + RECONCILE_PAUSE);
         if now < due_at {
             // The end of an instance may have prompted this look, so the check is only put off.
-            return Ok(due_at.saturating_duration_since(now));
+            return Ok(Some(due_at.saturating_duration_since(now)));
         }
 
         self.applied_at = term.session.schedules().reconcile(&term.fence, self.is_overwritten)?;
         self.is_overwritten = false;
         self.reconciled_at = Some(Instant::now());
-        Ok(Duration::MAX)
+        Ok(None)
     }
 
     /// Whether an older release has written this schedule since the declarations were last applied.

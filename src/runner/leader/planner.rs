@@ -125,7 +125,7 @@ impl Router {
         let mut other_queue = None;
         let is_workflow = self.set == DelayedSet::Workflow;
 
-        // An entry for which any of this fails becomes a dead letter, in the queue that was found for it by then.
+        // An entry for which any of this fails becomes a dead letter. It keeps what was found out about it by then.
         let target = DelayedMessage::parse(&entry).and_then(|delayed| {
             fields = EntryFields::of(&delayed);
             let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
@@ -145,7 +145,7 @@ impl Router {
         }
     }
 
-    /// The queue that an entry names, unless that is the one whose chore reads the set.
+    /// The queue that an entry names, unless that is the one whose chore reads the set. A queue's own set has no others.
     fn other_queue(&mut self, name: &str) -> Result<Option<Arc<QueueStore>>, Error> {
         let name = if name.is_empty() { &self.default } else { name };
         if self.set == DelayedSet::Own || name == &*self.own_name {

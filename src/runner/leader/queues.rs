@@ -13,7 +13,7 @@ use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::model::Retention;
 use crate::runner::shared::chores::Chore;
 use crate::runner::shared::timings::RunTimes;
-use crate::runner::store::{ChoreError, DelayedSet, Topic};
+use crate::runner::store::{ChoreError, DelayedSet, Registry, Topic};
 
 /// How often the retention is applied, and unused queues forgotten.
 const CLEAN_UP_EVERY: Duration = Duration::from_secs(60);
@@ -82,23 +82,35 @@ impl<'a> QueueChores<'a> {
 
     /// Restores the queue's entry in the registry if it was lost, and removes it once the queue is empty and unused.
     pub(super) fn keep_registered(&mut self) -> Result<Instant, ChoreError> {
-        let term = &mut self.term;
-        let registry = term.session.registry().read()?;
-
-        if let Some(unused_for) = registry.unused_for(&term.store().name) {
-            if unused_for > FORGET_AFTER && term.session.registry().is_queue_unused()? {
-                self.is_forgotten = term.session.registry().forget_queue(&term.fence, &registry)?;
-            }
-        } else {
-            // Set first, so that an operator can also remove a queue that the leader cannot read.
-            self.is_forgotten = !term.is_configured();
-            if !term.session.registry().is_queue_unused()? {
-                let limit = term.session.call_limit();
-                term.session.registry().register(limit)?;
-                self.is_forgotten = false;
-            }
+        let registry = self.term.session.registry().read()?;
+        match registry.unused_for(&self.term.store().name) {
+            Some(unused_for) if unused_for > FORGET_AFTER => self.forget_if_empty(&registry)?,
+            Some(_) => {}
+            None => self.register_unless_empty()?,
         }
         Ok(Instant::now() + CLEAN_UP_EVERY)
+    }
+
+    fn forget_if_empty(&mut self, registry: &Registry) -> Result<(), ChoreError> {
+        let mut store = self.term.session.registry();
+        if store.is_queue_unused()? {
+            self.is_forgotten = store.forget_queue(&self.term.fence, registry)?;
+        }
+        Ok(())
+    }
+
+    /// For a queue that is not in the registry. If it is empty and not configured here, its chores end.
+    fn register_unless_empty(&mut self) -> Result<(), ChoreError> {
+        // Set first, so that an operator can also remove a queue that the leader cannot read.
+        self.is_forgotten = !self.term.is_configured();
+
+        let limit = self.term.session.call_limit();
+        let mut store = self.term.session.registry();
+        if !store.is_queue_unused()? {
+            store.register(limit)?;
+            self.is_forgotten = false;
+        }
+        Ok(())
     }
 
     /// Reports the dead letters that an unfinished pruning has deleted.

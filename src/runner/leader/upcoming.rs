@@ -98,8 +98,8 @@ impl UpcomingTasks {
         self.last_call = Some(took);
     }
 
-    /// The pause before the next call, if the next task is due after `until`. A task that the last read has not looked
-    /// `ahead` to gets an earlier call, which reads it.
+    /// The pause before the next call, if the next task is due after `until`. If that is further `ahead` than the last read
+    /// has looked, the call comes early, to read the task first.
     fn pause_for(&self, until: Duration, ahead: Duration) -> Duration {
         let pause = if until > ahead { until - ahead / 2 } else { until };
         pause.saturating_add(self.margin())

@@ -44,7 +44,7 @@ pub(crate) struct DelayedStore<'a> {
 impl DelayedStore<'_> {
     /// Whether the queue has delayed tasks that an older leader does not move.
     pub(crate) fn has_own(&mut self) -> Result<bool, Error> {
-        self.session.is_nonzero("EXISTS", &[self.session.keys.own_delayed()])
+        self.session.any_exists(&[self.session.keys.own_delayed()])
     }
 
     /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added. A task counts as added

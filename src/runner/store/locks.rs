@@ -80,7 +80,7 @@ impl LockStore<'_> {
     }
 
     /// Undoes [`take`](Self::take) within `limit`, whichever of the two keys that has taken.
-    pub(super) fn give_back(&mut self, request: &LockRequest<'_>, limit: Duration) -> Reply {
+    pub(super) fn undo_take(&mut self, request: &LockRequest<'_>, limit: Duration) -> Reply {
         let [shared, scoped] = &request.keys;
         let unlock = UNLOCK.eval_with(&[shared, scoped], &[request.value]);
         self.session.connection.send_within(limit, shared, &unlock)

@@ -81,8 +81,7 @@ impl RegistryStore<'_> {
 
         // No runner has said which queue is theirs. If the default queue exists, it is that.
         let default = store.sibling(&Queue::default())?;
-        let exists =
-            self.session.for_queue(&default).is_nonzero("EXISTS", slice::from_ref(&default.keys.stream));
+        let exists = self.session.for_queue(&default).any_exists(slice::from_ref(&default.keys.stream));
         match exists {
             Ok(true) => Ok(default.name),
             Err(error) if error.kind() != ErrorKind::Permanent => Err(error),
@@ -104,9 +103,9 @@ impl RegistryStore<'_> {
         ];
 
         // A stream still exists when it is empty.
-        let is_used = self.session.is_nonzero("EXISTS", &beside_stream)?
-            || self.session.is_nonzero("XLEN", slice::from_ref(&keys.stream))?
-            || self.session.is_nonzero("XLEN", slice::from_ref(&keys.dead_letters))?;
+        let is_used = self.session.any_exists(&beside_stream)?
+            || self.session.has_entries(&keys.stream)?
+            || self.session.has_entries(&keys.dead_letters)?;
         Ok(!is_used)
     }
 

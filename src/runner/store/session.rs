@@ -71,9 +71,18 @@ impl Session<'_> {
         Ok(int(&count) == Some(1))
     }
 
-    /// Runs a command that counts, such as `EXISTS` or `XLEN`, on keys of one slot. An error names the queue.
-    pub(super) fn is_nonzero(&mut self, command: &str, keys: &[String]) -> Result<bool, Error> {
-        let reply = self.send(&keys[0], cmd(command).arg(keys));
+    /// Whether any of these keys exists. They must be in one slot. An error names the queue.
+    pub(super) fn any_exists(&mut self, keys: &[String]) -> Result<bool, Error> {
+        self.is_nonzero(&keys[0], cmd("EXISTS").arg(keys))
+    }
+
+    /// Whether a stream has any entry. An error names the queue.
+    pub(super) fn has_entries(&mut self, stream: &str) -> Result<bool, Error> {
+        self.is_nonzero(stream, cmd("XLEN").arg(stream))
+    }
+
+    fn is_nonzero(&mut self, key: &str, count: &Cmd) -> Result<bool, Error> {
+        let reply = self.send(key, count);
         let count = reply.map_err(|error| Error::call(format!("read queue {:?}", self.store.name), error))?;
         Ok(int(&count) != Some(0))
     }

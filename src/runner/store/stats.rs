@@ -64,19 +64,19 @@ impl StatsStore<'_> {
         self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
     }
 
-    /// Returns the replies for each slot. It takes one round trip, or on a cluster one for each slot.
-    fn send_reads(&mut self, reads: &[SlotReads]) -> Result<Vec<Vec<Value>>, Error> {
+    /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each.
+    fn send_reads(&mut self, reads: &[KeyReads]) -> Result<Vec<Vec<Value>>, Error> {
         let keys = self.session.keys;
-        let slots_per_trip = if keys.is_cluster { 1 } else { reads.len() };
+        let keys_per_trip = if keys.is_cluster { 1 } else { reads.len() };
 
-        let mut by_slot = Vec::new();
-        for trip in reads.chunks(slots_per_trip) {
-            let commands = trip.iter().flat_map(|slot| &slot.commands);
+        let mut by_key = Vec::new();
+        for trip in reads.chunks(keys_per_trip) {
+            let commands = trip.iter().flat_map(|reads| &reads.commands);
             let mut replies = self.session.connection.send_in_any_order(&trip[0].key, commands).into_iter();
 
-            for SlotReads { key, commands } in trip {
+            for KeyReads { key, commands } in trip {
                 let values = Result::from_iter(replies.by_ref().take(commands.len()));
-                by_slot.push(match values.map_err(|error| Error::call(format!("read {key:?}"), error)) {
+                by_key.push(match values.map_err(|error| Error::call(format!("read {key:?}"), error)) {
                     // As for the workers, a pause that this user may not read does not count.
                     Err(error) if *key == keys.paused() && error.kind() == ErrorKind::Permanent => {
                         vec![Value::Nil]
@@ -85,7 +85,7 @@ impl StatsStore<'_> {
                 });
             }
         }
-        Ok(by_slot)
+        Ok(by_key)
     }
 
     /// Reads the reply of the backlog's script, and adds the wait of a busy coalescing key. That takes another call, since
@@ -112,8 +112,8 @@ fn not_measured(keys: &QueueKeys, error: CallError) -> Error {
     Error::call(format!("measure the stream {:?}", keys.stream), error)
 }
 
-/// Commands that read keys of one slot.
-struct SlotReads {
+/// Commands that read a key, and others in its slot.
+struct KeyReads {
     /// The key that decides on the slot, and that an error names.
     key: String,
     commands: Vec<Cmd>,
@@ -138,24 +138,24 @@ struct StatsReplies {
 }
 
 impl StatsReplies {
-    fn new(by_slot: Vec<Vec<Value>>) -> Option<Self> {
-        let mut slots = by_slot.into_iter();
+    fn new(by_key: Vec<Vec<Value>>) -> Option<Self> {
+        let mut replies = by_key.into_iter();
         Some(Self {
-            stream: slots.next()?,
-            waiting: slots.next()?,
-            dead_letters: slots.next()?,
-            instances: slots.next()?,
-            metrics: slots.next()?,
-            pause: slots.next()?,
-            delayed_sets: slots.collect(),
+            stream: replies.next()?,
+            waiting: replies.next()?,
+            dead_letters: replies.next()?,
+            instances: replies.next()?,
+            metrics: replies.next()?,
+            pause: replies.next()?,
+            delayed_sets: replies.collect(),
         })
     }
 }
 
 /// The commands that read a queue's statistics.
-fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<SlotReads> {
+fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     let keys = &store.keys;
-    let slot = |key: &str, commands| SlotReads { key: key.to_owned(), commands };
+    let about = |key: &str, commands| KeyReads { key: key.to_owned(), commands };
     let read = |command: &str, key: &str| cmd(command).arg(key).take();
 
     // The caller may only know the queue's name.
@@ -172,18 +172,18 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<SlotReads> {
     let last_measurement = cmd("HMGET").arg(beside(&keys.metrics, "last")).arg("sum_ms").arg("count").take();
     let paused = keys.paused();
     let mut reads = vec![
-        slot(&keys.stream, of_stream),
-        slot(
+        about(&keys.stream, of_stream),
+        about(
             &retries,
             vec![read("ZCARD", &retries), read("HGETALL", &keys.limits()), read("ZCARD", &keys.outbox())],
         ),
-        slot(dead, vec![read("XLEN", dead), LAST_DEAD_LETTER.eval(&[dead])]),
-        slot(&keys.instances, instances_commands(keys)),
-        slot(&keys.metrics, vec![read("HGETALL", &keys.metrics), last_measurement]),
-        slot(&paused, vec![PAUSED_SINCE.eval(&[&paused])]),
+        about(dead, vec![read("XLEN", dead), LAST_DEAD_LETTER.eval(&[dead])]),
+        about(&keys.instances, instances_commands(keys)),
+        about(&keys.metrics, vec![read("HGETALL", &keys.metrics), last_measurement]),
+        about(&paused, vec![PAUSED_SINCE.eval(&[&paused])]),
     ];
     for set in delayed_keys(store, registry) {
-        reads.push(slot(&set, vec![read("ZCARD", &set), NEXT_DUE.eval(&[&set])]));
+        reads.push(about(&set, vec![read("ZCARD", &set), NEXT_DUE.eval(&[&set])]));
     }
     reads
 }

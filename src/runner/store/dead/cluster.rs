@@ -77,7 +77,7 @@ impl DeadLetterStore<'_> {
         }
 
         if let Some(member) = delayed(letter) {
-            // It has never left its delayed set. It returns there, and is due at once.
+            // It has never reached the stream. It returns to its delayed set, and is due at once.
             let set = delayed_set(member, keys);
             self.session.send(&set, cmd("ZADD").arg(&set).arg(0).arg(member))?;
         } else if !self.add_to_stream(filter, letter, &fields)? {

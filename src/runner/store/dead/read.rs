@@ -128,22 +128,22 @@ impl<'a> Selection<'a> {
 
     /// The next part, which can be empty. `None` at the end.
     pub(super) fn next(&mut self, session: &mut Session<'_>) -> Result<Option<Vec<Entry>>, Error> {
-        let Some((from, to)) = self.ranges.pop_front() else { return Ok(None) };
+        let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
         let read = LetterRead {
             order: self.order,
-            from: &from,
-            to: &to,
+            from,
+            to,
             count: mem::replace(&mut self.next_size, MAX_ENTRIES),
             skips_payloads: self.skips_payloads,
             known_names: &self.known_names,
         };
         let LetterBatch { mut letters, has_more, .. } = read.send(session)?;
 
-        if let Some(last) = letters.last()
-            && has_more
-            && *last.id != *to
-        {
-            self.ranges.push_front((format!("({}", last.id), to));
+        match letters.last() {
+            Some(last) if has_more && *last.id != **to => *from = format!("({}", last.id),
+            _ => {
+                self.ranges.pop_front();
+            }
         }
         letters.retain(|letter| self.is_selected(letter, session.keys));
         Ok(Some(letters))

@@ -135,7 +135,7 @@ fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]
 
     for (letter, lock) in letters.iter().zip(&locks) {
         eval.arg(&*letter.id).arg(task_id(letter)).arg(2 * own_fields(letter).len());
-        // A task that has never left its delayed set returns there.
+        // A task that has never reached the stream returns to its delayed set.
         match delayed(letter) {
             Some(member) => eval.arg(delayed_set(member, keys)),
             None => eval.arg(retry_field(letter, keys)),

@@ -134,7 +134,7 @@ impl DelayedStore<'_> {
                 return;
             }
             let request = LockRequest::for_stored_task(self.session.keys, lock, Duration::ZERO);
-            self.session.locks().give_back(&request, limit).ok();
+            self.session.locks().undo_take(&request, limit).ok();
         }
     }
 

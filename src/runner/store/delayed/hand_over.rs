@@ -81,7 +81,7 @@ impl DelayedStore<'_> {
     }
 }
 
-/// Plans a move from the entry alone, since a client knows no task's declaration. `None` if it cannot be read.
+/// Plans a move from the entry alone, without the task's declaration. `None` if the entry is invalid.
 fn plan_from_entry(store: &QueueStore, source: DelayedSet, entry: Vec<u8>) -> Option<PlannedMove> {
     let delayed = DelayedMessage::parse(&entry).ok()?;
     let stream = match delayed.target.as_deref() {

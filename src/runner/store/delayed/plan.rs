@@ -36,7 +36,8 @@ pub(crate) fn plan_task(
 ) -> Result<MoveTarget, Error> {
     let stored_lock = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
 
-    // A declaration applies only if it agrees with the entry on whether the task is unique.
+    // In a workflow, a declaration applies only if it agrees with the entry on whether the task is unique. Elsewhere it
+    // applies unless it would drop the entry's lock.
     let undeclared;
     let (task, lock) = match tasks.get(&*delayed.task) {
         // A batch has to count it, so this must not depend on a closure that can fail.

@@ -1,4 +1,4 @@
-//! Which sorted sets hold a queue's delayed tasks. Go and older releases know only the one that the group shares.
+//! Which sorted sets hold a queue's delayed tasks. Go and some older releases know only the one that the group shares.
 
 use crate::runner::model::DelayedMessage;
 use crate::runner::store::{DelayedSet, QueueStore, Registry};

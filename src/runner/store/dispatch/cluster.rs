@@ -147,7 +147,7 @@ impl UniqueDispatch<'_> {
     /// Returns whether the call succeeded. Otherwise the lock stays until it expires.
     fn release(&mut self, request: &LockRequest<'_>) -> bool {
         let limit = self.quarters(4);
-        self.session.locks().give_back(request, limit).is_ok()
+        self.session.locks().undo_take(request, limit).is_ok()
     }
 
     /// This many quarters of the remaining time. A step takes fewer than four to leave time for those after it.

@@ -202,8 +202,8 @@ impl InspectedQueue<'_> {
                 TaskState::Failing => &[key, &keys.retries_index()],
                 _ => &[],
             };
-            // The group only skips entries that other groups may need. But runners that delete what they acknowledge would
-            // never remove those, so it deletes them if it knows that they do.
+            // The group skips its entries instead of deleting them if its runners keep acknowledged ones, or if other
+            // groups read the stream and it is unknown what its runners do.
             let keeps_entries = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);
             eval_ending(store, PURGE, extra_keys).arg(state.as_str()).arg(cursor).arg(keeps_entries).take()
         };

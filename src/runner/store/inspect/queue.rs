@@ -46,12 +46,7 @@ impl InspectionStore<'_> {
         let unregistered = if name == *own.name { &own.options } else { queue };
         let store = own.sibling(registered.as_ref().unwrap_or(unregistered))?;
 
-        // Go and older releases do not say which queue their delayed tasks are for. Without some evidence, purging a
-        // misspelt or newly added queue would delete them.
-        let mut delayed_sets = delayed_keys(&store, registry);
-        if !self.may_be_main(registry, queue, &store)? {
-            delayed_sets.retain(|key| *key != own.keys.delayed);
-        }
+        let delayed_sets = self.delayed_sets_of(registry, queue, &store)?;
 
         body(&mut InspectedQueue {
             session: self.session.for_queue(&store),
@@ -61,25 +56,38 @@ impl InspectionStore<'_> {
         })
     }
 
-    /// Whether there is evidence that a queue is a main one. `asked` is how the caller has named it, and `store` is its store.
-    fn may_be_main(&mut self, registry: &Registry, asked: &Queue, store: &QueueStore) -> Result<bool, Error> {
-        let live = registry.main_queues();
-        if !live.is_empty() {
-            return Ok(live.contains(&&*store.name));
-        }
-
-        // A client with a prefix is set up like the group's older instances. Otherwise they have the default queue.
+    /// The keys with a queue's delayed tasks. `asked` is how the caller has named the queue, and `store` is its store.
+    ///
+    /// Go and older releases do not say which queue their tasks in the shared set are for. That set is left out unless there
+    /// is evidence for this queue, or purging a misspelt or newly added one would delete them.
+    fn delayed_sets_of(
+        &mut self,
+        registry: &Registry,
+        asked: &Queue,
+        store: &QueueStore,
+    ) -> Result<Vec<String>, Error> {
         let own = self.session.store;
-        let is_likely = if own.options.has_prefix() {
-            store.name == own.name && registry.get(&store.name).is_some()
+        let live_main_queues = registry.main_queues();
+        let has_evidence = if !live_main_queues.is_empty() {
+            live_main_queues.contains(&&*store.name)
+        } else if !registry.past_main_queues().is_empty() {
+            // `delayed_keys` has the shared set only for one of those.
+            true
         } else {
-            asked.is_own(&own.keys.group)
+            // A client with a prefix is set up like the group's older instances. Otherwise they have the default queue.
+            let is_likely = if own.options.has_prefix() {
+                store.name == own.name && registry.get(&store.name).is_some()
+            } else {
+                asked.is_own(&own.keys.group)
+            };
+            is_likely || self.session.for_queue(store).stats().read_backlog()?.has_group
         };
-        // If some queue has been a main one, `delayed_keys` has already checked that this is it.
-        if is_likely || !registry.past_main_queues().is_empty() {
-            return Ok(true);
+
+        let mut sets = delayed_keys(store, registry);
+        if !has_evidence {
+            sets.retain(|key| *key != own.keys.delayed);
         }
-        Ok(self.session.for_queue(store).stats().read_backlog()?.has_group)
+        Ok(sets)
     }
 }
 

@@ -37,7 +37,8 @@ enum DetailPart {
 type SetReply = (u64, Option<f64>);
 
 impl InspectionStore<'_> {
-    /// Fails only if the statistics cannot be read. The snapshot has any other error, and the details that could be read.
+    /// Fails only if the statistics cannot be read. The snapshot has the details that could be read, and the last error
+    /// of the others, unless that is a missing permission.
     pub(crate) fn read_snapshot(
         &mut self,
         registry: &Registry,
@@ -92,7 +93,7 @@ impl InspectionStore<'_> {
         details.own_delayed = waiting_set(own, 1.0);
         details.workflow_delayed = waiting_set(workflow, 1.0);
 
-        // Go and older releases do not see these tasks.
+        // Go and some older releases do not see these tasks.
         let delayed = details.own_delayed.count + details.workflow_delayed.count;
         if stats.limited + stats.failing + stats.outbox + delayed > 0 {
             let instances = self.session.instances().read()?;
@@ -110,8 +111,8 @@ impl InspectionStore<'_> {
         self.add_idle_batches(batch_expiries, now_ms, details)
     }
 
-    /// Adds the batches that have been idle for longest. `expiries` has the id of each unfinished one, and when it expires
-    /// in Unix ms.
+    /// Adds the batches that have been idle for longest. `expiries` is a sample of the unfinished ones: the id of each, and
+    /// when it expires in Unix ms.
     fn add_idle_batches(
         &mut self,
         expiries: Vec<(String, u64)>,

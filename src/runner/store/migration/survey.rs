@@ -32,6 +32,13 @@ pub struct LegacyQueue {
     is_shared: bool,
 }
 
+impl LegacyQueue {
+    /// Whether it is unclear whose these tasks are, so that the leader leaves them alone.
+    pub(crate) fn needs_operator(&self) -> bool {
+        self.command.is_some()
+    }
+}
+
 impl fmt::Display for LegacyQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (tasks, letters) = (counted(self.tasks, "task"), counted(self.dead_letters, "dead letter"));

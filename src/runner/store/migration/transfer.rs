@@ -84,7 +84,7 @@ impl Migration<'_> {
         let unused = survey.left.as_ref().filter(|left| left.used_by.is_none());
         let scope = match unused {
             Some(_) if scope == Scope::Claimed => "claimed",
-            Some(left) if left.command.is_none() => "owned",
+            Some(left) if !left.needs_operator() => "owned",
             // A staged batch has left the legacy queue, so nobody else would run it.
             _ if survey.has_staged => "staged",
             _ => return Ok(false),
@@ -93,7 +93,8 @@ impl Migration<'_> {
         let mut move_batch = |part, count: &mut u64| -> Result<bool, E> {
             let batch = self.take(part, scope, survey.is_shared, &mut send)?;
             *count += batch.moved;
-            finish(part, &batch, count, &mut send)?;
+            release_dropped(part, &batch, &mut send)?;
+            deliver_staged(part, &batch, count, &mut send)?;
             Ok(batch.has_more)
         };
         let has_more_tasks = move_batch(&self.tasks, &mut done.tasks)?;
@@ -145,11 +146,10 @@ impl Migration<'_> {
     }
 }
 
-/// Releases the locks of the tasks that were dropped. Then it delivers a staged batch, adds that to `count`, and confirms it.
-fn finish<E: From<Error>>(
+/// Releases the locks of the cancelled tasks that were dropped.
+fn release_dropped<E: From<Error>>(
     part: &Part,
     batch: &TakenBatch,
-    count: &mut u64,
     send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
 ) -> Result<(), E> {
     let action = &migrating(part);
@@ -164,8 +164,18 @@ fn finish<E: From<Error>>(
             action,
         })?;
     }
+    Ok(())
+}
 
+/// If a batch was staged, this delivers it, adds it to `count`, and confirms it.
+fn deliver_staged<E: From<Error>>(
+    part: &Part,
+    batch: &TakenBatch,
+    count: &mut u64,
+    send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
+) -> Result<(), E> {
     let Some((number, content)) = &batch.staged else { return Ok(()) };
+    let action = &migrating(part);
     let receipt = beside(&part.target, "migrated");
     let seed = id_seed().to_string();
     let added = send(FencedCall {

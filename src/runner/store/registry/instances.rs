@@ -161,40 +161,48 @@ impl InstanceStore<'_> {
 
     /// Writes an instance's record, and the key by which Go instances count it.
     pub(crate) fn record(&mut self, instance: &InstanceReport<'_>) -> Result<(), Error> {
+        let record = record_script(self.session.store, instance, false);
         let go_key = replication(instance.host);
         let mut for_go = RECORD_INSTANCE_FOR_GO.eval(&[&go_key]);
         for_go.arg(instance.id).arg(INSTANCE_LASTS.as_secs());
 
         let group = &self.session.keys.group;
-        self.write(instance, &go_key, &for_go)
+        self.write(&record, &go_key, &for_go)
             .map_err(|error| Error::call(format!("record this instance in group {group:?}"), error))
     }
 
     /// Deletes what [`record`](Self::record) has written.
     pub(crate) fn remove(&mut self, id: &str, host: &str) -> Result<(), Error> {
         let stopped = InstanceReport { id, host, workers: 0, stalled: Duration::ZERO, served: &[] };
+        let delete = record_script(self.session.store, &stopped, true);
         // Another instance on this host may have replaced the key's value, which this script compares.
         let go_key = replication(host);
         let for_go = UNLOCK.eval_with(&[&go_key], &[id]);
 
         let group = &self.session.keys.group;
-        self.write(&stopped, &go_key, &for_go).map_err(|error| {
+        self.write(&delete, &go_key, &for_go).map_err(|error| {
             Error::call(format!("delete the record of this instance in group {group:?}"), error)
         })
     }
 
-    /// Writes the record, or deletes it if the instance serves no queue. It sends `for_go` even if that fails.
-    fn write(&mut self, instance: &InstanceReport<'_>, go_key: &str, for_go: &Cmd) -> Result<(), CallError> {
-        let Session { store, keys, .. } = self.session;
-        let mut record = RECORD_INSTANCE.eval(&[&keys.instances]);
-        record.arg(instance.id).arg(instance.names(store)).arg(instance.workers);
-        record.arg(millis(INSTANCE_LASTS)).arg(instance.served.is_empty());
-
-        let recorded = self.session.send(&keys.instances, &record);
-        let recorded_for_go = self.session.send(go_key, for_go);
-        recorded.and(recorded_for_go)?;
+    /// Sends the command for the record, and the one for Go's key even if that fails.
+    fn write(&mut self, for_record: &Cmd, go_key: &str, for_go: &Cmd) -> Result<(), CallError> {
+        let written = self.session.send(&self.session.keys.instances, for_record);
+        let written_for_go = self.session.send(go_key, for_go);
+        written.and(written_for_go)?;
         Ok(())
     }
+}
+
+/// The call of `record_instance.lua`, which writes the record of an instance with this main queue, or deletes it.
+fn record_script(main: &QueueStore, instance: &InstanceReport<'_>, deletes: bool) -> Cmd {
+    let mut eval = RECORD_INSTANCE.eval(&[&main.keys.instances]);
+    eval.arg(instance.id)
+        .arg(instance.names(main))
+        .arg(instance.workers)
+        .arg(millis(INSTANCE_LASTS))
+        .arg(deletes);
+    eval
 }
 
 #[cfg(test)]

@@ -165,7 +165,8 @@ impl RegisteredOptions {
 }
 
 /// What a runner registers: its configured queues, and the `others` in which it has schedules. It is a JSON list that has
-/// for each queue its name, whether it is the main one, and its options if this runner serves it.
+/// for each queue its name, whether it is a main queue that older instances could have too, and its options if this
+/// runner serves it.
 pub(crate) fn registration<'a>(
     group: &str,
     settings: &Settings,

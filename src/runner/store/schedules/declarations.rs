@@ -80,7 +80,7 @@ impl ScheduleStore<'_> {
     /// same, unless `is_forced`.
     ///
     /// Returns when the declarations were last applied, in Unix µs. The schedules' definitions stay the same for as long
-    /// as that time does. It is `None` if they may not, because an older release writes them directly.
+    /// as that time does. It is `None` if they may not, as while an older release writes them directly.
     pub(crate) fn reconcile(
         &mut self,
         fence: &ChoreFence<'_>,

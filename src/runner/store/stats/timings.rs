@@ -115,7 +115,7 @@ impl TimingStore<'_> {
         Ok(self.collect_for(fence, number, &tokens)?.collections)
     }
 
-    /// The keys in which leaders have left what they collected. The set that lists the others comes after them.
+    /// The keys that leaders have left: their collections, then the set that lists those, and the last measurement.
     pub(in crate::runner::store) fn collected_keys(&mut self) -> Result<Vec<String>, Error> {
         let metrics = &self.session.keys.metrics;
         let taken = beside(metrics, "taken");

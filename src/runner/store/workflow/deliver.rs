@@ -7,7 +7,7 @@ use redis::{Value, cmd};
 
 use super::message::{Delivery, OutboxMessage};
 use super::outbox::OutboxStore;
-use crate::base::millis;
+use crate::base::{log, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::settings::Queue;
@@ -90,7 +90,7 @@ impl Inbox<'_> {
         let is_new = self.apply(messages, &unique_lock(&taken.lock.name))?;
         if !is_new && taken.was_free {
             // The task was delivered before, and has ended since.
-            self.session.locks().give_back(&request, limit)?;
+            self.session.locks().undo_take(&request, limit)?;
         }
         Ok(Delivery::Done)
     }

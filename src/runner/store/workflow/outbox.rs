@@ -1,4 +1,9 @@
-//! Forwarding what a script could not write itself, because std::cell::OnceCell;
+//! Forwarding what a script could not write itself, because it needs the keys of another queue or a unique lock.
+//!
+//! The script leaves numbered messages in its queue's outbox. Each target gets its messages in order, and remembers the
+//! last number that it has received from each source. So anybody can repeat a delivery without effect. A short lease
+//! keeps instances from doing the same work.
+
 use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::mem;
@@ -63,7 +68,7 @@ impl Default for Forwarder {
 }
 
 impl Forwarder {
-    /// Begins a new pass, unless this one has skipped messages whose turn has not come again.
+    /// Begins a new pass. One that has skipped messages first waits for their next turn, and gets as far as the previous pass.
     fn start_over_if_due(&mut self, now: Instant) {
         let has_caught_up = self.pass.position >= self.previous_end;
         if self.pass.retry_at.is_none_or(|at| at <= now && has_caught_up) {
@@ -91,14 +96,14 @@ impl OutboxPass {
     }
 }
 
-/// The messages that a queue has for other queues.
+/// The messages that a queue has for other queues, and its own follow-ups that need a lock.
 pub(crate) struct OutboxStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl OutboxStore<'_> {
     pub(crate) fn has_messages(&mut self) -> Result<bool, Error> {
-        self.session.is_nonzero("EXISTS", &[self.session.keys.outbox()])
+        self.session.any_exists(&[self.session.keys.outbox()])
     }
 
     /// Forwards messages for about this long, unless somebody else does. Returns whether more wait. A target's error goes
@@ -142,7 +147,8 @@ impl OutboxStore<'_> {
         Ok(())
     }
 
-    /// Forwards messages, or waits for whoever does, until the outbox is empty. Fails if it stops shrinking.
+    /// Forwards messages, or waits for whoever does, until the outbox is empty. Fails if it stops shrinking, or a
+    /// target fails.
     pub(crate) fn drain(&mut self) -> Result<(), Error> {
         let key = self.session.keys.outbox();
         let mut forwarder = Forwarder::default();
@@ -215,7 +221,7 @@ impl OutboxStore<'_> {
         }
     }
 
-    /// Returns whether the messages were delivered. Fails only if the outbox has moved to another server.
+    /// Returns whether the messages were delivered. Fails only if the outbox may be on another server by now.
     fn deliver_or_skip(
         &mut self,
         run: &[OutboxMessage],
