@@ -50,9 +50,10 @@ pub(crate) struct CoalescingStore<'a> {
 }
 
 impl CoalescingStore<'_> {
-    /// Lets these members of a sealed batch replace the older tasks of their keys.
+    /// Lets these members of a sealed batch replace the older tasks of their keys. While the batch was open, they only
+    /// waited behind those.
     pub(crate) fn seal_members(&mut self, batch: &str, ids: &[String]) -> Result<(), Error> {
-        // A task that is replaced may have a result that only the runners know of.
+        // A task that is replaced may have a result that only the runners know of, so use their registered options.
         let served = self.session.registry().with_registered_options()?;
 
         let mut remaining = ids;

@@ -28,7 +28,7 @@ const MAX_LOCKS: usize = 1000;
 
 /// A unique lock that is taken in a step of its own, because a cluster can have it on another node than the stream.
 pub(crate) struct LockRequest<'a> {
-    /// See [`QueueKeys::lock_keys`].
+    /// The key that all scopes share, and the key of this task's scope. See [`QueueKeys::lock_keys`].
     pub(super) keys: [String; 2],
     pub(super) value: &'a str,
     pub(super) lasts: Duration,
@@ -73,10 +73,10 @@ impl LockStore<'_> {
         let reply: Option<(String, bool)> =
             decode(self.session.connection.send_within(limit, shared, &eval)?)?;
 
-        let Some((taken_key, was_own)) = reply else { return Ok(None) };
+        let Some((taken_key, was_already_ours)) = reply else { return Ok(None) };
         let name = taken_key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?;
         let lock = UniqueLock { name: name.to_owned(), value: request.value.to_owned() };
-        Ok(Some(TakenLock { lock, was_free: !was_own }))
+        Ok(Some(TakenLock { lock, was_free: !was_already_ours }))
     }
 
     /// Undoes [`take`](Self::take) within `limit`, whichever of the two keys that has taken.
@@ -126,7 +126,9 @@ impl LockStore<'_> {
         Ok(!is_in_stream)
     }
 
-    /// Releases some of the locks that `end.lua` has listed, for about this long. Returns whether there may be more.
+    /// Releases locks of ended tasks, for about this long. Returns whether there may be more.
+    ///
+    /// A script that ends a task but cannot release its lock lists the lock in a sorted set, the *ended locks*.
     pub(crate) fn release_ended(&mut self, limit: Duration) -> Result<bool, Error> {
         let store = self.session.store;
         self.release_listed(Instant::now() + limit).map_err(|error| {
@@ -137,6 +139,8 @@ impl LockStore<'_> {
         })
     }
 
+    /// Releases the first of the ended locks until `end`, and removes the released ones from the set. Returns whether there
+    /// may be more, or the first error.
     fn release_listed(&mut self, end: Instant) -> Result<bool, CallError> {
         let key = self.session.keys.ended_locks();
         let listed: Vec<Vec<u8>> =
@@ -170,7 +174,8 @@ impl LockStore<'_> {
         }
     }
 
-    /// Releases the locks that dispatches have asked for, whichever key each has taken. Stops at the first failure.
+    /// Releases the locks that dispatches have asked for. It tries both the shared and the scoped key of each, since either
+    /// may have been taken. Stops at the first failure.
     pub(crate) fn release_requested(&mut self, locks: &[UniqueLock]) -> Result<(), Error> {
         let Session { store, keys, .. } = self.session;
         let unlock = |lock: &UniqueLock| {
@@ -219,7 +224,8 @@ pub(super) fn bulk_release_commands(locks: &[&UniqueLock]) -> Vec<Cmd> {
     locks.chunks(MAX_LOCKS).map(command).collect()
 }
 
-/// The result for each lock, from the replies to its [`bulk_release_commands`].
+/// The result for each lock, from the replies to its [`bulk_release_commands`]. Each reply is a list with an error or a 0
+/// for each lock of its command.
 pub(super) fn bulk_confirmations(
     replies: impl Iterator<Item = Reply>,
     locks: &[&UniqueLock],
@@ -234,6 +240,7 @@ pub(super) fn bulk_confirmations(
             Ok(Value::Array(values)) if values.len() == locks.len() => {
                 results.extend(values.into_iter().map(of_lock));
             }
+            // The command as a whole has failed or is malformed, which counts for each of its locks.
             other => results.extend(iter::repeat_n(other.and(Err(malformed())), locks.len())),
         }
     }

@@ -1,4 +1,6 @@
 //! Failed tasks: storing them until their next attempt, and moving them back to the stream.
+//!
+//! They wait in a sorted set, by due time. A *fence* is a check in a script that the caller is still the leader.
 
 pub(super) mod now;
 pub(super) mod refused;
@@ -34,6 +36,7 @@ pub(crate) struct RetryRequest<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) consumer: &'a str,
     pub(crate) delay: Duration,
+    /// The task's attempts and crashes after this run.
     pub(crate) counts: &'a Counts,
     /// The lock of a unique task, and how long it must last from now.
     pub(crate) lock: Option<&'a (UniqueLock, Duration)>,
@@ -44,17 +47,20 @@ impl RetryRequest<'_> {
     /// Appends this task's arguments for `schedule.lua`.
     fn append_to(&self, eval: &mut Cmd, group: &str) {
         let entry = self.entry;
+        // A delay of 0 sends the task straight back to the stream, so no other delay may round down to it.
         let delay_ms = if self.delay.is_zero() { 0 } else { millis(self.delay).max(1) };
         eval.arg(&*entry.id).arg(self.consumer).arg(entry.deliveries).arg(delay_ms);
 
         // Sending a small entry is faster than copying it. For a large one, the script gets the number of values to copy.
         let fields = entry.task_fields();
-        if entry.size() <= MAX_SENT_BYTES {
-            eval.arg(self.member(group, &fields)).arg(0);
+        let (member, values_to_copy) = if entry.size() <= MAX_SENT_BYTES {
+            (self.member(group, &fields), 0)
         } else {
-            eval.arg(self.member(group, &[])).arg(2 * fields.len());
-        }
+            (self.member(group, &[]), 2 * fields.len())
+        };
+        eval.arg(member).arg(values_to_copy);
 
+        // Without a lock, its value and its duration are both empty.
         match self.lock {
             Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
             None => eval.arg("").arg(""),
@@ -62,14 +68,15 @@ impl RetryRequest<'_> {
         eval.arg(self.is_postponed());
     }
 
-    /// Whether the handler has asked for the delay without failing. An unreadable payload uses no attempt either.
+    /// Whether the handler has asked for the delay without failing. The attempt is then given back. That also happens for
+    /// an unreadable payload, but there `unreadable_ms` grows.
     fn is_postponed(&self) -> bool {
         let before = self.entry.counts();
         self.counts.attempts < before.attempts && self.counts.unreadable_ms == before.unreadable_ms
     }
 
     /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,
-    /// followed by the counts.
+    /// followed by any counts, and by the field that keeps the task's id and attempts across entries.
     fn member(&self, group: &str, sent: &[Field<'_>]) -> Vec<u8> {
         let first_id = self.entry.task_id();
         let counts = self.counts.to_field();
@@ -129,7 +136,7 @@ impl RetryStore<'_> {
         let mut eval =
             eval_ending(store, SCHEDULE_RETRIES, &Vec::from_iter(lock_keys.iter().map(String::as_str)));
 
-        // The leader finds a later retry without a notification.
+        // The leader polls often enough to find a later retry in time. An empty channel means that it is not notified.
         let is_soon = retries.iter().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         eval.arg(if is_soon { keys.retries_channel() } else { String::new() });
         for retry in &retries {

@@ -31,7 +31,8 @@ pub(crate) struct EndingStore<'a> {
 }
 
 impl EndingStore<'_> {
-    /// Ends delayed tasks that are in `set`, or that were removed from theirs. Returns how many.
+    /// Ends delayed tasks, given as members of a sorted set, and returns how many. With a `set`, it removes and ends only
+    /// those that are still in it. With `None`, the caller has already removed them.
     pub(crate) fn end_delayed(
         &mut self,
         set: Option<&str>,
@@ -45,16 +46,20 @@ impl EndingStore<'_> {
 
     /// Cancels a member of a set of delayed tasks. Returns whether it was there.
     pub(crate) fn cancel_member(&mut self, set: &str, member: &[u8]) -> Result<bool, CallError> {
+        // The end of an awaited task must be recorded, for example as its result or in its batch. That takes a script.
         let is_awaited = is_awaited(self.session.store, member);
-        if is_awaited && set != self.session.keys.delayed {
-            return Ok(self.end_delayed(Some(set), &[member], Ending::Cancelled, "")? == 1);
+        let is_shared_set = set == self.session.keys.delayed;
+        let no_error = "";
+        if is_awaited && !is_shared_set {
+            return Ok(self.end_delayed(Some(set), &[member], Ending::Cancelled, no_error)? == 1);
         }
 
-        // A producer's ACL allows this much, and the shared set can be in another slot.
+        // A plain ZREM needs only a producer's ACL. It also reaches the set that the group's queues share, which can be in
+        // another cluster slot than the script's keys.
         let was_there = self.session.query(set, cmd("ZREM").arg(set).arg(member))?;
         if was_there
             && is_awaited
-            && let Err(error) = self.end_delayed(None, &[member], Ending::Cancelled, "")
+            && let Err(error) = self.end_delayed(None, &[member], Ending::Cancelled, no_error)
         {
             log::warn!("a delayed task was cancelled, but its result could not be stored: {error}");
         }

@@ -1,5 +1,7 @@
 //! For how long instances have been refusing a coalescing task.
 //!
+//! An instance *refuses* a task if it has no handler for it or cannot read its payload. The task is offered again later.
+//!
 //! A busy key's task is replaced so often that a check may miss it, and its id does not show the wait. Its limit has
 //! the field `refused` instead: `<first Unix ms> <last Unix ms> <unknown or unreadable> <task id>`. It is deleted with the limit.
 
@@ -21,7 +23,8 @@ const NOTE_REFUSAL: Script = script!("coalesce/note_refusal");
 pub(in crate::runner::store) const LIMIT_SUFFIX: &str = "\t1";
 
 impl CoalescingStore<'_> {
-    /// Does nothing unless the task coalesces. `is_known` says whether the instance has a handler for it.
+    /// Records that this instance has refused a task, if the task coalesces. `is_known` says whether the instance has a
+    /// handler for it, in which case the payload was unreadable.
     pub(crate) fn note_refusal(&mut self, task: &str, id: &str, is_known: bool) -> Result<(), Error> {
         let key = self.session.keys.limits();
         let why = if is_known { "unreadable" } else { "unknown" };
@@ -31,7 +34,7 @@ impl CoalescingStore<'_> {
         reply.map(drop).map_err(|error| Error::call(format!("note a refused task in {key:?}"), error))
     }
 
-    /// Adds a wait for each name that is still being refused. It needs the runs in `details`.
+    /// Adds a wait to `details` for each task name that is still being refused. `details` must already have the last runs.
     pub(in crate::runner::store) fn add_refusals(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         let key = self.session.keys.limits();
         let limits: BTreeMap<String, String> = self
@@ -49,11 +52,13 @@ impl CoalescingStore<'_> {
     }
 }
 
+/// The longest time between two refusals of a task that still waits. After a longer one, the refusals have ended.
 fn longest_pause_ms() -> u64 {
     LONGEST_OFFER_MS + millis(REPORT_DELAY)
 }
 
-/// `None` if the last refusal is old, or a task of the name has run since.
+/// The wait that a limit's JSON record shows. `None` if it has no refusal, the last one is old, or a task of the name has
+/// run since.
 fn wait_of(task: &str, limit: &str, details: &QueueDetails) -> Option<Wait> {
     let limit: serde_json::Value = serde_json::from_str(limit).ok()?;
     let [first, last, why, id] = Vec::from_iter(limit["refused"].as_str()?.splitn(4, ' ')).try_into().ok()?;

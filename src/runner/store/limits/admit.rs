@@ -1,4 +1,8 @@
 //! Admitting tasks: asking whether one may start, running the timers, repairing permits, and overriding the limits.
+//!
+//! A *lane* is one key under one limit. A task takes a *permit* from each of its lanes, and is *held back* outside the
+//! stream while one has none left. A start is *charged* when it is counted against the task's rate limits. A *timer* says
+//! when a lane's rate allows the next task.
 
 use std::time::Duration;
 
@@ -24,6 +28,7 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) consumer: &'a str,
     pub(crate) lanes: &'a LaneList,
+    /// The task has a time by which it must start.
     pub(crate) expires: bool,
     /// An earlier delivery may have started it, and crashed before that was charged.
     pub(crate) may_be_uncharged: bool,
@@ -78,7 +83,8 @@ impl LimitStore<'_> {
         self.call(cmd("EXISTS").arg(keys.limits()).arg(keys.limit_lanes()).arg(keys.limit_tasks()), "read")
     }
 
-    /// Charges a start to a task's limits, or holds the task back.
+    /// Decides whether a fetched task may start. If so, it charges the start. A task that has to wait is moved out of the
+    /// stream, and held back.
     pub(crate) fn admit(&mut self, request: &StartRequest<'_>) -> Result<StartReply, Error> {
         let Session { store, keys, .. } = self.session;
         let entry = request.entry;
@@ -87,7 +93,9 @@ impl LimitStore<'_> {
         eval.arg(entry.has_run()).arg(request.may_be_uncharged).arg(request.may_be_replaced);
         eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
 
-        // A task that is held back keeps its own fields, followed by these. This delivery uses no attempt.
+        // The remaining arguments are for holding the task back: how many of the entry's values it keeps (a name and a value
+        // for each of its own fields), and the fields that follow those. This delivery then uses no attempt, and a task
+        // that has never run can still expire.
         let is_unstarted = request.expires && !entry.has_run();
         let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
@@ -122,7 +130,8 @@ impl LimitStore<'_> {
         Ok(timer.map(Duration::from_micros))
     }
 
-    /// Admits the tasks whose time has come. `declared` has the limits of each task that this instance runs, or nothing.
+    /// Admits the tasks whose time has come. `declared` has the limits of each task name that this instance runs, which
+    /// tells Redis that they are still in use. It may be empty.
     pub(crate) fn run_timers(&mut self, declared: &[(&str, LaneList)]) -> Result<TimerRun, Error> {
         let keys = self.session.keys;
         let by_task =
@@ -134,7 +143,11 @@ impl LimitStore<'_> {
         Ok(TimerRun { was_due: due_count > 0, next: next_micros.map(Duration::from_micros) })
     }
 
-    /// Moves as many held-back tasks to the stream as there are at first, whatever their limits. Returns how many.
+    /// Moves the held-back tasks to the stream in steps, whatever their limits. Returns how many, and passes the running
+    /// total to `progress`. Fails if a worker still declares the limits.
+    ///
+    /// Producers may keep adding tasks, so it stops once it has moved as many as were held back at first, or a step no
+    /// longer reduces their number.
     pub(crate) fn admit_all(&mut self, progress: &mut dyn FnMut(u64)) -> Result<u64, Error> {
         let eval = self.session.keys.eval_limits(ADMIT_ALL, &[]);
         let mut admitted = 0;
@@ -167,6 +180,7 @@ impl LimitStore<'_> {
         // After a failure the search starts again, since what it has seen may be outdated.
         eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
         let reply: Value = self.call(&eval, "check the permits of")?;
+        // The reply is a number after a reset, a cursor if the search goes on, and nil at its end.
         if let Value::Int(moved) = reply {
             log::warn!(
                 "Redis has lost some records of the limits of queue {:?}, so its limits were reset; {moved} held-back tasks \

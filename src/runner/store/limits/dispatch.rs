@@ -1,4 +1,6 @@
 //! Dispatching tasks that have limits.
+//!
+//! A task's *lanes* are the limits that it must pass, each with the task's key under it.
 
 use redis::Cmd;
 
@@ -10,7 +12,7 @@ use crate::runner::store::{QueueStore, Script, coalesce, script};
 
 const DISPATCH: Script = script!("limits/dispatch");
 
-/// The command that adds tasks with the same limits, and takes their unique locks.
+/// The command that adds tasks with the same limits, and takes their unique locks. `tasks` must not be empty.
 pub(in crate::runner::store) fn limited_script(store: &QueueStore, tasks: &[&PreparedTask]) -> Cmd {
     let keys = &store.keys;
     let (idempotency_keys, window_ms) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
@@ -18,6 +20,8 @@ pub(in crate::runner::store) fn limited_script(store: &QueueStore, tasks: &[&Pre
     let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
     let extra_keys = Vec::from_iter(idempotency_keys.iter().chain(&lock_keys).map(String::as_str));
 
+    // A coalescing task can end the one that it replaces, so its script needs the keys for ending tasks. The other script
+    // needs the number of idempotency keys, to tell them from the locks' keys.
     let mut eval = if tasks[0].lanes.is_coalescing() {
         eval_ending(store, coalesce::DISPATCH, &extra_keys)
     } else {

@@ -1,4 +1,7 @@
 //! Reading limits, and listing the tasks that they hold back.
+//!
+//! A *lane* is one key under one limit, and its *line* is the tasks that it holds back. A *holder* is a task that has one
+//! of the lane's permits.
 
 use std::time::SystemTime;
 
@@ -19,7 +22,7 @@ const LINES: Script = script!("limits/lines");
 const MAX_RUNNING: usize = 500;
 
 impl LimitStore<'_> {
-    /// Reads a sample of the lines, which includes those that wait for these tasks.
+    /// Reads a sample of the lines, which includes those that wait for a permit of the `running` task ids.
     pub(in crate::runner::store) fn read_lines(&mut self, running: &[&str]) -> Result<Vec<Line>, Error> {
         let Session { store, keys, .. } = self.session;
         let index = keys.retries_index();
@@ -37,6 +40,7 @@ impl LimitStore<'_> {
 
 /// A row of `lines.lua`. [`parse_line`] names its parts.
 type LineReply = (String, Value, String, usize, Vec<HolderReply>, u64);
+/// A task's id, the id of its last entry, and the Unix ms of its retry if it waits for one.
 type HolderReply = (String, String, Option<f64>);
 
 /// `None` if the line's limit was removed.
@@ -80,7 +84,7 @@ impl StoredLimit {
     }
 }
 
-/// Takes the name of a limit or of one of its lanes. `None` if the limit was removed.
+/// Reads a limit's record. `name` is that of the limit or of one of its lanes. `None` if the limit was removed.
 pub(crate) fn parse_limit(name: &str, record: &Value) -> Option<LimitInfo> {
     let stored = StoredLimit::parse(record)?;
     let declared_at = from_unix_ms(stored.declared)?;

@@ -29,7 +29,7 @@ impl RetryStore<'_> {
         }
     }
 
-    /// Makes failed tasks due: all, or those with this name. Returns how many.
+    /// Makes failed tasks due: all, or those with this name. Returns how many. The script works in steps.
     pub(crate) fn make_due(&mut self, task: Option<&str>) -> Result<u64, Error> {
         // No task has an empty name, which the script would take for all tasks.
         if task == Some("") {
@@ -39,7 +39,7 @@ impl RetryStore<'_> {
         let keys = self.session.keys;
         let key = keys.retries();
         let mut total = 0;
-        // Where the next step begins: at a score, after skipping this many tasks that have it.
+        // Where the next step begins: at a score (empty at first), after skipping this many tasks that have it.
         let mut cursor = Some((String::new(), 0_u64));
         while let Some((score, skipped)) = cursor {
             let mut eval = RETRY_NOW.eval(&[&key, &keys.retries_index()]);

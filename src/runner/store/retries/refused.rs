@@ -1,4 +1,6 @@
 //! Failing tasks that wait for an instance that can read their payload: finding them, and taking them before they are due.
+//!
+//! An instance that cannot read a payload *refuses* the task, which then waits among the retries to be offered again.
 
 use redis::Value;
 
@@ -26,16 +28,19 @@ pub(crate) struct RefusedTask {
 /// A task as the set of retries stores it.
 pub(crate) struct StoredRetry(Vec<u8>);
 
-/// Where a search for refused tasks goes on.
+/// Where a search for refused tasks goes on: a rank in the set of retries.
 #[derive(Default)]
 pub(crate) struct RefusedCursor(u64);
 
 impl RetryStore<'_> {
     /// Does one step of a search, which begins again after its end.
     pub(crate) fn find_refused(&mut self, cursor: &mut RefusedCursor) -> Result<Vec<RefusedTask>, CallError> {
+        // The next rank, and for each candidate its member, its error and its entry.
         type StepReply = (u64, Vec<(Vec<u8>, Vec<u8>, Value)>);
         let key = self.session.keys.retries();
         let mut eval = FIND_REFUSED.eval(&[&key]);
+        // The script looks only at tasks that are due within the longest pause between two offers, and keeps those that
+        // contain either text. That is a rough filter, which `is_refused` completes.
         eval.arg(cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
         let (next_cursor, rows): StepReply = self.session.query(&key, &eval)?;
         cursor.0 = next_cursor;
@@ -47,7 +52,8 @@ impl RetryStore<'_> {
         Ok(tasks.collect())
     }
 
-    /// Makes these tasks pending for a consumer, except those that have moved meanwhile.
+    /// Moves these tasks to the stream, except those that have moved meanwhile, and fetches as many entries for a consumer.
+    /// Those are the same tasks, unless the stream has a backlog.
     pub(crate) fn take_refused(
         &mut self,
         consumer: &str,
@@ -68,6 +74,8 @@ impl RetryStore<'_> {
     }
 }
 
+/// Whether a task's last attempt was a refusal.
+///
 /// A task that was refused earlier may since have postponed itself, or been given up. It must then wait for its time.
 fn is_refused(entry: &Entry, error: &str) -> bool {
     let counts = entry.counts();

@@ -16,9 +16,9 @@ const DELETE_ACKNOWLEDGED: Script = script!("settle/delete_acknowledged");
 
 /// The results of the commands that were sent along with an acknowledgement.
 pub(crate) struct Acknowledged {
-    /// `None` if the queue keeps its entries.
+    /// The result of deleting the entries, or `None` if the queue keeps them.
     pub(crate) deleted: Option<Result<(), CallError>>,
-    /// One for each lock, or none if the locks must be released separately.
+    /// One result for each lock, or none if the locks must be released separately.
     pub(crate) unlocked: Confirmations,
 }
 
@@ -26,8 +26,10 @@ impl EndingStore<'_> {
     /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` unless this
     /// is a cluster.
     ///
-    /// The tasks in `ended` are also removed from the index and from the set of cancelled tasks, where they may be
-    /// without this instance knowing.
+    /// The tasks in `ended` are also removed from the stream's index, which finds an entry by its task's id, and from the
+    /// set of cancelled tasks, where they may be without this instance knowing.
+    ///
+    /// Fails only if the acknowledgement does. The results of the deletion and the releases are in the return value.
     pub(crate) fn acknowledge<'a>(
         &mut self,
         ids: impl Iterator<Item = &'a str> + Clone,
@@ -61,7 +63,7 @@ impl EndingStore<'_> {
 
         // The replies are in the order of the commands.
         let mut replies = self.session.connection.send_all(&keys.stream, &commands);
-        let has_cancelled = matches!(replies.pop(), Some(Ok(Value::Int(1))));
+        let has_cancelled_tasks = matches!(replies.pop(), Some(Ok(Value::Int(1))));
         let unlocked = bulk_confirmations(replies.drain(..release_count), &locks);
         let mut replies = replies.into_iter();
         let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
@@ -77,13 +79,14 @@ impl EndingStore<'_> {
         let deleted = if sends_xdel {
             Some(next_reply())
         } else if trimmed.as_ref().is_some_and(is_refused) {
-            // XDEL may work where the script does not. The caller's `on_one_server` keeps it from reaching a new primary.
+            // XDEL may work where the trim's script does not. The caller's `on_one_server` keeps it from reaching a new
+            // primary, where the same ids may belong to other entries.
             Some(self.session.send(&keys.stream, &xdel()))
         } else {
             trimmed
         };
 
-        if has_cancelled {
+        if has_cancelled_tasks {
             // The empty member keeps the command valid if no task has ended.
             let zrem = with_ids(cmd("ZREM").arg(&cancelled_key).arg(""), ended.map(Entry::task_id));
             // If this fails, the ids do no harm, and expire.
@@ -117,7 +120,7 @@ fn unindex_command<'a>(keys: &QueueKeys, ended: impl Iterator<Item = &'a Entry>)
     Some(cmd("ZREM").arg(keys.stream_index()).arg(members).take())
 }
 
-/// Takes a command, with these ids as its last arguments.
+/// Appends these ids to a command, and moves the command out of `command`.
 fn with_ids<'a>(command: &mut Cmd, ids: impl Iterator<Item = &'a str>) -> Cmd {
     for id in ids {
         command.arg(id);

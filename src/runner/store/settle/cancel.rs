@@ -34,12 +34,13 @@ impl CancellationStore<'_> {
             return Ok(Cancellation::NotFound);
         }
 
-        // Only the runners know whether the task has a result to store.
+        // Only the runners know whether the task has a result to store, so use the options that they have registered.
         let served = self.session.registry().with_registered_options()?;
         let mut session = self.session.for_queue(&served);
         let outcome = session.cancellations().find_and_cancel(id);
         let outcome = outcome.map_err(|error| Error::call(format!("cancel the task {id}"), error))?;
 
+        // Ending the task may have left a lock to release, or messages for other queues.
         if outcome == Cancellation::Removed
             && let Err(error) = session.endings().clean_up_for_client()
         {
@@ -48,8 +49,10 @@ impl CancellationStore<'_> {
         Ok(outcome)
     }
 
+    /// Cancels a task in the first place that has it: a set of delayed tasks, or the queue.
     fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
-        // The delayed sets come first, because tasks move from there to the queue. A delayed task never has an entry's id.
+        // The delayed sets come first, so that a task which moves from there to the queue meanwhile is not missed.
+        // A delayed task's id never has the form of a stream id.
         let may_be_delayed = parse_id(id).is_none();
         if may_be_delayed {
             for set in DelayedSet::ALL {
@@ -80,13 +83,16 @@ impl CancellationStore<'_> {
         }
     }
 
-    /// Cancels a delayed task by its member of a delayed set. Returns whether it was there.
+    /// Cancels a delayed task. `entry` is its member of a sorted set of delayed tasks, not a stream entry. Returns
+    /// whether it was there.
     pub(crate) fn cancel_entry(&mut self, entry: &str) -> Result<bool, Error> {
+        // Only the runners know whether the task has a result to store, so use the options that they have registered.
         let served = self.session.registry().with_registered_options()?;
         let mut session = self.session.for_queue(&served);
         let was_there = session.cancellations().find_and_cancel_entry(entry.as_bytes());
         let was_there = was_there.map_err(|error| Error::call("cancel a delayed task", error))?;
 
+        // Only a task whose end is recorded ends in a script, which may leave a lock to release or messages to forward.
         if was_there
             && is_awaited(&served, entry.as_bytes())
             && let Err(error) = session.endings().clean_up_for_client()
@@ -96,6 +102,7 @@ impl CancellationStore<'_> {
         Ok(was_there)
     }
 
+    /// Cancels this member in whichever set of delayed tasks has it. Returns whether one did.
     fn find_and_cancel_entry(&mut self, member: &[u8]) -> Result<bool, CallError> {
         for set in DelayedSet::ALL {
             let key = self.session.keys.delayed_set(set);
@@ -104,7 +111,8 @@ impl CancellationStore<'_> {
             }
         }
 
-        // A dispatch that repeats an idempotency key returns an entry that can differ from the stored one in all but its id.
+        // A dispatch that repeats an idempotency key returns a member that can differ from the stored one in all but its
+        // id. So search the queue's own set for that id.
         match DelayedMessage::parse(member) {
             Ok(task) if task.idempotency_key.is_some() && is_id(&task.id) => {
                 self.cancel_delayed(DelayedSet::Own, &task.id)
@@ -116,6 +124,7 @@ impl CancellationStore<'_> {
     /// Searches a set of delayed tasks for an id, and cancels that task. Returns whether it was there.
     fn cancel_delayed(&mut self, set: DelayedSet, id: &str) -> Result<bool, CallError> {
         let key = self.session.keys.delayed_set(set);
+        // A member is JSON that begins with the task's id. One set is shared by all queues of the group.
         let pattern = format!(r#"{{"id":"{id}"*"#);
         match scan_for(&mut self.session, &key, &pattern, 1)?.pop() {
             Some(member) if !is_for_other_queue(self.session.store, &member) => {
@@ -126,20 +135,20 @@ impl CancellationStore<'_> {
     }
 }
 
-/// Whether a task can have this id. It then has no character that is special in a pattern.
+/// Whether a task can have this id, which rules out that of a batch. It then has no character that is special in a pattern.
 fn is_id(id: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     (1..=100).contains(&id.len()) && id.bytes().all(is_plain) && queue_of_batch(id).is_none()
 }
 
-/// Scans a sorted set until at least `enough` members match, and returns them in lexical order.
+/// Scans a sorted set until at least `enough` members match or the set ends, and returns them in lexical order.
 pub(crate) fn scan_for(
     session: &mut Session<'_>,
     key: &str,
     pattern: &str,
     enough: usize,
 ) -> Result<Vec<Vec<u8>>, CallError> {
-    // The server copies each member before it matches it, so a sample tells how many it can take.
+    // The server copies each member before it matches it. The largest of a sample tells how many fit in `SCANNED_BYTES`.
     let (_, sample): (String, Vec<Value>) =
         session.query(key, cmd("ZSCAN").arg(key).arg(0).arg("COUNT").arg(8))?;
     let largest = sample.into_iter().filter_map(bytes).map(|member| member.len()).max().unwrap_or(0);

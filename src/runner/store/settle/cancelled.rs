@@ -1,4 +1,6 @@
 //! Ending the members of cancelled batches, which have no index and so have to be searched for.
+//!
+//! A queue has *swept* a batch once it has none of the batch's members left.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,7 +14,8 @@ use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const END_CANCELLED: Script = script!("settle/end_cancelled");
 
-/// The places that a pass searches, in the order in which tasks move.
+/// The places that a pass searches, in the order in which tasks move. `limited` tasks are held back by a limit,
+/// `failing` ones wait for a retry, and those `handed back` were fetched, but no instance is running them.
 const PLACES: [&str; 5] = ["delayed", "limited", "failing", "stream", "handed back"];
 /// How many batches one call reports as swept.
 const MAX_REPORTED: usize = 200;
@@ -20,7 +23,9 @@ const MAX_REPORTED: usize = 200;
 /// One search through a queue. Every step is atomic and safe for any instance to run, so none is fenced.
 #[derive(Default)]
 pub(crate) struct CancelledPass {
+    /// An index into [`PLACES`].
     place: usize,
+    /// Where the script goes on in that place. Empty at its start.
     cursor: Vec<u8>,
     /// The cancelled batches of which it has seen members.
     pub(crate) seen: HashSet<String>,
@@ -57,10 +62,11 @@ impl CancellationStore<'_> {
         Ok(self.read_times()?.into_keys().collect())
     }
 
-    /// Does the next step of a pass. Returns how many tasks it has ended.
+    /// Does the next step of an unfinished pass. Returns how many tasks it has ended.
     pub(crate) fn end_cancelled(&mut self, pass: &mut CancelledPass) -> Result<u64, Error> {
         let Session { store, keys, .. } = self.session;
         let place = PLACES[pass.place];
+        // A place that is a sorted set needs its keys. Delayed members of batches are all in the workflow set.
         let mut eval = match place {
             "delayed" => eval_ending(store, END_CANCELLED, &[&keys.delayed_set(DelayedSet::Workflow)]),
             "failing" => eval_ending(store, END_CANCELLED, &[&keys.retries(), &keys.retries_index()]),
@@ -76,7 +82,8 @@ impl CancellationStore<'_> {
         Ok(step.ended)
     }
 
-    /// Tells batches that this queue has none of their members left. Once all queues have, the rest count as cancelled.
+    /// Tells batches that this queue has none of their members left. Once all queues have, the members that a batch
+    /// still waits for count as cancelled.
     pub(crate) fn report_swept(&mut self, batches: &[&String]) -> Result<(), Error> {
         for batches in batches.chunks(MAX_REPORTED) {
             let mut eval = eval_ending(self.session.store, END_CANCELLED, &[]);

@@ -28,6 +28,7 @@ pub(in crate::runner::store) fn eval_ending_by(
     let keys = &store.keys;
     let limit_keys = keys.limit_keys();
     let [finished, finished_expiries] = keys.finished();
+    // The scripts find these by position: see `new_queue` in `queue.lua`.
     let shared_keys = [
         keys.stream_index(),
         keys.cancelled(),
@@ -60,7 +61,9 @@ pub(in crate::runner::store) fn is_awaited(store: &QueueStore, member: &[u8]) ->
 
     let Ok(message) = DelayedMessage::parse(member) else { return false };
     let has_result = store.options.results.contains_key(&*message.task);
-    message.headers.contains_key(Tag::HEADER) || message.target.is_some() || has_result
+    // A tag names the task's batch, or says that its result is kept. A target marks a follow-up for another queue.
+    let has_tag = message.headers.contains_key(Tag::HEADER);
+    has_tag || message.target.is_some() || has_result
 }
 
 /// The ms for which finished tasks are kept, a space, and any limit on their number. Empty if none are kept.

@@ -2,6 +2,9 @@
 //!
 //! Unlike a plain acknowledgement, the script acts only for the delivery that still holds the entry. So a task that runs
 //! twice has one effect.
+//!
+//! A task's *effects* are what is written with its acknowledgement, such as its result and its follow-up tasks. Its *tag*
+//! names its batch, and says for how long its result is kept.
 
 use std::slice;
 use std::time::Duration;
@@ -38,7 +41,7 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) ending: Ending,
     pub(crate) lock: Option<&'a UniqueLock>,
     pub(crate) effects: &'a Effects,
-    /// Its start has yet to be charged to its rate.
+    /// Its start has yet to be counted against its rate limits.
     pub(crate) is_uncharged: bool,
     /// `None` if this delivery has not started it.
     pub(crate) run: Option<LastRun<'a>>,
@@ -74,6 +77,7 @@ pub(crate) fn endings_per_call<'a>(
 
     for (entry, ending, effects) in tasks {
         let batch = entry.tag().batch;
+        // A permit shows that limits have admitted the task. It has an only lane if that was just one limit.
         let has_several_limits = entry.permit().is_some() && entry.only_lane().is_none();
         let is_slow = batch != previous_batch || has_several_limits;
         previous_batch = batch;
@@ -95,7 +99,8 @@ pub(crate) fn endings_per_call<'a>(
 }
 
 impl EndingStore<'_> {
-    /// Ends tasks with one script. It is safe to repeat. With `needs_memory`, a full server refuses it.
+    /// Ends tasks with one script. It is safe to repeat. With `needs_memory`, a server that is out of memory refuses the
+    /// whole call.
     pub(crate) fn end_runs(
         &mut self,
         mut tasks: Vec<EndRequest<'_>>,
@@ -118,21 +123,22 @@ impl EndingStore<'_> {
             let id = task.entry.id.split_once('-').map(|(ms, number)| (ms, number.len(), number));
             (task.consumer, id)
         });
-        let values = pack_tasks(self.session.store, &tasks);
+        let Packer(packed_tasks) = pack_tasks(self.session.store, &tasks);
         // A task with a dead letter is the only task of its call.
         let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
 
+        // The set of the coalescing keys that have dead letters comes first, and then the locks.
         let dead_keys = keys.dead_keys();
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
         let mut eval = eval_ending(self.session.store, END_RUNS, &extra_keys);
-        eval.arg(values.0).arg(needs_memory).arg(dead_letter_id);
+        eval.arg(packed_tasks).arg(needs_memory).arg(dead_letter_id);
         for lock in script_locks {
             eval.arg(&lock.name).arg(&lock.value);
         }
 
-        let (needs_upkeep, timer): (bool, Option<u64>) = self.session.query(&keys.stream, &eval)?;
-        Ok(RunsEnded { needs_upkeep, unreleased, timer: timer.map(Duration::from_micros) })
+        let (needs_upkeep, timer_micros): (bool, Option<u64>) = self.session.query(&keys.stream, &eval)?;
+        Ok(RunsEnded { needs_upkeep, unreleased, timer: timer_micros.map(Duration::from_micros) })
     }
 
     /// Releases the locks of the tasks that have effects, so that whatever follows from a task finds its lock free. It
@@ -172,6 +178,7 @@ impl EndRequest<'_> {
         values.text(entry.task_id()).text_or_false(only_lane).number(self.is_uncharged.into());
         self.pack_effects(store, values);
 
+        // The last value is the task's message and a description of its run, or `false`.
         if needs_message(store, self.ending) {
             values.list(2).text(kept_message(entry)).text(self.describe_run());
         } else {
@@ -182,6 +189,7 @@ impl EndRequest<'_> {
     /// Writes its ending, tag, result and follow-ups as one value, or `false` if it has merely succeeded.
     fn pack_effects(&self, store: &QueueStore, values: &mut Packer) {
         let Self { entry, ending, effects, .. } = *self;
+        // A batch counts a member only in the batch's own consumer group, so `of_group` drops it for any other.
         let tag = entry.tag().of_group(&store.keys.group).with_result_ms(effects.result_ms);
         let has_follow_ups = effects.follow_up_count() > 0;
         if ending == Ending::Succeeded && tag.is_empty() && !has_follow_ups {
@@ -243,6 +251,8 @@ fn pack_follow_ups(follow_ups: &[FollowUp], queue: &str, values: &mut Packer) {
     }
 }
 
+/// Writes follow-ups as one list. A delayed one is its delay in µs, and its message in two halves, between which the
+/// script puts the due time.
 fn pack_part(follow_ups: &[FollowUp], queue: &str, packer: &mut Packer) {
     packer.list(follow_ups.len());
     for follow_up in follow_ups {

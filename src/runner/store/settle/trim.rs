@@ -1,4 +1,7 @@
 //! Deleting many acknowledged entries at once, by trimming the stream.
+//!
+//! The script *drops* entries with `XTRIM MINID ~`, which removes only whole blocks at the front of the stream. The *rest*
+//! of the acknowledged entries still need an XDEL.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -31,7 +34,7 @@ pub(super) struct PlannedTrim {
 }
 
 impl Trimmer {
-    /// Plans a trim for these entries, if that is worthwhile.
+    /// Plans a trim for these entries. `None` if they are too few, an id is invalid, or the server refuses XTRIM.
     pub(super) fn plan<'a>(
         &self,
         keys: &QueueKeys,

@@ -1,4 +1,7 @@
 //! Changing and reading a batch, in the queue of its final task.
+//!
+//! A batch counts its *members*, the tasks that were added to it. Once it is *sealed*, their number is known, and its
+//! *final task* is enqueued when all have ended. Until then, that task waits in the record `final:<batch id>`.
 
 use redis::Cmd;
 
@@ -16,9 +19,9 @@ use crate::runner::store::{Script, Session, script};
 const CHANGE_BATCH: Script = script!("workflow/change_batch");
 
 pub(crate) enum BatchChange {
-    /// With its final task.
+    /// Creates the batch, with its final task.
     Open(PreparedTask),
-    /// With its number of members.
+    /// Sets its number of members.
     Seal(u64),
     Cancel,
     /// Unless it is sealed, cancels and seals it, and drops its final task. With its number of members, if known.
@@ -63,8 +66,8 @@ pub(crate) struct BatchStore<'a> {
 }
 
 impl BatchStore<'_> {
-    /// Returns whether the batch was unfinished, or `None` if there is no such batch. The change counts as made once
-    /// this many `replicas` have it.
+    /// Applies a change, and waits until this many `replicas` have it. Returns `Some(false)` if the batch had already
+    /// finished, and `None` if there is no such batch.
     pub(crate) fn change(
         &mut self,
         replicas: u32,
@@ -86,29 +89,33 @@ impl BatchStore<'_> {
             .send_to_replicas(&eval, replicas)
             .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))?;
 
-        if text(&reply) == Some("cancelled") {
+        let has_sealed_cancelled_batch = text(&reply) == Some("cancelled");
+        if has_sealed_cancelled_batch {
             // The members that were added since it was cancelled have to end too, in whichever queue.
             self.change(replicas, id, &BatchChange::Cancel)?;
             return Ok(Some(true));
         }
-        // The other queues hear of it through the outbox.
+        // The script has left the cancellation for the other queues in this queue's outbox, which the clean-up forwards.
         if !other_queues.is_empty()
             && let Err(error) = self.session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
 
+        // The remaining outcome is "finished".
         Ok(match text(&reply) {
             None | Some("missing") => None,
             Some(outcome) => Some(outcome == "done"),
         })
     }
 
+    /// Sends a script, and waits until this many replicas have its writes.
     fn send_to_replicas(&mut self, eval: &Cmd, replicas: u32) -> Reply {
         let key = &self.session.keys.stream;
         if replicas == 0 {
             return self.session.send(key, eval);
         }
+        // The request has one command, and so one reply.
         self.session
             .connection
             .send_durably(&Request::one(key, eval), replicas, |replies| replies)
@@ -118,6 +125,7 @@ impl BatchStore<'_> {
     /// Reads at most `limit` unfinished batches. Only those still have a record of their final task.
     pub(crate) fn list_unfinished(&mut self, limit: usize) -> Result<Vec<BatchInfo>, Error> {
         let Session { store, keys, .. } = self.session;
+        // The sorted set of expiries has the name of every record.
         let names = scan_for(&mut self.session, &keys.expiries(), "final:*", limit)
             .map_err(|error| Error::call(format!("list the batches of queue {:?}", store.name), error))?;
 

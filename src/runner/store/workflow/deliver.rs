@@ -1,4 +1,7 @@
 //! Delivering the messages of an outbox to their target queue.
+//!
+//! A message is a follow-up task, a *count* of a batch's members that have ended, or news of a cancellation.
+//! The target ignores a message that it has received before, so a delivery is safe to repeat.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -22,7 +25,8 @@ const DELIVER: Script = script!("workflow/deliver");
 const WAIT_FOR_LOCK: Duration = Duration::from_secs(10);
 
 impl OutboxStore<'_> {
-    /// Delivers messages with the same target. `targets` has the queues whose registered options were read before.
+    /// Delivers one or more messages with the same target queue. `targets` caches each target with the options that its
+    /// runners have registered. Messages for an invalid queue name are dropped.
     pub(super) fn deliver(
         &mut self,
         messages: &[OutboxMessage],
@@ -32,7 +36,7 @@ impl OutboxStore<'_> {
         let from = &*source.name;
         let to = &messages[0].queue;
         let Ok(unregistered) = source.sibling(&Queue::named(to)) else {
-            // Clients check the names, so another program has written this one.
+            // A batch's id contains its queue's name. Clients check the names, so another program has written this one.
             log::warn!("a task in queue {from:?} named the invalid batch {:?}", messages[0].batch);
             return Ok(Delivery::Done);
         };
@@ -43,7 +47,7 @@ impl OutboxStore<'_> {
             let limit = self.session.call_limit();
             let mut session = self.session.for_queue(&unregistered);
             if from != to && messages.iter().any(OutboxMessage::is_task) {
-                // First, so that a cancellation finds the queue even if no runner serves it.
+                // Register the queue before it gets tasks, so that a cancellation finds it even if no runner serves it.
                 session.registry().register(limit).ok();
             }
             targets.insert(to.clone(), session.registry().with_registered_options()?);
@@ -61,12 +65,34 @@ struct Inbox<'a> {
     source: &'a QueueStore,
 }
 
+/// What became of the lock of a delivered task.
+enum LockOutcome {
+    /// No message is a unique task.
+    NotNeeded,
+    /// The task holds the lock with this key.
+    Taken(String),
+    /// The task is a duplicate, so the script ends it instead of enqueueing it.
+    HeldByOther,
+}
+
+impl LockOutcome {
+    /// The argument for `deliver.lua`.
+    fn as_arg(&self) -> &str {
+        match self {
+            Self::NotNeeded => "",
+            Self::Taken(key) => key.as_str(),
+            Self::HeldByOther => "duplicate",
+        }
+    }
+}
+
 impl Inbox<'_> {
-    /// A unique task comes alone. It takes its lock first, and is dropped if another task holds that.
+    /// Applies messages to this queue. A unique task comes alone, and takes its lock first. If another task holds that, it
+    /// is dropped, except that a batch's member waits while the holder may be a task that was just cancelled.
     fn receive(&mut self, messages: &[OutboxMessage]) -> Result<Delivery, CallError> {
         let first = &messages[0];
         let Some((lock, lasts)) = &first.lock else {
-            self.apply(messages, "")?;
+            self.apply(messages, &LockOutcome::NotNeeded)?;
             return Ok(Delivery::Done);
         };
 
@@ -78,27 +104,30 @@ impl Inbox<'_> {
             if self.has_cancelled_just_before(first)? {
                 return Ok(Delivery::WaitsForLock);
             }
+            // The holder may have ended in a script that could only list its lock for a later release.
             self.session.locks().release_ended(limit).ok();
             taken = self.session.locks().take(&request, limit)?;
         }
 
         let Some(taken) = taken else {
             log::debug!("a follow-up is dropped: another task with the lock {:?} has not ended", lock.name);
-            self.apply(messages, "duplicate")?;
+            self.apply(messages, &LockOutcome::HeldByOther)?;
             return Ok(Delivery::Done);
         };
-        let is_new = self.apply(messages, &unique_lock(&taken.lock.name))?;
+        let is_new = self.apply(messages, &LockOutcome::Taken(unique_lock(&taken.lock.name)))?;
         if !is_new && taken.was_free {
-            // The task was delivered before, and has ended since.
+            // The task was delivered before, and has ended since. Nobody else would release the lock that this repeat took.
             self.session.locks().undo_take(&request, limit)?;
         }
         Ok(Delivery::Done)
     }
 
-    /// Whether something was cancelled here before this message was written, less than [`WAIT_FOR_LOCK`] ago, and has not ended.
+    /// Whether this queue has an unfinished task or batch, other than the message's own, that was cancelled before the
+    /// message was written and less than [`WAIT_FOR_LOCK`] ago.
     fn has_cancelled_just_before(&mut self, message: &OutboxMessage) -> Result<bool, CallError> {
         let key = self.session.keys.cancelled();
         let earliest_ms = self.session.server_millis()?.saturating_sub(millis(WAIT_FOR_LOCK));
+        // A message's number is about the Unix µs at which it was written. The set's scores are cancellation times in ms.
         let written_ms = message.number / 1000;
 
         let mut range = cmd("ZRANGE");
@@ -107,14 +136,13 @@ impl Inbox<'_> {
         Ok(ids.iter().any(|id| *id != message.batch))
     }
 
-    /// Runs the script, and returns whether any message was new. `lock` is the key that a unique task has taken,
-    /// `duplicate` if it could not take one, or empty.
-    fn apply(&mut self, messages: &[OutboxMessage], lock: &str) -> Result<bool, CallError> {
+    /// Runs the script, and returns whether any message was new to this queue.
+    fn apply(&mut self, messages: &[OutboxMessage], lock: &LockOutcome) -> Result<bool, CallError> {
         let Session { store, keys, .. } = self.session;
         let cancelled = self.cancelled_at_source(messages)?;
 
         let mut eval = eval_ending(store, DELIVER, &[]);
-        eval.arg(&*self.source.name).arg(keys.cancel_channel()).arg(lock).arg(cancelled.join(" "));
+        eval.arg(&*self.source.name).arg(keys.cancel_channel()).arg(lock.as_arg()).arg(cancelled.join(" "));
         for message in messages {
             eval.arg(&message.packed);
         }

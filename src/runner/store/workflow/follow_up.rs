@@ -1,4 +1,6 @@
 //! The form in which scripts get the tasks that they enqueue.
+//!
+//! A task's *lanes* are the rate and concurrency limits that it must pass, each with the task's key under it.
 
 use std::time::Duration;
 

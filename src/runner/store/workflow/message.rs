@@ -12,6 +12,7 @@ pub(super) struct OutboxMessage {
     pub(super) number: u64,
     /// The name of its target.
     pub(super) queue: String,
+    /// `task`, `count` (of a batch's ended members), or `mark` or `unmark` (of a cancellation).
     kind: String,
     /// The batch of a count or a task, or empty.
     pub(super) batch: String,
@@ -30,12 +31,13 @@ pub(super) enum Delivery {
 }
 
 impl OutboxMessage {
-    /// Reads a row of `read_outbox.lua`.
+    /// Reads a row of `read_outbox.lua`. `None` if it is malformed.
     pub(super) fn parse(row: Value) -> Option<Self> {
         let (number, kind, target, lock, batch, packed): (_, String, String, Value, _, _) =
             decode(row).ok()?;
         // A count is addressed to a batch, whose id names its queue.
         let queue = if kind == "count" { queue_of_batch(&target).unwrap_or_default() } else { target };
+        // Without a lock, the list is empty and fails to decode.
         let lock = decode(lock)
             .ok()
             .map(|(name, value, ms)| (UniqueLock { name, value }, Duration::from_millis(ms)));

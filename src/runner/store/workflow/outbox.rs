@@ -3,6 +3,8 @@
 //! The script leaves numbered messages in its queue's outbox. Each target gets its messages in order, and remembers the
 //! last number that it has received from each source. So anybody can repeat a delivery without effect. A short lease
 //! keeps instances from doing the same work.
+//!
+//! A message is a follow-up task, a *count* of a batch's members that have ended, or news of a cancellation.
 
 use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
@@ -30,13 +32,14 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// One party that forwards an outbox.
 pub(crate) struct Forwarder {
+    /// Identifies it as the holder of the lease.
     id: u64,
     pass: OutboxPass,
     /// Where the previous pass ended. This one does not start over before it has got as far.
     previous_end: u64,
     /// It has given up its lease, and must not take it again.
     has_left: bool,
-    /// The generation of the connections in which the pass began.
+    /// The generation of the connections in which the pass began. A new one may lead to another primary.
     generation: Generation,
 }
 
@@ -68,7 +71,8 @@ impl Default for Forwarder {
 }
 
 impl Forwarder {
-    /// Begins a new pass. One that has skipped messages first waits for their next turn, and gets as far as the previous pass.
+    /// Begins a new pass, unless the current one has skipped messages. That one goes on until their retry is due and it has
+    /// got as far as the previous pass, or the retries could keep later messages from ever being reached.
     fn start_over_if_due(&mut self, now: Instant) {
         let has_caught_up = self.pass.position >= self.previous_end;
         if self.pass.retry_at.is_none_or(|at| at <= now && has_caught_up) {
@@ -83,6 +87,7 @@ impl OutboxPass {
         self.skipped_queues.contains(&message.queue) || self.skipped_batches.contains(&message.batch)
     }
 
+    /// Like [`skip`](Self::skip), and keeps the next pass from beginning before the `pause` is over.
     fn skip_for(&mut self, messages: &[OutboxMessage], pause: Duration) {
         self.skip(messages);
         self.retry_at = self.retry_at.max(Some(Instant::now() + pause));
@@ -120,7 +125,8 @@ impl OutboxStore<'_> {
 
         let store = self.session.store;
         let end = Instant::now() + limit;
-        // What one primary has sent, another must not receive or delete: it may send something else under the same number.
+        // After a failover, the new primary may use the same numbers for other messages. So messages are read and deleted
+        // on one server, and a position from another server is void.
         on_one_server(self.session.connection, &store.keys.stream, |connection, generation| {
             if forwarder.generation != generation {
                 forwarder.generation = generation;
@@ -139,7 +145,7 @@ impl OutboxStore<'_> {
     ) -> Result<(), Error> {
         let has_more = self.forward(forwarder, limit, report)?;
         if has_more {
-            // A read that finds nothing gives up the lease.
+            // A read that finds nothing gives up the lease, so read past the last message.
             forwarder.pass.position = u64::MAX;
             forwarder.has_left = true;
             self.read_next(forwarder, &[])?;
@@ -167,6 +173,7 @@ impl OutboxStore<'_> {
                 lowest_count = count;
                 shrank_at = Instant::now();
             } else if !self.session.connection.pause_before(CHECK_EVERY, shrank_at + SKIP_FOR) {
+                // The pause was refused: the outbox has not shrunk for `SKIP_FOR`, or the connection is stopping.
                 return Err(Error::new(
                     ErrorKind::Transient,
                     format!("{count} messages stay in {key:?}; try again"),
@@ -184,7 +191,7 @@ impl OutboxStore<'_> {
         }
     }
 
-    /// Reads and delivers messages in turns. Returns whether more wait.
+    /// Reads and delivers messages in turns, until none is left to read or `end` has passed. Returns whether more wait.
     fn forward_until(
         &mut self,
         forwarder: &mut Forwarder,
@@ -199,6 +206,7 @@ impl OutboxStore<'_> {
             // This comes even after the time is up, since it deletes the messages that were delivered.
             let messages = self.read_next(forwarder, &mem::take(&mut delivered))?;
             if messages.is_empty() {
+                // This pass can get no further, so it need not catch up with the previous one.
                 forwarder.previous_end = 0;
                 return Ok(false);
             }
@@ -221,7 +229,8 @@ impl OutboxStore<'_> {
         }
     }
 
-    /// Returns whether the messages were delivered. Fails only if the outbox may be on another server by now.
+    /// Delivers a run of messages with the same target, or notes in `pass` that they are skipped. Returns whether they were
+    /// delivered. Fails only if the outbox may be on another server by now; other errors go to `report`.
     fn deliver_or_skip(
         &mut self,
         run: &[OutboxMessage],

@@ -1,4 +1,6 @@
 //! Reading and pruning a queue's records, which `records.lua` describes.
+//!
+//! Records are the fields of one hash. A sorted set, the *expiries*, has their names by when they expire.
 
 use std::fmt;
 
@@ -55,7 +57,8 @@ pub(crate) struct RecordStore<'a> {
 }
 
 impl RecordStore<'_> {
-    /// Whether the queue has any records or finished tasks, messages in its outbox, or locks to release.
+    /// Whether the queue has anything to prune, forward or release: records, finished tasks, messages in its outbox, or
+    /// locks of ended tasks.
     pub(crate) fn needs_upkeep(&mut self) -> Result<bool, Error> {
         let keys = self.session.keys;
         let [_, finished_expiries] = keys.finished();
@@ -80,6 +83,7 @@ impl RecordStore<'_> {
             )?;
 
         let deleted: Vec<String> = texts(reply);
+        // The record `final:<batch id>` holds the task that is to run after a batch. Finishing the batch deletes it.
         let expired_batches =
             deleted.iter().filter_map(|name| name.strip_prefix("final:")).map(str::to_owned);
         Ok(PrunedRecords {
@@ -88,7 +92,7 @@ impl RecordStore<'_> {
         })
     }
 
-    /// `None` if there is no such record, or it has expired. One that `parse` cannot read is an error.
+    /// Reads a record. `None` if there is no such record, or it has expired. One that `parse` cannot read is an error.
     pub(super) fn read<T>(
         &mut self,
         name: RecordName<'_>,

@@ -1,4 +1,9 @@
 //! The progress, the checkpoint and the crash record of a task that has not ended.
+//!
+//! A *run record* has two lines: `<done> <total>` and the checkpoint. Either can be empty.
+//!
+//! A *suspect* is a task that was present at several crashes, and may be their cause. Its *crash record* begins with
+//! the two numbers of a [`CrashRecord`]. A line `<crashes before it> <host>` follows for each of its latest starts.
 
 use std::time::Duration;
 
@@ -32,7 +37,7 @@ pub(crate) struct RunStore<'a> {
 }
 
 impl RunStore<'_> {
-    /// Returns false, and stores nothing, if this delivery no longer holds the entry.
+    /// Updates a task's run record. Returns false, and stores nothing, if this delivery no longer holds the entry.
     pub(crate) fn save(&mut self, entry: &Entry, consumer: &str, update: RunUpdate) -> Result<bool, Error> {
         // The script replaces one line of the record, or none for 0.
         let (line, what, value) = match update {
@@ -52,7 +57,7 @@ impl RunStore<'_> {
         Ok(reply == Value::Int(1))
     }
 
-    /// Adds to a suspect's crash record, if this consumer still holds its entry.
+    /// Raises the numbers in a suspect's crash record to those of `record`, if this consumer still holds its entry.
     pub(crate) fn save_crashes(
         &mut self,
         entry: &Entry,
@@ -74,6 +79,7 @@ impl RunStore<'_> {
         host: &str,
     ) -> Result<(), Error> {
         let keys = self.session.keys;
+        // The script only raises the record's numbers, so zeros leave them unchanged.
         let mut eval = eval_save_crashes(keys, entry, consumer, CrashRecord::default());
         // Each start has one line of the record.
         eval.arg(entry.counts().crashes).arg(host.replace('\n', " "));
@@ -83,13 +89,15 @@ impl RunStore<'_> {
         Ok(())
     }
 
+    /// The two numbers of a task's crash record, or zeros if it has none.
     pub(crate) fn read_crashes(&mut self, id: &str) -> Result<CrashRecord, Error> {
         let record = self.crash_record(id)?;
         let mut numbers = record.split(' ').flat_map(str::parse);
         Ok(CrashRecord { shared: numbers.next().unwrap_or(0), excused: numbers.next().unwrap_or(0) })
     }
 
-    /// Says on which hosts a suspect was running at its latest crashes.
+    /// Sets `crashed_on` to the hosts of a suspect's latest crashes, if it has had more than the [`MIN_CRASHES`] that every
+    /// task survives.
     pub(in crate::runner::store) fn add_crashed_hosts(&mut self, task: &mut TaskInfo) -> Result<(), Error> {
         if task.crashes <= MIN_CRASHES {
             return Ok(());
@@ -98,6 +106,7 @@ impl RunStore<'_> {
         // After the first line, each has a start: the number of crashes before it, and its host.
         let record = self.crash_record(&task.id)?;
         let starts = record.lines().skip(1).filter_map(|line| line.split_once(' '));
+        // A start has ended in a crash if the task has more crashes now than it had then.
         let has_crashed_since =
             |earlier: &str| earlier.parse().is_ok_and(|earlier: u32| earlier < task.crashes);
         let hosts = starts.filter(|(earlier, _)| has_crashed_since(earlier)).map(|(_, host)| host.to_owned());
@@ -112,7 +121,7 @@ impl RunStore<'_> {
         Ok(text(&reply).unwrap_or_default().to_owned())
     }
 
-    /// Says when each run last saved anything, which the expiry of its record tells.
+    /// Sets each run's `progressed_at` to when it last saved anything: [`RUN_RECORD_LASTS`] before its record expires.
     pub(in crate::runner::store) fn add_progress_times(&mut self, runs: &mut [LongRun]) -> Result<(), Error> {
         let key = self.session.keys.expiries();
         for runs in runs.chunks_mut(MAX_IDS) {
