@@ -81,7 +81,7 @@ impl DeadLetterStore<'_> {
         let ids = Vec::from_iter(letters.iter().map(|letter| letter.id.to_string()));
         let deleted = self.session.send(&keys.dead_letters, cmd("XDEL").arg(&keys.dead_letters).arg(&ids))?;
 
-        // If these fail, the leader sweeps up.
+        // Errors are ignored, since the leader also removes the index entries and coalescing keys of deleted letters.
         let members = Vec::from_iter(letters.iter().map(|letter| index_member(&task_id(letter), &letter.id)));
         self.session.send(&keys.dead_letters, cmd("ZREM").arg(keys.dead_index()).arg(members)).ok();
         self.forget_letters(&ids).ok();

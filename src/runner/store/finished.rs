@@ -64,6 +64,7 @@ pub(super) fn kept_message(entry: &Entry) -> &[u8] {
 /// Reads a record, whose form the top of this file describes.
 fn parse_record(id: &str, record: &str) -> Option<FinishedTask> {
     let (head, message) = record.split_once('\n')?;
+    // The last two words are missing unless a run has ended the task.
     let mut words = head.splitn(5, ' ');
     let state = FinalState::parse(words.next()?)?;
     let finished_ms: u64 = words.next()?.parse().ok()?;

@@ -1,4 +1,7 @@
 //! The statistics of a queue. This file reads them, and the folder has the group's timings, history and capacity.
+//!
+//! The *backlog* is the entries that the group has not acknowledged. A *measurement* is the run times that the leader has
+//! collected from the instances in one go.
 
 pub(super) mod backlog;
 pub(super) mod capacity;
@@ -37,7 +40,7 @@ pub(crate) struct StatsStore<'a> {
 }
 
 impl StatsStore<'_> {
-    /// Reads everything except the leader, within one call limit.
+    /// Reads the statistics, with one timeout for all calls. `leader` is only copied into the result.
     pub(crate) fn read(&mut self, leader: Option<Leader>) -> Result<Stats, Error> {
         let store = self.session.store;
         self.session.connection.as_one_call(|connection| {
@@ -54,7 +57,8 @@ impl StatsStore<'_> {
 
         let replies = self.send_reads(&stats_reads(store, registry))?;
         let mut replies = StatsReplies::new(replies).ok_or_else(failed)?;
-        let backlog = self.complete_backlog(mem::take(&mut replies.stream[0]))?;
+        let backlog_reply = mem::take(&mut replies.stream[0]);
+        let backlog = self.complete_backlog(backlog_reply)?;
         parse(store, &backlog, replies, leader).ok_or_else(failed)
     }
 
@@ -88,8 +92,9 @@ impl StatsStore<'_> {
         Ok(by_key)
     }
 
-    /// Reads the reply of the backlog's script, and adds the wait of a busy coalescing key. That takes another call, since
-    /// a cluster refuses a script with two keys while their slot moves.
+    /// Reads the reply of the backlog's script, and corrects its ages for a coalescing key: each new task replaces the key's
+    /// entry, so the entry looks young however long the key has waited. The true wait is in the key's *lane*, its record
+    /// among the limits. That takes another call, since a cluster refuses a script with two keys while their slot moves.
     fn complete_backlog(&mut self, reply: Value) -> Result<Backlog, Error> {
         let keys = self.session.keys;
         let mut backlog = parse_backlog(reply).ok_or_else(|| not_measured(keys, malformed()))?;
@@ -158,7 +163,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     let about = |key: &str, commands| KeyReads { key: key.to_owned(), commands };
     let read = |command: &str, key: &str| cmd(command).arg(key).take();
 
-    // The caller may only know the queue's name.
+    // The caller may only know the queue's name, and have default options. So the registered ones must agree.
     let delete_on_ack =
         store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
     let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
@@ -188,7 +193,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     reads
 }
 
-/// `None` if a reply does not fit its command.
+/// Puts the statistics together. `None` if a reply does not fit its command.
 fn parse(
     store: &QueueStore,
     backlog: &Backlog,
@@ -212,7 +217,7 @@ fn parse(
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
     let average = own_average.unwrap_or_else(|| all_runs.average());
 
-    // An entry that is handed back starts with a fixed idle time.
+    // An entry that is handed back is marked with a fixed idle time. The rest is how long ago that was.
     let since_return = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
 
     Some(Stats {
@@ -225,6 +230,7 @@ fn parse(
         pending: backlog.pending,
         waiting: backlog.length.saturating_sub(backlog.fetched),
         longest_wait: backlog.longest_wait,
+        // Like `longest_wait`, but a task that was handed back only counts from then on.
         unattended: since_return.min(backlog.longest_wait).max(backlog.oldest_new),
         running: backlog.running(),
         unhandled: backlog.unhandled,

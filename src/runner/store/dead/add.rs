@@ -1,4 +1,7 @@
 //! Moving a pending entry to the dead letters.
+//!
+//! One script does it if it can. On a cluster, or for an entry with too many fields, it takes two steps: this instance
+//! copies the entry, and then ends it in the queue. The *lock* is the one that a unique task holds until it ends.
 
 use redis::{Value, cmd};
 
@@ -19,10 +22,11 @@ const MOVE_DEAD_LETTER: Script = script!("dead/add");
 /// A move to the dead letters, and how far it has got.
 pub(crate) struct PendingDeadLetter {
     pub(crate) error: String,
+    /// The lock that this instance still has to release. `None` once it is released, or is no longer ours.
     pub(crate) lock: Option<UniqueLock>,
     /// Another instance may have the task, and then its lock too, even if the entry is gone.
     pub(crate) may_be_taken_over: bool,
-    /// See [`Effects::result_ms`].
+    /// For how long the task's result is kept. See [`Effects::result_ms`].
     pub(crate) result_ms: u64,
     /// The id of the dead letter, if the entry was copied and has to be acknowledged.
     pub(crate) copied_to: Option<String>,
@@ -32,7 +36,7 @@ pub(crate) struct PendingDeadLetter {
 pub(crate) enum Moved {
     /// Under this id.
     To(String),
-    /// Another instance has taken the entry over or handled it.
+    /// Another instance has taken the entry over or handled it, or the task was cancelled and has ended without a letter.
     NotPending,
     /// The entry is no longer in the stream.
     Deleted,
@@ -54,8 +58,8 @@ struct ScriptMove<'a> {
 }
 
 impl DeadLetterStore<'_> {
-    /// Moves an entry to the dead letters, and releases its lock. Returns its id there, or `None` if another instance
-    /// has taken it over or handled it. The lock is left in `dead_letter` if it has still to be released.
+    /// Moves an entry to the dead letters, and releases its lock. Returns its id there, or `None` if the task was cancelled
+    /// or another instance has taken it over or handled it. The lock is left in `dead_letter` if it has still to be released.
     ///
     /// If one script cannot do it, the entry is first copied and then acknowledged. It can then become two dead
     /// letters: if the reply to the first step is lost, or the process dies in between.
@@ -89,7 +93,7 @@ impl DeadLetterStore<'_> {
                     dead_letter.lock = None;
                     return Ok(None);
                 }
-                // Only this instance still has its content.
+                // The server has nothing to move, so this instance writes the letter from its own copy.
                 Moved::Deleted => {}
             }
         }
@@ -131,7 +135,8 @@ impl DeadLetterStore<'_> {
         })
     }
 
-    /// Does [`add`](Self::add) in two steps. A repeat after a failure of the second does not copy the entry again.
+    /// Does [`add`](Self::add) in two steps, with the same result: it copies the entry, and then ends it in the queue.
+    /// A repeat after a failure of the second step does not copy the entry again.
     fn copy_and_end(
         &mut self,
         entry: &Entry,
@@ -140,7 +145,8 @@ impl DeadLetterStore<'_> {
     ) -> Result<Option<String>, CallError> {
         if dead_letter.copied_to.is_none() {
             if !self.is_still_pending(entry, consumer)? {
-                // The lock belongs to the task's next holder, unless a failover has lost the task.
+                // The task's next holder releases the lock. But if a failover has lost the entry and kept the lock, there is
+                // no next holder: the lock is stray, and stays in `dead_letter` for the caller to release.
                 let is_stray = dead_letter.lock.is_some()
                     && !dead_letter.may_be_taken_over
                     && self.session.locks().may_be_stray(entry)?;
@@ -150,7 +156,8 @@ impl DeadLetterStore<'_> {
                 return Ok(None);
             }
 
-            // First, since a task that is requeued takes its lock again under the same value.
+            // Release before copying. Once the letter exists, a requeue can take the lock again under the same value,
+            // and a later release would take it from the requeued task.
             if let Some(lock) = &dead_letter.lock
                 && self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok()
             {
@@ -172,7 +179,9 @@ impl DeadLetterStore<'_> {
             run: None,
             letter: dead_letter.copied_to.as_deref(),
         };
-        self.session.endings().end_runs(vec![request], false)?;
+        // The task has to end even on a server that is out of memory.
+        let needs_memory = false;
+        self.session.endings().end_runs(vec![request], needs_memory)?;
         Ok(dead_letter.copied_to.take())
     }
 

@@ -1,4 +1,7 @@
 //! Requeuing the dead letters that no script can move: those on a cluster, and those with too many fields.
+//!
+//! A letter is *superseded* if a newer task with the same coalescing key has succeeded. It is a *duplicate* if another
+//! task holds its unique lock. Either stays among the dead letters.
 
 use std::slice;
 
@@ -24,9 +27,10 @@ impl DeadLetterStore<'_> {
         letter: &Entry,
         done: &mut Requeued,
     ) -> Result<(), CallError> {
+        // The claim is a short lock on the letter, so that two clients do not both add its task.
         let claim = self.session.keys.requeue_claim(&letter.id);
         let value = rand::random::<u64>();
-        // Long enough for this call and the five of the copy.
+        // Long enough for this call and five in `copy_and_delete`, even if each takes its whole timeout.
         let lasts_ms = millis(6 * self.session.call_limit());
 
         let copied = match self
@@ -44,14 +48,14 @@ impl DeadLetterStore<'_> {
     }
 
     /// Adds a task to the queue, and then deletes its dead letter. If the process dies in between, the next attempt adds the
-    /// task again.
+    /// task again. `done` counts it as requeued, a duplicate or superseded, or not at all if the letter is gone.
     fn copy_and_delete(
         &mut self,
         filter: &DeadLetterFilter,
         id: &str,
         done: &mut Requeued,
     ) -> Result<(), CallError> {
-        // It is read once more, since it may have been cut, or requeued by another client.
+        // Read it again: the first read cuts long values, and another client may have requeued it before our claim.
         let keys = self.session.keys;
         let reply =
             self.session.send(&keys.dead_letters, cmd("XRANGE").arg(&keys.dead_letters).arg(id).arg(id))?;
@@ -59,6 +63,7 @@ impl DeadLetterStore<'_> {
             return Ok(());
         };
 
+        // A unique task takes its lock again before it returns to the queue.
         let mut fields = own_fields(letter);
         let message_with_lock: String;
         if let Some(NeededLock { stored, keys, lasts }) = needed_lock(letter, keys) {
@@ -69,7 +74,7 @@ impl DeadLetterStore<'_> {
                 done.duplicates.push(letter.id.to_string());
                 return Ok(());
             };
-            // The message has to name whichever of the lock's keys was taken.
+            // A lock has two possible keys. The task's message must name the one that was taken, to release it.
             if let Some((_, message)) = fields.iter_mut().find(|(field, _)| *field == FIELD.as_bytes()) {
                 message_with_lock = taken.lock.put_into(&lossy(message)).into_owned();
                 *message = message_with_lock.as_bytes();
@@ -103,11 +108,12 @@ impl DeadLetterStore<'_> {
             eval.arg(id_seed()).arg(filter.skips_superseded()).arg(&*letter.id).arg(task_id(letter));
             eval
         } else {
-            // The one entry that `append.lua` cannot add. Its task keeps its id all the same.
+            // Too many fields for a script, so nothing checks whether it is superseded. The retry field keeps the task's id.
             cmd("XADD").arg(&keys.stream).arg("*").take()
         };
         add.arg(fields).arg(RETRY_FIELD).arg(retry_field(letter, keys));
 
-        Ok(self.session.send(&keys.stream, &add)? != Value::Int(0))
+        let is_superseded = self.session.send(&keys.stream, &add)? == Value::Int(0);
+        Ok(!is_superseded)
     }
 }

@@ -1,5 +1,8 @@
 //! The coalescing keys that have dead letters, and forgetting them. `coalesce/dead_keys.lua` has what is remembered.
 //!
+//! A letter is *superseded* if a newer task with the same coalescing key has succeeded, and a requeue skips it. To tell
+//! that, the sorted set `dead_keys` has a member `letter <id> ...` for each letter with such a key, in lexical order.
+//!
 //! On a cluster, the letters are in another slot. A letter's id is never used again, so the steps need not be atomic.
 
 use redis::cmd;
@@ -59,7 +62,7 @@ impl DeadLetterStore<'_> {
         let keys = self.session.keys;
         let dead_keys = keys.dead_keys();
 
-        // A letter's member begins with `letter <id> `, and `~` sorts after what can follow.
+        // `~` sorts after all that can follow an id, so the range is from behind the letter `last` to the end of the letters.
         let mut range = cmd("ZRANGE");
         range.arg(&dead_keys).arg([b"(letter ", &last[..], b" ~"].concat()).arg("(letter ~");
         range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS);
@@ -69,6 +72,7 @@ impl DeadLetterStore<'_> {
             return Ok(Vec::new());
         }
 
+        // The script stops early if the letters are large, so it says how far it has got.
         let find = FIND_MISSING.eval_with(&[&keys.dead_letters], &ids);
         let (last_checked, missing) = self.session.query(&keys.dead_letters, &find)?;
         *cursor = Some(last_checked);
@@ -76,6 +80,7 @@ impl DeadLetterStore<'_> {
     }
 
     /// Does one step of forgetting the letters that the retention or an older release has deleted. Returns how many.
+    /// `cursor` is that of [`next_missing_letters`](Self::next_missing_letters).
     pub(in crate::runner::store) fn sweep_keys(
         &mut self,
         fence: &ChoreFence<'_>,

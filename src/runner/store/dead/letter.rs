@@ -1,4 +1,7 @@
 //! What the fields of a dead letter say about its task.
+//!
+//! A letter has the fields that its task had in the queue, and then those that were added when it was given up. A delayed
+//! task that never reached the queue has no message; its member of the sorted set is in the field `delayed` instead.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -30,6 +33,7 @@ pub(super) fn cause(entry: &Entry) -> CauseKey {
 
 /// When a task became a dead letter, in Unix ms.
 pub(super) fn died_at(entry: &Entry) -> Option<u64> {
+    // A stream id begins with its time. A migrated letter got a new id, so its old one counts.
     let legacy_id = entry.fields.values_from(own_fields(entry).len(), MIGRATED).next();
     let id = legacy_id.and_then(|id| std::str::from_utf8(id).ok()).unwrap_or(&entry.id);
     id.split('-').next()?.parse().ok()
@@ -106,11 +110,12 @@ fn without_payload(message: &[u8]) -> Option<Vec<u8>> {
 pub(super) struct NeededLock {
     /// The lock that its message names.
     pub(super) stored: UniqueLock,
+    /// The two keys under which the lock can be held.
     pub(super) keys: [String; 2],
     pub(super) lasts: Duration,
 }
 
-/// `None` unless the letter has a unique task whose message can be read.
+/// `None` unless the letter has a unique task whose message can be read and gives the lock a duration.
 pub(super) fn needed_lock(entry: &Entry, keys: &QueueKeys) -> Option<NeededLock> {
     let message = without_cut_payload(entry.message()?);
     let message = TaskMessage::parse(&message).ok()?;
@@ -135,6 +140,7 @@ fn name_in(entry: &Entry, message: &[u8]) -> Option<String> {
 }
 
 impl DeadLetter {
+    /// Decodes a letter. Whatever is missing or cannot be read is `None`.
     pub(crate) fn new(entry: &Entry) -> Self {
         let message = entry.message();
         let delayed = delayed(entry);

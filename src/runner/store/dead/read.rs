@@ -37,7 +37,8 @@ pub(super) struct LetterRead<'a> {
     pub(super) count: usize,
     /// Whether it leaves out large payloads, so that more letters fit into the call.
     pub(super) skips_payloads: bool,
-    /// It may leave out the letters of these tasks, except for the last one of each.
+    /// Task names that the caller has seen already. To keep the reply small, the server may leave out their letters,
+    /// except for the last one of each name.
     pub(super) known_names: &'a [String],
 }
 
@@ -49,6 +50,7 @@ pub(super) struct LetterBatch {
 }
 
 impl LetterRead<'_> {
+    /// Reads the letters. Fewer than `count` come if they are large, and values are cut at [`MAX_BYTES`].
     pub(super) fn send(&self, session: &mut Session<'_>) -> Result<LetterBatch, Error> {
         let key = &session.keys.dead_letters;
         let command = match self.order {
@@ -79,7 +81,7 @@ pub(super) struct Selection<'a> {
     died: RangeInclusive<u64>,
     /// The highest id that is selected.
     up_to: Option<(u64, u64)>,
-    /// How many letters the next part has at most.
+    /// How many letters the next part has at most. Later parts have up to [`MAX_ENTRIES`].
     pub(super) next_size: usize,
     /// As in a [`LetterRead`].
     pub(super) skips_payloads: bool,
@@ -106,7 +108,8 @@ impl<'a> Selection<'a> {
         let before = |age: Duration| now_ms.saturating_sub(millis(age));
         let died = filter.newer_than.map_or(0, before)..=filter.older_than.map_or(u64::MAX, before);
 
-        // A migrated letter is older than its id, so old ones can be anywhere up to the newest.
+        // An id begins with a time, so `newer_than` gives the lowest id. `older_than` gives no highest one, since a
+        // migrated letter is older than its id; `is_selected` checks it.
         let oldest = died.start().to_string();
         let ranges = match (&filter.ids, newest, order) {
             (Some(ids), ..) => ids.iter().map(|id| (id.clone(), id.clone())).collect(),
@@ -139,6 +142,7 @@ impl<'a> Selection<'a> {
         };
         let LetterBatch { mut letters, has_more, .. } = read.send(session)?;
 
+        // Go on behind the last letter (`(` excludes it), or with the next range if this one is exhausted.
         match letters.last() {
             Some(last) if has_more && *last.id != **to => *from = format!("({}", last.id),
             _ => {
@@ -149,6 +153,7 @@ impl<'a> Selection<'a> {
         Ok(Some(letters))
     }
 
+    /// Whether a letter meets every condition that the filter sets.
     fn is_selected(&self, letter: &Entry, keys: &QueueKeys) -> bool {
         let filter = self.filter;
         died_at(letter).is_none_or(|at| self.died.contains(&at))

@@ -1,4 +1,8 @@
 //! Finding a queue's new dead letters, and the earlier ones of the same outage. Every search is bounded.
+//!
+//! A letter is *new* for an hour. An *outage* is the period in which the tasks of one name have kept dying of the same
+//! error; the diagnosis uses it to suggest a requeue of just those letters. A *streak* is a period in which most runs of a
+//! task have failed. A letter is *superseded* if a newer task with the same coalescing key has succeeded.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,12 +30,13 @@ const FIRST_READ: usize = 25;
 
 impl DeadLetterStore<'_> {
     /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
+    /// Each name gets its outage, unless other groups read the stream or the search for its start gives up.
     pub(in crate::runner::store) fn list_new(
         &mut self,
         streaks: &BTreeMap<String, TaskStreaks>,
     ) -> Result<Vec<NewDeadLetters>, Error> {
         let mut names = self.names_of_new_letters()?;
-        // The command line cannot select the letters of one group.
+        // An outage only serves to suggest a requeue command, and that cannot select the letters of just one group.
         if names.is_empty() || self.is_shared()? {
             return Ok(names);
         }
@@ -41,6 +46,7 @@ impl DeadLetterStore<'_> {
             let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
             // The outage was under way when its streak of failures began, or else at the latest letter.
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
+            // A failure is reported up to `REPORT_DELAY` after it has happened.
             let first_failure = streak.and_then(|streak| streak.since.checked_sub(REPORT_DELAY));
             let under_way_at = first_failure.map_or(failed_at, |at| at.min(failed_at));
 
@@ -78,11 +84,13 @@ impl DeadLetterStore<'_> {
         Ok(names)
     }
 
-    /// The letters are in order, the newest first. A name's first one that is not superseded stands for it.
+    /// Adds letters, which are sorted newest first, to the entries of their task names. A name's first letter that is not
+    /// superseded creates its entry, up to [`MAX_NAMES`]. Its older letters only move the entry's `since` back.
     fn add_to_names(&mut self, letters: &[Entry], names: &mut Vec<NewDeadLetters>) -> Result<(), Error> {
         let tasks = Vec::from_iter(letters.iter().map(task_name));
         let has_new_name = tasks.iter().any(|task| names.iter().all(|known| known.latest.task != *task));
         let may_add_name = has_new_name && names.len() < MAX_NAMES;
+        // This costs a call, and only matters for a letter that could create an entry.
         let superseded = if may_add_name { self.superseded_among(letters)? } else { Vec::new() };
 
         for (letter, task) in letters.iter().zip(tasks) {
@@ -118,11 +126,11 @@ fn task_names(names: &[NewDeadLetters]) -> Vec<String> {
 struct OutageSearch<'a> {
     session: Session<'a>,
     task: &'a str,
-    /// That of the outage's error.
+    /// The outage's error, with wildcards for ids and numbers.
     pattern: String,
     /// The server need not send the letters of these tasks.
     other_names: Vec<String>,
-    /// The times of the task's other letters that it has passed.
+    /// The times of the task's letters that the search has passed over. A requeue of the outage should not include them.
     unrelated: Vec<SystemTime>,
     reads_left: u32,
 }
@@ -136,8 +144,8 @@ enum Found {
 }
 
 impl OutageSearch<'_> {
-    /// The outage that was under way at this time. It goes back for as long as each hour has a letter with this error,
-    /// since a success ends a streak. `None` if that is too far, as for a task that always has some.
+    /// Finds the start of the outage that was under way at `began`. It moves `began` back for as long as the hour before
+    /// has a letter with this error. `None` if the reads run out first, as for a task that always has such letters.
     fn run(mut self, mut began: SystemTime) -> Result<Option<Outage>, Error> {
         // The letters between this time and `began` have been read.
         let mut read_from = began;
@@ -149,6 +157,7 @@ impl OutageSearch<'_> {
                     read_from = hour_before;
                 }
                 Found::Nothing => {
+                    // The task had no letters from its last unrelated one until the outage, or else for the whole hour.
                     let earlier = self.unrelated.into_iter().filter(|at| *at < began);
                     let quiet_since = earlier.fold(hour_before, SystemTime::max);
                     return Ok(Some(Outage { began, quiet_since }));
@@ -158,7 +167,7 @@ impl OutageSearch<'_> {
         }
     }
 
-    /// Finds the oldest letter of this period that has the outage's error.
+    /// Finds the task's oldest letter of this period that has the outage's error. Those before it go to `unrelated`.
     fn find_oldest(&mut self, period: &Range<SystemTime>) -> Result<Found, Error> {
         let keys = self.session.keys;
         let mut from = unix_ms(period.start).to_string();
@@ -181,7 +190,8 @@ impl OutageSearch<'_> {
             let own = batch.letters.iter().filter(|letter| is_own(letter, keys));
             for letter in own.filter(|letter| task_name(letter).as_deref() == Some(self.task)) {
                 let Some(at) = died_at(letter).and_then(from_unix_ms) else { continue };
-                if period.contains(&at) && cause(letter).1 == self.pattern {
+                let (_task, pattern) = cause(letter);
+                if period.contains(&at) && pattern == self.pattern {
                     return Ok(Found::Letter(at));
                 }
                 self.unrelated.push(at);

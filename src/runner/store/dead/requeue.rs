@@ -1,4 +1,7 @@
 //! Putting dead letters back into their queue.
+//!
+//! Two kinds of letters stay: a *duplicate*, whose unique lock another task holds, and a *superseded* one, whose
+//! coalescing key has since had a newer task succeed.
 
 #[cfg(feature = "cli")]
 use std::collections::BTreeMap;
@@ -56,13 +59,14 @@ impl DeadLetterStore<'_> {
         Ok((counts, superseded))
     }
 
-    /// Requeues some letters, and deletes the results with which their tasks have failed.
+    /// Requeues some letters, and deletes their tasks' stored `Failed` results, so that callers wait for the new run.
     fn requeue_part(
         &mut self,
         filter: &DeadLetterFilter,
         letters: Vec<Entry>,
         done: &mut Requeued,
     ) -> Result<(), Error> {
+        // Noted first, so that a result that the new run stores meanwhile is told apart and kept.
         let failures = self.note_failures(&letters)?;
         let earlier_duplicates = done.duplicates.len();
         let earlier_superseded = done.superseded.len();
@@ -76,6 +80,7 @@ impl DeadLetterStore<'_> {
         self.forget_failures(&failures, &kept)
     }
 
+    /// Requeues with one script the letters that a script can move, and the others one by one.
     fn move_back(
         &mut self,
         filter: &DeadLetterFilter,
@@ -123,7 +128,7 @@ impl DeadLetterStore<'_> {
     }
 }
 
-/// The call of `requeue.lua`.
+/// The call of `requeue.lua`. It takes seven arguments for each letter, of which the last three describe its lock.
 fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]) -> Cmd {
     let locks = Vec::from_iter(letters.iter().map(|letter| needed_lock(letter, keys)));
     let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
@@ -134,7 +139,9 @@ fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]
     eval.arg(id_seed()).arg(filter.skips_superseded());
 
     for (letter, lock) in letters.iter().zip(&locks) {
-        eval.arg(&*letter.id).arg(task_id(letter)).arg(2 * own_fields(letter).len());
+        // The script copies this many names and values from the start of the letter.
+        let own_values = 2 * own_fields(letter).len();
+        eval.arg(&*letter.id).arg(task_id(letter)).arg(own_values);
         // A task that has never reached the stream returns to its delayed set.
         match delayed(letter) {
             Some(member) => eval.arg(delayed_set(member, keys)),

@@ -49,6 +49,7 @@ impl DeadLetterStore<'_> {
         let action = || format!("requeue dead letters in {:?} and clear their results", keys.dead_letters);
         let reply = self.session.send(&keys.stream, &eval).map_err(|error| Error::call(action(), error))?;
 
+        // The reply is flat, with three values for each result.
         let values: Vec<String> = texts(reply);
         Ok(values.as_chunks().0.to_vec())
     }

@@ -1,4 +1,7 @@
 //! Deleting the dead letters that exceed the retention limits.
+//!
+//! The retention can *spare* the letters of format 1, which promised to keep them. Those are neither deleted nor counted
+//! towards the limit.
 
 use redis::Value;
 
@@ -12,7 +15,7 @@ const DROP_DEAD_LETTERS: Script = script!("dead/prune");
 
 /// How far pruning has got among the dead letters that it spares.
 pub(crate) struct PruneCursor {
-    /// All letters up to this id are spared.
+    /// All letters up to this id are spared, so the next call starts behind it.
     skip_to: String,
     /// `spared` is the number of spared letters up to this id.
     counted_to: String,
@@ -33,7 +36,7 @@ impl Default for PruneCursor {
 }
 
 impl DeadLetterStore<'_> {
-    /// Deletes one batch of the letters that are too old or too many.
+    /// Deletes one batch of the letters that are too old or too many, the oldest first, and advances `cursor`.
     pub(crate) fn prune(
         &mut self,
         fence: &ChoreFence<'_>,

@@ -1,4 +1,7 @@
 //! Reads the dead letters that a summary has not counted yet, or has to recount.
+//!
+//! A summary keeps its counts in *segments* of consecutive letters. If it has counted more letters than the stream has, some
+//! were deleted, and it recounts one segment after another until the numbers agree.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -52,7 +55,8 @@ impl DeadLetterStore<'_> {
         Ok(())
     }
 
-    /// Counts the next letters after the newest one of the summary.
+    /// Counts the next letters after the newest one of the summary. At the end of the stream, the summary is complete if it
+    /// has counted as many letters as there are, and starts over if it has counted fewer.
     fn count_new_letters(&mut self, summary: &mut DeadLetterSummary) -> Result<(), Error> {
         let batch = self.read_after(summary.newest_id(), "+")?;
         for letter in &batch.letters {

@@ -12,7 +12,7 @@ const FIND: Script = script!("inspect/find");
 
 /// Keys of one slot that `find.lua` searches together.
 struct Place {
-    /// The script's name for it.
+    /// The script's name for it: `delayed`, `queue` (the stream, the retries and the tasks that limits hold back) or `dead`.
     kind: &'static str,
     keys: Vec<String>,
     /// Where its scan goes on: empty at first, and `None` at the end.
@@ -20,7 +20,8 @@ struct Place {
 }
 
 impl InspectedQueue<'_> {
-    /// Checks every place at least once, and stops scanning at `deadline`.
+    /// Finds a task, with what its runs have recorded. It checks every place at least once, and returns `Unfinished` if
+    /// a scan is still incomplete at `deadline`.
     pub(crate) fn find(&mut self, id: &str, deadline: Instant) -> Result<TaskLookup, Error> {
         let mut lookup = self.locate(id, deadline)?;
         if let TaskLookup::Found(task) = &mut lookup {
@@ -59,9 +60,11 @@ impl InspectedQueue<'_> {
             }
         }
 
-        // The task may have been requeued, or have moved during a scan.
+        // During the scans, the task may have moved to a place that was already searched, as by a requeue. So take one
+        // more step in the queue and the dead letters. A first step looks the id up in the index, and scans a short stream.
         for place in places.iter().filter(|place| place.kind != "delayed") {
-            if let Some(task) = self.search(place, &[], id)?.tasks.pop() {
+            let from_start: &[u8] = &[];
+            if let Some(task) = self.search(place, from_start, id)?.tasks.pop() {
                 return Ok(TaskLookup::Found(task.into()));
             }
         }
@@ -106,11 +109,11 @@ fn due_micros_of(id: &str) -> Option<u64> {
     Some((high >> 16) * 1000 + (high & 0xfff))
 }
 
-/// The score that a delayed task with this id has, or `any` if the id does not say.
+/// The score (its due time in Unix seconds) that a delayed task with this id has, or `any` if the id does not say.
 fn delayed_score(id: &str) -> String {
     match due_micros_of(id) {
         Some(micros) => format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000),
-        // Such a task was dispatched without a delay, so a scan would be wasted.
+        // A stream id means that the task was dispatched without a delay. Any fixed score spares the scan of the whole set.
         None if parse_id(id).is_some() => "0".to_owned(),
         None => "any".to_owned(),
     }

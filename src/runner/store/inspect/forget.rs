@@ -7,7 +7,8 @@ use crate::runner::error::Error;
 use crate::runner::store::Session;
 
 impl InspectionStore<'_> {
-    /// It deletes no key that can hold a task, so a dispatch in the meantime loses nothing.
+    /// Deletes the bookkeeping keys of each of the group's queues, and then those of the group. It deletes no key that can
+    /// hold a task, so a dispatch in the meantime loses nothing.
     pub(crate) fn forget_group(&mut self) -> Result<(), Error> {
         let Session { store, keys, .. } = self.session;
         let mut records = Vec::new();

@@ -45,7 +45,7 @@ impl InspectionStore<'_> {
         Ok(self.names_in(&registry))
     }
 
-    /// The same queues, with their statistics.
+    /// The registered queues and this one, sorted by name, with their statistics.
     pub(crate) fn queue_infos(&mut self) -> Result<Vec<QueueInfo>, Error> {
         let leader = self.session.store.leader()?;
         let registry = self.session.registry().read()?;
@@ -114,7 +114,7 @@ impl InspectionStore<'_> {
 }
 
 impl InspectedQueue<'_> {
-    /// Adds each of this queue's running tasks to the instance on its host.
+    /// Adds each of this queue's running tasks to the instance on its host, from at most [`RUNNING_PAGES`] pages.
     fn add_running(&mut self, instances: &mut [InstanceInfo]) -> Result<(), Error> {
         let mut query = TaskQuery::new(TaskState::Running).limit(u32::MAX);
         for _ in 0..RUNNING_PAGES {

@@ -29,6 +29,7 @@ pub(crate) fn index_member(task_id: &str, entry_id: &str) -> String {
 /// The position of the current pass in each index. It is `None` for one that the pass has finished or skipped.
 #[derive(Default)]
 pub(crate) struct SweepCursor {
+    /// In the set that remembers the coalescing keys of dead letters, which is swept along with the indexes.
     dead_keys: Option<Vec<u8>>,
     stream: Option<Vec<u8>>,
     retries: Option<Vec<u8>>,

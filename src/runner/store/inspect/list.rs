@@ -50,6 +50,7 @@ impl InspectedQueue<'_> {
 
             let step = self.read_selected(query, key, &position.cursor, room)?;
             tasks.extend(step.tasks);
+            // This key is exhausted, so the list goes on at the start of the next.
             if step.cursor.is_none() {
                 position.part += 1;
             }
@@ -74,8 +75,8 @@ impl InspectedQueue<'_> {
         loop {
             let mut step = self.read_tasks(query.state, key, cursor, count)?;
 
-            // With too many matches, the step is repeated up to the first surplus one, to get the cursor there. Each
-            // repetition reads fewer tasks.
+            // The cursor points behind all that was read, so dropping surplus matches would lose them for the next page.
+            // Instead, read again up to the first surplus one. Each repetition reads fewer tasks, so this ends.
             let first_surplus = step.tasks.iter().enumerate().filter(|(_, task)| is_selected(task)).nth(room);
             let Some((tasks_before, _)) = first_surplus else {
                 step.tasks.retain(is_selected);
@@ -141,7 +142,7 @@ impl InspectionStore<'_> {
         let store = self.session.store;
         let mut found = Vec::new();
         for key in delayed_keys(store, &self.session.registry().read()?) {
-            // A cut entry could not be cancelled.
+            // In effect no limit: a delayed task is cancelled by its whole member, so that must not be cut.
             let set = SetListing { state: TaskState::Delayed, key: &key, max_bytes: u32::MAX as usize / 2 };
             found.extend(self.first_rows(&set, limit, |row| delayed_info(store, row))?);
         }
@@ -196,6 +197,7 @@ fn delayed_info(store: &QueueStore, row: &Row) -> Option<DelayedTaskInfo> {
     })
 }
 
+/// `None` if the row has no score, which for a retry is its due time in Unix ms.
 fn failing_info(row: &Row) -> Option<FailingTask> {
     let message = row.entry.message().and_then(|message| TaskMessage::parse(message).ok());
     Some(FailingTask {

@@ -1,4 +1,6 @@
 //! Finding the oldest task of each name among those that have failed or could not start. Every search is bounded.
+//!
+//! Each finding is added to the queue's details as a [`Wait`]: a task name, an example task, and why it waits.
 
 use std::time::SystemTime;
 
@@ -17,21 +19,26 @@ const OLDEST_FAILING: Script = script!("inspect/oldest_failing");
 
 /// How many failing tasks one call reads, unless they are large.
 const FAILING_STEP: u32 = 1000;
+/// How many calls the search among the failing tasks takes at most.
 const MAX_STEPS: usize = 10;
 /// For how many names without a handler the oldest task is read. Anybody can write any name into a stream.
 const MAX_UNHANDLED_NAMES: usize = 100;
+/// How many of the tasks that instances have handed back are read.
 const MAX_HANDED_BACK: u64 = 200;
 
 impl InspectionStore<'_> {
     /// Adds the oldest task of each name that could not start, and a retry of each name that is failing.
     pub(super) fn add_failing(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
+        // The next cursor, and for each task its name, its id, its error, and whether its handler has started.
         type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
         let key = self.session.keys.retries();
         let mut cursor = Vec::new();
         for _ in 0..MAX_STEPS {
+            // The names that keep failing and still lack an example.
             let wanted =
                 Vec::from_iter(details.failing_names().filter(|name| details.retry_of(name).is_none()));
             let mut eval = OLDEST_FAILING.eval(&[&key]);
+            // By these two texts, the script recognises the error of a task that could not start.
             eval.arg(&cursor).arg(FAILING_STEP).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
             let (next_cursor, rows): StepReply = self
                 .session
@@ -52,12 +59,14 @@ impl InspectionStore<'_> {
 
     /// Adds the oldest task of each name without a handler. The tasks of each such name wait with a consumer of their own.
     pub(super) fn add_unhandled(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
+        // The reply of `XPENDING`: the count, the lowest and highest ids, and each consumer with its count.
         type Summary = (u64, Option<String>, Option<String>, Option<Vec<(Vec<u8>, u64)>>);
         let QueueKeys { stream, group, .. } = self.session.keys;
         let failed = |error| Error::call(format!("read the pending entries of {stream:?}"), error);
         let (.., consumers): Summary =
             self.session.query(stream, cmd("XPENDING").arg(stream).arg(group)).map_err(failed)?;
 
+        // The name of such a consumer is this prefix, and then the task's name.
         let prefix = self.session.keys.waiting_for("");
         let consumers = consumers.iter().flatten().map(|(consumer, _)| consumer);
         let named = consumers.filter_map(|it| Some((it, lossy(it.strip_prefix(prefix.as_bytes())?))));
@@ -68,7 +77,8 @@ impl InspectionStore<'_> {
                 self.session.query(stream, &first).map_err(failed)?;
             let Some((id, ..)) = rows.into_iter().next() else { continue };
 
-            // A replacement is a new task, but the instances that have a handler declare its limit every second.
+            // A coalescing task is replaced by each newer dispatch, so its id can understate the wait. Instances with a
+            // handler declare its limit every second, so the last declaration shows since when there has been none.
             let declared = self.coalescing_declared_at(&task)?;
             let since = dispatched_at(&id).into_iter().chain(declared).min();
             details.add_wait(Wait { task, id, since, reason: WaitReason::NoHandler, error: String::new() });
@@ -87,7 +97,7 @@ impl InspectionStore<'_> {
         let options = &self.session.store.options;
         let page = self.with_queue_in(registry, options, |queue| queue.list(&query))?;
 
-        // One that has crashed its instance has been running until then.
+        // A task that waits again after a crash was running until then, so its age is not a time of waiting.
         for task in page.tasks.into_iter().filter(|task| task.crashes == 0) {
             details.add_wait(Wait {
                 task: task.task.unwrap_or_default(),
@@ -100,7 +110,8 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// When an instance last declared that this task coalesces, or else when a producer first did.
+    /// When an instance last declared that this task coalesces, or else when a producer first did. `None` if its
+    /// limit, which is stored as JSON, is missing or is not one for coalescing.
     fn coalescing_declared_at(&mut self, task: &str) -> Result<Option<SystemTime>, Error> {
         let key = self.session.keys.limits();
         let stored: Option<String> = self

@@ -20,6 +20,7 @@ const ORPHANS: Script = script!("settle/orphans");
 /// Longer than a live instance leaves an entry without a heartbeat.
 const ORPHANED_AFTER: Duration = Duration::from_secs(5);
 
+/// The orphans of a queue, in numbers.
 #[derive(Default)]
 pub(crate) struct Orphans {
     pub(crate) count: u64,
@@ -41,7 +42,7 @@ impl InspectedQueue<'_> {
         self.walk_orphans("count")
     }
 
-    /// Only for a group without a live instance. Returns how many it has deleted.
+    /// Deletes the orphans and releases their locks. Only for a group without a live instance. Returns how many.
     pub(crate) fn delete_orphans(&mut self) -> Result<u64, Error> {
         let orphans = self.walk_orphans("end")?;
         self.session.endings().clean_up_for_client()?;
@@ -64,6 +65,7 @@ impl InspectedQueue<'_> {
                 self.session.query(&keys.stream, &eval).map_err(failed)?;
 
             orphans.count += count;
+            // The reply names a batch once for each of its orphans.
             for batch in batches {
                 *orphans.batches.entry(batch).or_default() += 1;
             }

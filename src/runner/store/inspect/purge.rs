@@ -1,4 +1,7 @@
 //! Deleting the tasks of a queue.
+//!
+//! Tasks that instances hold are not deleted. A *follow-up* is a task that another task's end dispatches. It waits in the
+//! *outbox* of that other task's queue until it is forwarded, so a purge empties the outboxes first.
 
 use std::time::Duration;
 
@@ -66,6 +69,7 @@ impl InspectedQueue<'_> {
 
         let purges_follow_ups = purges_waiting || states.contains(&TaskState::Limited);
         let missed_outboxes = if purges_follow_ups { self.drain_outboxes()? } else { Vec::new() };
+        // Only a purge of the waiting tasks cares about a pause.
         let is_paused = purges_waiting && self.session.consumer_group().is_paused().unwrap_or(false);
 
         let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
@@ -79,9 +83,10 @@ impl InspectedQueue<'_> {
         }
 
         if states.contains(&TaskState::Dead) {
-            // If this fails, the leader sweeps them up.
+            // Forget the coalescing keys of the deleted letters. If this fails, the leader does it later.
             self.session.dead_letters().forget_missing_letters().ok();
         }
+        // With the time of this purge, forgetting the group can later delete the tasks that dead instances still hold.
         if purges_waiting && let Err(error) = self.note_purge() {
             log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
         }
@@ -89,7 +94,7 @@ impl InspectedQueue<'_> {
             self.warn_of_held_tasks();
         }
 
-        // Also for the locks that an earlier step or purge has left.
+        // Release the unique locks of the deleted tasks, including those that an earlier step or purge has left.
         let after = format!(" (after deleting {})", counted(purge.deleted, "task"));
         self.session.endings().clean_up_for_client().map_err(|error| error.and(&after))?;
         Ok(Purged { deleted: purge.deleted, missed_outboxes })
@@ -128,7 +133,7 @@ impl InspectedQueue<'_> {
     }
 
     /// Waits until the instances have handed back what they had prefetched. The server cannot tell that from running tasks,
-    /// so this ends when the number of both is zero or stays the same.
+    /// so this ends when the number of both is zero or stays the same for [`HAND_BACK_WAIT`], or after [`LONGEST_HAND_BACK`].
     fn wait_for_prefetched(&mut self) -> Result<(), Error> {
         let end = Instant::now() + LONGEST_HAND_BACK;
         let mut last_held = None;
@@ -139,9 +144,9 @@ impl InspectedQueue<'_> {
                 last_held = Some(held);
                 changed_at = Instant::now();
             }
-            if held == 0
-                || !self.session.connection.pause_before(CHECK_EVERY, end.min(changed_at + HAND_BACK_WAIT))
-            {
+            // `pause_before` sleeps, and returns false if the next check would come too late.
+            let give_up_at = end.min(changed_at + HAND_BACK_WAIT);
+            if held == 0 || !self.session.connection.pause_before(CHECK_EVERY, give_up_at) {
                 return Ok(());
             }
         }
@@ -173,6 +178,7 @@ impl InspectedQueue<'_> {
                 if step.deleted > 0 {
                     purge.deleted += step.deleted;
                     (purge.progress)(purge.deleted);
+                    // Release the deleted tasks' locks. After a failure, that is left to the end of the purge.
                     purge.can_release =
                         purge.can_release && self.session.endings().clean_up_for_client().is_ok();
                 }
@@ -195,6 +201,7 @@ impl InspectedQueue<'_> {
         }
 
         let eval = if state == TaskState::Dead {
+            // On a shared stream, the script keeps the letters that name no group, since they may be another's.
             PURGE_DEAD.eval(&[key, &keys.dead_index()]).arg(&keys.group).arg(cursor).arg(is_shared).take()
         } else {
             let extra_keys: &[&str] = match state {
@@ -213,17 +220,21 @@ impl InspectedQueue<'_> {
     }
 
     /// Deletes this queue's next tasks in the delayed set that the group shares. That can be in another slot, so a second
-    /// call ends those that somebody awaits.
+    /// call records the end of those that are awaited: by a caller of their result, their batch or the finished tasks.
     fn delete_shared_delayed(&mut self, cursor: &[u8]) -> Result<PurgeStep, CallError> {
         let Session { store, keys, .. } = self.session;
         let mut eval = PURGE_SHARED.eval(&[&keys.delayed]);
+        // If the group has another main queue, the script keeps the tasks that name no queue.
         eval.arg(cursor).arg(self.has_other_main).arg(&*store.name);
         let (next_cursor, deleted): (Value, Vec<Vec<u8>>) = self.session.query(&keys.delayed, &eval)?;
 
         let awaited =
             Vec::from_iter(deleted.iter().map(Vec::as_slice).filter(|member| is_awaited(store, member)));
         if !awaited.is_empty() {
-            self.session.endings().end_delayed(None, &awaited, Ending::Cancelled, "")?;
+            // They are no longer in any set, and a cancellation has no error.
+            let set = None;
+            let error = "";
+            self.session.endings().end_delayed(set, &awaited, Ending::Cancelled, error)?;
         }
         Ok(PurgeStep { cursor: bytes(next_cursor), deleted: deleted.len() as u64 })
     }

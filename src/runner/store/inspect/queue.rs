@@ -1,4 +1,8 @@
 //! A queue with all the keys that can hold its tasks.
+//!
+//! A queue's delayed tasks are in sets of its own, and perhaps in the *shared set*, which the whole group shares with Go
+//! and older releases. Their leaders move its tasks to their *main queue*: the one that their runner was set up with.
+//! The *registry* lists the queues that runners have served, with their options. Go and older releases are not in it.
 
 use crate::runner::error::Error;
 use crate::runner::model::TaskState;
@@ -42,6 +46,7 @@ impl InspectionStore<'_> {
     ) -> Result<T, Error> {
         let own = self.session.store;
         let name = queue.name_in(&own.keys.group);
+        // Prefer the options that the queue's runners have registered, then this client's own, then the caller's.
         let registered = registry.served(&name);
         let unregistered = if name == *own.name { &own.options } else { queue };
         let store = own.sibling(registered.as_ref().unwrap_or(unregistered))?;
@@ -52,6 +57,7 @@ impl InspectionStore<'_> {
             session: self.session.for_queue(&store),
             delayed_sets,
             has_registered_options: registered.is_some(),
+            // Several queues have been a main queue, and the live runners do not single one out.
             has_other_main: registry.main_queues().len() != 1 && registry.past_main_queues().len() > 1,
         })
     }
@@ -71,15 +77,17 @@ impl InspectionStore<'_> {
         let has_evidence = if !live_main_queues.is_empty() {
             live_main_queues.contains(&&*store.name)
         } else if !registry.past_main_queues().is_empty() {
-            // `delayed_keys` has the shared set only for one of those.
+            // No runner is live. `delayed_keys` then includes the shared set only for a past main queue.
             true
         } else {
-            // A client with a prefix is set up like the group's older instances. Otherwise they have the default queue.
+            // No main queue was ever registered, so guess. A client whose stream was chosen by a prefix is set up like the
+            // group's older instances. Otherwise they have the group's default queue.
             let is_likely = if own.options.has_prefix() {
                 store.name == own.name && registry.get(&store.name).is_some()
             } else {
                 asked.is_own(&own.keys.group)
             };
+            // It also counts if the group has ever read this queue's stream.
             is_likely || self.session.for_queue(store).stats().read_backlog()?.has_group
         };
 

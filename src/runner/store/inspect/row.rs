@@ -1,4 +1,6 @@
 //! Decoding the tasks that the scripts return.
+//!
+//! A *lane* is the state of one limit, or of one key of a limit per key. A task is held back in a lane that has no room.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,23 +18,27 @@ use crate::runner::store::limits::inspect::parse_limit;
 use crate::runner::store::reply::{array, bytes, lossy, malformed, text, unsigned};
 
 /// `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
-/// `[kind, entry, lane, [limit, latest task]]` for a task that is held back.
+/// `[kind, entry, lane, [limit, latest task, postponed until]]` for a task that is held back.
 pub(super) struct Row {
+    /// `delayed`, `failing`, `limited` or `dead`. Any other kind is an entry of the queue's stream.
     kind: String,
     pub(super) entry: Entry,
+    /// The consumer, the error or the lane, depending on the kind.
     pub(super) detail: String,
-    number: Value,
+    /// The deliveries, the score or the lane's three values, depending on the kind.
+    extra: Value,
 }
 
 impl Row {
     fn parse(row: Value) -> Option<Self> {
-        let [kind, entry, detail, number] = array(row)?;
+        let [kind, entry, detail, extra] = array(row)?;
         let entry = Entry { deliveries: 0, ..Entry::from_value(entry)? };
-        Some(Self { kind: text(&kind)?.to_owned(), entry, detail: lossy(&bytes(detail)?), number })
+        Some(Self { kind: text(&kind)?.to_owned(), entry, detail: lossy(&bytes(detail)?), extra })
     }
 
+    /// The due time in a row from a sorted set: Unix seconds for a delayed task, and Unix ms for a failing one.
     pub(super) fn score(&self) -> Option<f64> {
-        text(&self.number)?.parse().ok()
+        text(&self.extra)?.parse().ok()
     }
 }
 
@@ -83,17 +89,18 @@ impl InspectedQueue<'_> {
             "limited" => self.describe_limited(row),
             "dead" => Some(self.describe_dead(&row.entry)),
             _ => {
-                let deliveries = unsigned(&row.number)?.try_into().unwrap_or(u32::MAX);
+                let deliveries = unsigned(&row.extra)?.try_into().unwrap_or(u32::MAX);
                 Some(self.describe_queued(&Entry { deliveries, ..row.entry }, &row.detail))
             }
         }
     }
 
-    /// A task that a limit holds back.
+    /// A task that a limit holds back. Under a limit of one at a time, it waits for the task that the lane admitted last.
     fn describe_limited(&self, row: Row) -> Option<TaskInfo> {
         let lane = &row.detail;
-        let [limit, latest_task, postponed_until] = array(row.number)?;
+        let [limit, latest_task, postponed_until] = array(row.extra)?;
         let limit = parse_limit(lane, &limit);
+        let no_consumer = "";
         let is_one_at_a_time = limit.as_ref().is_some_and(|limit| limit.count == 1 && limit.period.is_none());
         let is_per_key = limit.as_ref().is_some_and(|limit| limit.per_key);
 
@@ -103,7 +110,7 @@ impl InspectedQueue<'_> {
             limit_key: LaneList::key_of(lane).filter(|_| is_per_key),
             waits_for: text(&latest_task).filter(|_| is_one_at_a_time).map(str::to_owned),
             due: unsigned(&postponed_until).map(|micros| UNIX_EPOCH + Duration::from_micros(micros)),
-            ..self.describe_queued(&row.entry, "")
+            ..self.describe_queued(&row.entry, no_consumer)
         })
     }
 
@@ -123,6 +130,8 @@ impl InspectedQueue<'_> {
     /// An entry of the queue's stream. `consumer` is empty if nobody has fetched it.
     fn describe_queued(&self, entry: &Entry, consumer: &str) -> TaskInfo {
         let keys = self.session.keys;
+        // Some consumers are not instances. They only hold entries: those that were handed back, those that are suspected
+        // of a crash and wait for their turn, and for each task name those that no instance has a handler for.
         let state = if consumer.is_empty() || consumer == keys.returned() || consumer == keys.suspects() {
             TaskState::Waiting
         } else if consumer.starts_with(&keys.waiting_for("")) {
@@ -141,11 +150,12 @@ impl InspectedQueue<'_> {
         }
     }
 
-    /// What a task's own fields say about it.
+    /// What a task's own fields say about it. The callers fill in what depends on where it is stored.
     fn describe(&self, entry: &Entry, state: TaskState) -> TaskInfo {
         let message = entry.message().and_then(|message| TaskMessage::parse(message).ok());
+        // The expiry is a deadline for the first start, so it no longer applies after that.
         let can_expire = entry.deliveries == 0 && !entry.has_run() && state != TaskState::Dead;
-        // The last delivery of a task that waits again has crashed too.
+        // A task that waits with a delivery counted has crashed in it, which its own counts do not include yet.
         let has_just_crashed = state == TaskState::Waiting && entry.deliveries > 0;
 
         let mut task = TaskInfo {
@@ -170,6 +180,7 @@ impl InspectedQueue<'_> {
             limit: None,
             limit_key: None,
             waits_for: None,
+            // The batch that it is a member of, or else the one whose final task it is.
             batch: entry.tag().batch.map(str::to_owned).or_else(|| Some(entry.finished_batch()?.id)),
             progress: None,
             checkpoint: None,

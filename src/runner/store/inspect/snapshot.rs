@@ -1,4 +1,8 @@
 //! Reading what the diagnosis needs to know about a queue. An empty queue takes two round trips beyond its statistics.
+//!
+//! A *suspect* is a pending task that was held by several instances when they crashed. The *culprit* is the suspect that
+//! the crashes single out. A *line* is the tasks that wait for one key of a limit. A batch is *sealed* once it takes no
+//! more members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,6 +76,8 @@ impl InspectionStore<'_> {
 
     /// Reads the sorted sets, the schedules and the batches.
     fn read_sets(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
+        // The server's time, the first four keys, a sample of the unfinished batches, and the names of some schedules
+        // (`None` if the user may not sample those).
         type ProbeReply = (u64, [SetReply; 4], Vec<(String, u64)>, Option<Vec<String>>);
         let Session { store, keys, .. } = self.session;
         let eval = PROBE.eval(&[
@@ -88,12 +94,13 @@ impl InspectionStore<'_> {
             .map_err(|error| Error::call(format!("inspect queue {:?}", store.name), error))?;
 
         details.now = from_unix_ms(now_ms);
+        // The scores of the retries are in ms, those of the outbox in µs, and those of delayed tasks in seconds.
         details.retries = waiting_set(retries, 1e3);
         details.outbox = waiting_set(outbox, 1e6);
         details.own_delayed = waiting_set(own, 1.0);
         details.workflow_delayed = waiting_set(workflow, 1.0);
 
-        // Go and some older releases do not see these tasks.
+        // Go and some older releases do not see these tasks, so check whether only they are left. They record no stream.
         let delayed = details.own_delayed.count + details.workflow_delayed.count;
         if stats.limited + stats.failing + stats.outbox + delayed > 0 {
             let instances = self.session.instances().read()?;
@@ -119,7 +126,7 @@ impl InspectionStore<'_> {
         now_ms: u64,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        // A batch is kept for a day after its last change, or for 30 once it is sealed.
+        // A batch expires a day after its last change, or 30 days once it is sealed, so its expiry tells when that was.
         let changed_at = |expiry_ms: u64| {
             let is_sealed = Duration::from_millis(expiry_ms.saturating_sub(now_ms)) > DAY;
             from_unix_ms(expiry_ms)?.checked_sub(if is_sealed { 30 * DAY } else { DAY })
@@ -135,7 +142,7 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// Reads the history, the runs in progress, and the lines behind them.
+    /// Reads the history, the runs in progress, and the lines of tasks that limits hold back behind them.
     fn read_runs(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
         let stored = self.session.history().read()?;
         details.history = Some(stored.over(HistorySpan::Hour));
@@ -168,6 +175,7 @@ impl InspectionStore<'_> {
         if stats.unhandled > 0 {
             self.add_unhandled(details)?;
         }
+        // A coalescing task that could not start is noted in its limit.
         if stats.limits.iter().any(|limit| limit.admitted > 0) {
             self.session.coalescing().add_refusals(details)?;
         }
@@ -185,6 +193,7 @@ impl InspectionStore<'_> {
             return Ok(());
         }
 
+        // `suspects` has only entry ids and deliveries, so find their tasks among the first running and waiting ones.
         let mut tasks = Vec::new();
         self.with_queue_in(registry, &self.session.store.options, |queue| {
             for state in [TaskState::Running, TaskState::Waiting] {
@@ -193,9 +202,9 @@ impl InspectionStore<'_> {
             }
             Ok(())
         })?;
-        let found = suspects
-            .iter()
-            .filter_map(|(entry, count)| Some((take_task(&mut tasks, entry, *count)?, *count)));
+        let found = suspects.iter().filter_map(|(entry_id, deliveries)| {
+            Some((take_task(&mut tasks, entry_id, *deliveries)?, *deliveries))
+        });
         details.suspects = found.collect();
 
         details.culprit = self.find_culprit(&details.suspects, suspects.len() == 1)?;
@@ -205,7 +214,8 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// The position of the suspect that its crashes single out. The only one needs just one crash that it has not shared.
+    /// The position of the first suspect that has crashed often enough with no other suspect beside it. If it is the only
+    /// suspect, once is enough. Each comes with its number of deliveries.
     fn find_culprit(
         &mut self,
         suspects: &[(TaskInfo, u64)],
@@ -216,7 +226,9 @@ impl InspectionStore<'_> {
             let crashes =
                 u32::try_from(deliveries - u64::from(task.state == TaskState::Running)).unwrap_or(u32::MAX);
             let record = self.session.runs().read_crashes(&task.id)?;
-            if record.is_conclusive(crashes) || is_only_one && crashes > record.shared {
+            // `shared` is the number of the last crash before which it met another suspect.
+            let has_crashed_alone = crashes > record.shared;
+            if record.is_conclusive(crashes) || (is_only_one && has_crashed_alone) {
                 return Ok(Some(position));
             }
         }
@@ -230,9 +242,11 @@ fn waiting_set(reply: SetReply, scores_per_second: f64) -> WaitingSet {
     WaitingSet { count, first_due: first_score.and_then(|score| due_time(score / scores_per_second)) }
 }
 
-/// Removes the task of a pending entry from a list. One that has another id is known only by its time and its attempts.
+/// Removes and returns the task of the pending entry with this id. A task that was retried or delayed has another id than
+/// its entry, so it is matched by when it entered the stream and by its attempts.
 fn take_task(tasks: &mut Vec<TaskInfo>, entry: &str, deliveries: u64) -> Option<TaskInfo> {
-    let entered = from_unix_ms(parse_id(entry)?.0);
+    let (entered_ms, _sequence) = parse_id(entry)?;
+    let entered = from_unix_ms(entered_ms);
     let is_alike = |task: &TaskInfo| task.since == entered && u64::from(task.attempts) >= deliveries;
     let position =
         tasks.iter().position(|task| task.id == entry).or_else(|| tasks.iter().position(is_alike))?;

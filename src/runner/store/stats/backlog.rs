@@ -23,6 +23,7 @@ pub(crate) struct Backlog {
     pub(crate) pending: u64,
     /// The pending entries that were not handed back.
     pub(super) fetched: u64,
+    /// The age of the oldest entry.
     pub(super) oldest: Option<Duration>,
     /// The age of the oldest entry that no instance holds.
     pub(super) longest_wait: Option<Duration>,
@@ -32,8 +33,10 @@ pub(crate) struct Backlog {
     pub(super) returned_idle: Option<Duration>,
     /// The pending entries that wait for an instance that knows their task.
     pub(super) unhandled: u64,
+    /// Whether the stream has this consumer group.
     pub(crate) has_group: bool,
-    /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others.
+    /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others:
+    /// the name of its coalescing key's record (its lane), and the id of the last entry that was delivered.
     pub(super) lane_and_delivered: Option<[String; 2]>,
 }
 
@@ -71,13 +74,14 @@ pub(super) fn parse_backlog(reply: Value) -> Option<Backlog> {
     let number = |index: usize| unsigned(values.get(index)?);
     let age = |index| number(index).map(Duration::from_millis);
     let string = |index: usize| text(values.get(index)?).map(str::to_owned);
+    let handed_back = number(5).unwrap_or(0);
     Some(Backlog {
         length: number(0)?,
         pending: number(1)?,
         oldest: age(2),
         has_group: number(3) == Some(1),
         is_estimate: number(4) == Some(1),
-        fetched: number(1)?.saturating_sub(number(5).unwrap_or(0)),
+        fetched: number(1)?.saturating_sub(handed_back),
         longest_wait: age(6),
         unhandled: number(7).unwrap_or(0),
         oldest_new: age(8),

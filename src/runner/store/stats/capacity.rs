@@ -62,7 +62,7 @@ impl CapacityStore<'_> {
     }
 
     /// Publishes a decision, or withdraws the last one if `workers` is `None`. Returns `false` if `sequence` was too
-    /// low.
+    /// low to replace the stored decision.
     pub(crate) fn publish(
         &mut self,
         fence: &ChoreFence<'_>,

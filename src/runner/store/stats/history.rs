@@ -76,7 +76,7 @@ impl HistoryStore<'_> {
         Ok(StoredHistory { now_ms, fields: HashMap::from_iter(fields) })
     }
 
-    /// Says when the running ones among these tasks began, unless the user may not read that.
+    /// Sets `started` for the running tasks that their hosts have reported. Does nothing if the user may not read the history.
     pub(in crate::runner::store) fn add_start_times(&mut self, tasks: &mut [TaskInfo]) -> Result<(), Error> {
         if tasks.iter().all(|task| task.state != TaskState::Running) {
             return Ok(());
@@ -89,7 +89,7 @@ impl HistoryStore<'_> {
             runs.iter().map(|run| ((&run.host, &run.report.id), run.started)).collect();
         for task in tasks {
             let found = task.host.as_ref().and_then(|host| started.get(&(host, &task.id))).copied();
-            // A report can be about an earlier attempt.
+            // A run that began before the task's entry was added is an earlier attempt.
             task.started = found.filter(|started| Some(*started) >= task.since);
         }
         Ok(())
@@ -105,7 +105,9 @@ impl HistoryStore<'_> {
         let keys = self.session.keys;
         let key = keys.history();
         let mut eval = fence.eval(SAMPLE_DEPTH, &[&key, &keys.stream, &keys.limits()]);
-        eval.arg(delete_on_ack == Some(true)).arg(&backlog_arguments(keys, delete_on_ack.unwrap_or(true)));
+        // If the option is unknown, the count assumes that it is set, but nothing is deleted.
+        let deletes_acknowledged = delete_on_ack == Some(true);
+        eval.arg(deletes_acknowledged).arg(&backlog_arguments(keys, delete_on_ack.unwrap_or(true)));
 
         let action = || format!("add the depth of {:?} to the history in {key:?}", keys.stream);
         let seconds = fence.query(&mut self.session, &key, &eval, action)?;

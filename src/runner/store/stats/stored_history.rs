@@ -1,4 +1,7 @@
 //! Decoding the hash of a queue's history, whose fields `history.rs` describes.
+//!
+//! A *step* is the counts of one period of fixed length. The queue's steps are in ring buffers, with a field for each. A
+//! task's steps are a comma-separated list in one field. A *streak* is a period in which most of a task's runs have failed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,6 +15,8 @@ use crate::runner::store::registry::instances::INSTANCE_LASTS;
 
 /// The length of the steps in which a task's runs are counted.
 const STEP_SECONDS: u64 = 600;
+/// The Unix second from which all stored steps count.
+const ALL_STEPS: u64 = 0;
 
 /// The fields of a history.
 pub(in crate::runner::store) struct StoredHistory {
@@ -102,7 +107,7 @@ impl StoredHistory {
         }
     }
 
-    /// Reads a host's report of its runs in progress, unless that is outdated.
+    /// Reads a host's report of its runs in progress, `<Unix ms> <JSON>`. `None` if it is outdated or malformed.
     fn runs_on(&self, host: &str, value: &str) -> Option<Vec<LongRun>> {
         let (reported_ms, json) = value.split_once(' ')?;
         let reported_ms: u64 = reported_ms.parse().ok()?;
@@ -115,14 +120,15 @@ impl StoredHistory {
             host: host.to_owned(),
             started: from_unix_ms(reported_ms.saturating_sub(report.age_ms)).unwrap_or(UNIX_EPOCH),
             progressed_at: None,
-            usual: self.runs_of(&report.task, 0).filter(|runs| runs.succeeded > 0),
+            usual: self.runs_of(&report.task, ALL_STEPS).filter(|runs| runs.succeeded > 0),
             report,
         });
         Some(runs.collect())
     }
 
+    /// The task's recorded streaks, or else one that is derived from its steps.
     fn streaks_of(&self, task: &str) -> Option<TaskStreaks> {
-        let last_success = self.runs_of(task, 0)?.last_success;
+        let last_success = self.runs_of(task, ALL_STEPS)?.last_success;
         match self.fields.get(&format!("streaks:{task}")) {
             Some(field) => parse_streaks(field, last_success),
             None => {
@@ -146,8 +152,9 @@ impl StoredHistory {
         })
     }
 
+    /// The latest time at which a run of the task may have ended, whatever its outcome.
     fn last_run(&self, task: &str, streaks: Option<&TaskStreaks>) -> Option<SystemTime> {
-        let last_success = self.runs_of(task, 0)?.last_success;
+        let last_success = self.runs_of(task, ALL_STEPS)?.last_success;
         let last_failure = streaks.and_then(|streaks| Some(streaks.runs.as_ref()?.last_failure));
         // A run that was postponed, cancelled or interrupted leaves no time but that of its step.
         let has_other_runs = |step: &RunStep| step.runs > step.succeeded.saturating_add(step.failed);

@@ -1,4 +1,7 @@
 //! Decoding what `streaks.lua` stores for a task: the time of its last change, a space, and JSON. Times are Unix seconds.
+//!
+//! A *streak* is a period in which most attempts have failed. A task can have one for its `runs`, one for its `starts`
+//! (where a failure is an expiry), and one for each of its coalescing `keys`.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -25,9 +28,11 @@ struct StoredStreak {
     errors: ErrorTally,
 }
 
-/// Older releases do not update streaks, so the task's `last_success` can be later than theirs.
+/// `None` if the field cannot be read. Older releases do not update streaks, so the task's `last_success` replaces that
+/// of its runs and starts if it is later.
 pub(super) fn parse_streaks(field: &str, last_success: Option<SystemTime>) -> Option<TaskStreaks> {
-    let StoredStreaks { runs, starts, keys } = serde_json::from_str(field.split_once(' ')?.1).ok()?;
+    let (_changed_at, json) = field.split_once(' ')?;
+    let StoredStreaks { runs, starts, keys } = serde_json::from_str(json).ok()?;
     let [runs, starts] = [runs, starts].map(|streak| streak?.decode(last_success));
     let keys = keys.into_iter().filter_map(|(key, streak)| Some((key, streak.decode(None)?))).collect();
     Some(TaskStreaks { runs, starts, keys })

@@ -1,4 +1,8 @@
 //! The timings of tasks: every instance reports them, and the leader collects and deletes them.
+//!
+//! Reports add to the fields `<task>_sum` and `<task>_count` of the hash `metrics`. The leader *collects* them by renaming
+//! the hash to a key named after its token, and lists that token in the set `taken`. Once it has used a collection, it
+//! deletes it and stores the total in the key `last`. A collection that a leader leaves behind goes to the next.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +74,7 @@ pub(crate) struct TimingStore<'a> {
 }
 
 impl TimingStore<'_> {
-    /// Adds a report, unless this reporter's `number` has arrived before.
+    /// Adds a report, unless this reporter's `number` has arrived before. Returns the amounts that the server has refused.
     pub(crate) fn report(
         &mut self,
         reporter: &str,
@@ -128,6 +132,7 @@ impl TimingStore<'_> {
         Ok(collections.chain([taken, beside(metrics, "last")]).collect())
     }
 
+    /// One call of the script. `tokens` are those whose collections it returns: this leader's first, then earlier ones.
     fn collect_for(
         &mut self,
         fence: &ChoreFence<'_>,
