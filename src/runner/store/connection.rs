@@ -1,4 +1,7 @@
 //! One thread's way to the server. Every call has a timeout, and only the store can send commands.
+//!
+//! The *call limit* is the timeout of one call. A *generation* is a period in which the connections have reached the same
+//! server: a new one begins whenever that may have changed, as after a failover.
 
 pub(super) mod pool;
 
@@ -11,7 +14,7 @@ use std::{io, iter};
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use rustix::io::Errno;
 
-use self::pool::{Borrower, ConnectionPool, stopping};
+use self::pool::{BorrowLimit, ConnectionPool, stopping};
 use super::reply::{decode, unsigned};
 use crate::base::{Instant, millis};
 use crate::redis::{
@@ -23,6 +26,7 @@ use crate::runner::threads::StopSignal;
 pub(in crate::runner::store) static USAGE: Usage = Usage {
     // One value of the longest that a server keeps (512 MiB), or many smaller ones.
     longest_reply: 1 << 30,
+    // A phrase in the server's ACL error, and the advice to add to that error.
     rights: &[
         (
             "can't run this command",
@@ -43,14 +47,14 @@ const MAX_GENERATIONS: u32 = 20;
 #[derive(Debug)]
 pub(crate) struct BoundedConnection {
     pool: Arc<ConnectionPool>,
-    /// With the most connections that its kind may use at once.
-    borrower: (Borrower, u32),
+    borrow_limit: BorrowLimit,
     stop: Arc<StopSignal>,
     call_limit: Duration,
     /// No call goes on after this.
     deadline: Instant,
     /// Since when the system has refused every descriptor for a connection.
     refused_since: Option<Instant>,
+    /// Set while [`on_one_server`] runs.
     pinned: Option<Pinned>,
 }
 
@@ -61,11 +65,15 @@ struct Pinned {
     slot: Option<u16>,
     key: Arc<str>,
     generation: Generation,
+    /// A command was not sent, because the generation had ended.
     has_refused: bool,
 }
 
-/// Runs `body` so that its commands reach the server that has this key in the generation which it is given. If that ends
-/// and a command is therefore not sent, it starts over.
+/// Runs `body` so that all its commands reach the same server: the one that has `key` now. On a cluster, this applies
+/// only to commands in the key's slot.
+///
+/// `body` gets the current generation. Once that has ended, its commands fail without being sent. If `body` then fails,
+/// it runs again in the new generation, up to [`MAX_GENERATIONS`] times in all. Returns its last result.
 pub(crate) fn on_one_server<C: AsMut<BoundedConnection>, T, E>(
     holder: &mut C,
     key: &str,
@@ -101,13 +109,13 @@ impl BoundedConnection {
     /// Each call borrows a connection from the pool. `stop` ends the calls.
     pub(in crate::runner::store) fn new(
         pool: Arc<ConnectionPool>,
-        borrower: (Borrower, u32),
+        borrow_limit: BorrowLimit,
         stop: &Arc<StopSignal>,
         call_limit: Duration,
     ) -> Self {
         Self {
             pool,
-            borrower,
+            borrow_limit,
             stop: Arc::clone(stop),
             call_limit,
             deadline: Instant::NEVER,
@@ -202,8 +210,10 @@ impl BoundedConnection {
         self.call(stop, limit, request).pop().expect("one reply for each command")
     }
 
-    /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each. To keep
-    /// their order, any script but the last goes in full.
+    /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each.
+    ///
+    /// They run in order. So any script but the last is sent as source: a digest that the server does not know would have
+    /// to be sent again, after the other commands.
     pub(in crate::runner::store) fn send_all(
         &mut self,
         key: &str,
@@ -243,6 +253,7 @@ impl BoundedConnection {
             let sent = connection.begin(request, deadline);
             let left = deadline.remaining().unwrap_or_default();
             meanwhile();
+
             let waker = connection.waker();
             // If the task runner was stopped meanwhile, no time is left.
             let deadline =
@@ -251,8 +262,10 @@ impl BoundedConnection {
         })
     }
 
-    /// Sends writes, and waits until this many replicas have them. If fewer do, the outcome of each write is unknown. `split`
-    /// turns the replies into one for each write, where a nil means that nothing was written.
+    /// Sends writes, waits until this many replicas have them, and returns a reply for each write.
+    ///
+    /// One command may do several writes, so `split` turns the commands' replies into one for each write. If too few
+    /// replicas confirm, each becomes an error with an unknown outcome, except errors and nils (nothing was written).
     pub(in crate::runner::store) fn send_durably(
         &mut self,
         request: &Request,
@@ -260,10 +273,11 @@ impl BoundedConnection {
         split: impl FnOnce(Vec<Reply>) -> Vec<Reply>,
     ) -> Vec<Reply> {
         let limit = self.call_limit;
+        // The reply to WAIT, if that is sent.
         let mut confirmed = None;
         let mut replies =
             split(self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
-                // The server gives up first, so that the error has the count. A timeout of 0 would wait for ever.
+                // WAIT gets 3/4 of the time, so that its count arrives before the call times out. 0 would wait for ever.
                 let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
                 let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
                 let replies;
@@ -281,7 +295,8 @@ impl BoundedConnection {
         self.with_connection(stop, limit, request, |connection, deadline| connection.call(request, deadline))
     }
 
-    /// Borrows a connection for `send`. The limit includes the wait for it.
+    /// Borrows a connection for `send`, and returns a reply for each command. The limit includes the wait for the
+    /// connection. If none can be borrowed, each reply is that error.
     fn with_connection(
         &mut self,
         stop: &StopSignal,
@@ -293,24 +308,29 @@ impl BoundedConnection {
             return Vec::new();
         }
         let end = self.deadline.min(Instant::now() + limit);
-        let replies = self.pool.lend(self.borrower, stop, end).and_then(|mut loan| {
+        let replies = self.pool.lend(self.borrow_limit, stop, end).and_then(|mut loan| {
             let left = end.saturating_duration_since(Instant::now());
             let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+
+            // Within `on_one_server`, the connection's guard refuses to send once the pinned generation has ended.
             let pinned =
                 self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
             loan.connection.guard.only_in =
                 pinned.as_ref().map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
             let replies = send(&mut loan.connection, &deadline);
-            pinned.into_iter().for_each(|pinned| pinned.has_refused |= loan.connection.guard.has_refused);
-            loan.note_replies(&replies);
+            if let Some(pinned) = pinned {
+                pinned.has_refused |= loan.connection.guard.has_refused;
+            }
+
+            loan.note_outage(&replies);
             loan.keep(&self.stop);
             Ok(replies)
         });
-        self.note(replies.unwrap_or_else(|error| vec![Err(error); request.len()]))
+        self.note_descriptor_refusal(replies.unwrap_or_else(|error| vec![Err(error); request.len()]))
     }
 
-    /// Notes whether the system refused a descriptor.
-    fn note(&mut self, replies: Vec<Reply>) -> Vec<Reply> {
+    /// Notes whether the system refused a descriptor, and passes the replies on.
+    fn note_descriptor_refusal(&mut self, replies: Vec<Reply>) -> Vec<Reply> {
         match replies.first() {
             Some(Err(error)) if lacks_descriptor(error) => {
                 self.refused_since.get_or_insert_with(Instant::now);
@@ -321,7 +341,7 @@ impl BoundedConnection {
     }
 }
 
-/// Checks the reply to WAIT, if one was sent.
+/// Fails with an unknown outcome unless the reply to WAIT counts `needed` replicas. No reply counts as 0 replicas.
 fn check_replicas(confirmed: Option<Reply>, needed: u32) -> Result<(), CallError> {
     let cause = match confirmed.transpose().map(|count| count.as_ref().and_then(unsigned).unwrap_or(0)) {
         Ok(count) if count >= needed.into() => return Ok(()),

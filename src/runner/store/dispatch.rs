@@ -2,6 +2,10 @@
 //!
 //! A plain task takes one `XADD`, or a script that only chooses its id ([`ids`]). A task with a lock, limits or an
 //! idempotency key takes a script that applies those rules.
+//!
+//! Many tasks are sent in *parts*, one after another. A task's `lanes` are the limits that it must pass, each with its key.
+//! Its `fingerprint` is the digest of its idempotency key. A *duplicate* finds its unique lock taken, and is an error. A
+//! *repeat* has the idempotency key of an earlier task, and gets that task's id.
 
 pub(super) mod cluster;
 mod idempotency;
@@ -31,6 +35,8 @@ pub(super) const MAX_TASKS_IN_SCRIPT: usize = 50;
 /// The same for tasks with limits. Each script is sent after the one before has succeeded, so that a failure leaves no gap
 /// in the order.
 const MAX_LIMITED_TASKS: usize = 100;
+/// Without a script, each task takes a command of its own.
+const TASKS_IN_XADD: usize = 1;
 
 /// The way into a queue for tasks that may run at once.
 pub(crate) struct DispatchStore<'a> {
@@ -47,6 +53,7 @@ impl DispatchStore<'_> {
         tasks: impl Iterator<Item = Result<PreparedTask, Error>>,
     ) -> Vec<Result<String, Error>> {
         if self.session.keys.is_cluster && task.is_unique() {
+            // The lock and the stream may be on different nodes, so no script can use both.
             return self.send_unique_on_cluster(replicas, task, tasks);
         }
 
@@ -77,14 +84,15 @@ struct TaskAdder<'a> {
 }
 
 impl TaskAdder<'_> {
-    /// Adds plain tasks with `XADD` if this producer can choose their ids, and otherwise by a script.
+    /// Adds plain tasks with `XADD` if this producer can choose their ids, and otherwise by a script. It can while it has
+    /// a fresh reading of the server's clock, and no other producer has overtaken it lately.
     fn send_plain(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
         let first_id = locked(&self.store.ids).choose(id_seed(), Instant::now());
         let Some((ms, first_number)) = first_id else { return self.send_plain_by_script(sender, tasks) };
 
         // This range is endless, so `next` always returns a number.
         let mut numbers = (first_number..).step_by(ID_STEP as usize);
-        let mut replies = sender.send(tasks, 1, |tasks| {
+        let mut replies = sender.send(tasks, TASKS_IN_XADD, |tasks| {
             let number = numbers.next().unwrap_or(first_number);
             self.xadd(&format!("{ms}-{number}"), tasks[0])
         });
@@ -114,7 +122,8 @@ impl TaskAdder<'_> {
             }
         }
 
-        let replies = sender.send(tasks, 1, |tasks| self.xadd("*", tasks[0]));
+        let replies = sender.send(tasks, TASKS_IN_XADD, |tasks| self.xadd("*", tasks[0]));
+        // XADD works where the script was denied. Remembering that saves the next dispatches the attempt.
         if may_run_scripts && replies.iter().any(Result::is_ok) {
             log::debug!(
                 "this user may not run scripts, so ids in queue {:?} can repeat those of other queues",
@@ -127,6 +136,7 @@ impl TaskAdder<'_> {
 
     /// Reads the server's time from the first id of the last script, so that this producer can choose the next ids.
     fn note_server_time(&self, replies: &[Reply], seed: u32) {
+        // There is a reply for each task, and every script but the last has had the full number of tasks.
         let first_of_last_script = replies.iter().step_by(MAX_TASKS_IN_SCRIPT).next_back();
         if let Some(Ok(reply)) = first_of_last_script
             && let Some(id) = text(reply).and_then(parse_id)
@@ -135,7 +145,8 @@ impl TaskAdder<'_> {
         }
     }
 
-    /// Adds tasks that have a lock, limits or an idempotency key, `per_script` of them with each script.
+    /// Adds tasks that have a lock, limits or an idempotency key, `per_script` of them with each script. Those with an
+    /// idempotency key are sent again while their outcome is unknown.
     fn send_by_rules(
         &self,
         sender: &mut PartSender<'_>,
@@ -207,8 +218,10 @@ impl TaskAdder<'_> {
         eval.arg(seed).arg(idempotency_keys.len()).arg(window_ms).arg(headers);
 
         for task in tasks {
+            // An empty value means that the task has no lock.
             let lock = task.lock.as_ref().map(|(lock, lasts)| (&*lock.value, millis(*lasts)));
-            eval.arg(&task.message).arg(lock.unwrap_or_default());
+            let (lock_value, lock_ms) = lock.unwrap_or_default();
+            eval.arg(&task.message).arg(lock_value).arg(lock_ms);
         }
         eval
     }
@@ -226,7 +239,7 @@ fn is_script_denied(reply: &Reply) -> bool {
         && (is_denied(error) || error.code() == Some(ErrorCode::UnknownCommand))
 }
 
-/// Reads a task's reply: its id, or nil if another task holds its lock.
+/// Reads a task's reply, which is its id. A nil means that another task holds its lock, and becomes a [`duplicate`] error.
 pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) -> Result<String, Error> {
     let failed = |error| Error::call(dispatching(task), error);
     let value = reply.map_err(failed)?;

@@ -52,6 +52,8 @@ impl ConsumerGroupStore<'_> {
     }
 
     /// Deletes consumers that have no pending entries and have been idle for this long. Returns how many.
+    ///
+    /// Only the leader does this: `fence` makes the script fail once its term has ended.
     pub(crate) fn delete_idle_consumers(
         &mut self,
         fence: &ChoreFence<'_>,

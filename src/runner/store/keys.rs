@@ -1,4 +1,6 @@
 //! The names of the queue's keys, consumers and channels in Redis. The Go TaskRunner shares some of them.
+//!
+//! A key is *beside* another if its name is derived from that one, so that a cluster keeps both in one slot.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -19,7 +21,7 @@ pub(crate) enum DelayedSet {
     Shared,
     /// The queue's set, which they do not know.
     Own,
-    /// The queue's set for follow-ups and batch members. Release 9215a0f does not know it, and so cannot drop them uncounted.
+    /// The queue's set for follow-ups and batch members. Older releases do not know it, and so cannot drop them uncounted.
     Workflow,
 }
 
@@ -95,7 +97,8 @@ impl QueueKeys {
         format!("{}:returned", self.group)
     }
 
-    /// The consumer that holds the suspects of a crash while they wait for their turn. No instance fetches as this consumer.
+    /// The consumer that holds suspects (tasks that were running at several crashes) while they wait for their turn. No
+    /// instance fetches as this consumer.
     pub(super) fn suspects(&self) -> String {
         format!("{}:suspects", self.group)
     }
@@ -138,15 +141,17 @@ impl QueueKeys {
         }
     }
 
+    /// The sorted set that maps task ids to the ids of their entries in the stream.
     pub(super) fn stream_index(&self) -> String {
         self.beside_stream("index")
     }
 
+    /// The sorted set of the task ids in [`retries`](Self::retries), under the same scores.
     pub(super) fn retries_index(&self) -> String {
         self.beside_stream("retries-index")
     }
 
-    /// All groups of the stream share it, like the dead letters.
+    /// The sorted set that maps task ids to the ids of their dead letters. All groups of the stream share it.
     pub(super) fn dead_index(&self) -> String {
         self.beside_key(&self.dead_letters, "index")
     }
@@ -213,6 +218,7 @@ impl QueueKeys {
     /// key that it has taken, so workers of every version release the right one.
     pub(super) fn lock_keys(&self, name: &str, scope: &str) -> [String; 2] {
         let shared = unique_lock(name);
+        // The scoped key is the shared one plus the scope. On a cluster it needs a hash tag to stay in that key's slot.
         let scoped = match self.is_cluster && hash_tag(&shared).is_none() {
             true => format!("{LOCK_PREFIX}{{{}}}{name}{scope}", tag_for_slot_of(&shared)),
             false => format!("{shared}{scope}"),
@@ -223,8 +229,10 @@ impl QueueKeys {
     /// Like [`lock_keys`](Self::lock_keys), for the name in a stored message, which may be that of either key.
     pub(super) fn stored_lock_keys(&self, stored: &str, scope: &str) -> [String; 2] {
         let name = stored.strip_suffix(scope).unwrap_or(stored);
-        let untagged = name.split_once('}').map(|(_, name)| self.lock_keys(name, scope));
-        untagged
+        // On a cluster, a scoped key can have a `{hash tag}` before the name. But a name can have braces of its own, so
+        // they count as that tag only if the rest leads back to the stored key.
+        let keys_if_tagged = name.split_once('}').map(|(_, name)| self.lock_keys(name, scope));
+        keys_if_tagged
             .filter(|[_, scoped]| *scoped == unique_lock(stored))
             .unwrap_or_else(|| self.lock_keys(name, scope))
     }
@@ -247,7 +255,8 @@ impl QueueKeys {
         if self.is_cluster { beside(key, suffix) } else { format!("{key}:{suffix}") }
     }
 
-    /// The command line that does something with the dead letters, for people.
+    /// The shell command `taskrunner queue dead <command>` for this queue, to suggest in messages. It names the queue
+    /// unless that is the group's default one.
     pub(crate) fn dead_letter_command(&self, command: &str) -> String {
         let line = format!("taskrunner queue dead {command} {}", shell_option("group", &self.group));
         match self.stream == format!("{}:queue", self.group) {
@@ -336,7 +345,8 @@ pub(super) fn beside(key: &str, suffix: impl Display) -> String {
     }
 }
 
-/// A hash tag for the slot of a key that has none: the key itself, unless a `}` in it would end the tag.
+/// A hash tag for the slot of a key that has none: the key itself. If a `}` in it would end the tag, it is the lowest
+/// number that hashes to the same slot.
 fn tag_for_slot_of(key: &str) -> Cow<'_, str> {
     if !key.contains('}') {
         return key.into();

@@ -1,4 +1,6 @@
 //! The Pub/Sub messages that make a chore run before its timer is due, or tell a caller that its result is ready.
+//!
+//! A *chore* is a recurring background job of an instance, such as moving delayed tasks that are due.
 
 use std::time::Duration;
 
@@ -15,9 +17,9 @@ use crate::runner::threads::StopSignal;
 /// What a notification announces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Topic {
-    /// To the shared set.
+    /// A delayed task was added to the group's shared set.
     DelayedAdded,
-    /// To the set of any queue.
+    /// A delayed task was added to the own set of any queue.
     OwnDelayedAdded,
     /// A follow-up or a batch member is delayed, in any queue.
     WorkflowDelayed,
@@ -32,7 +34,7 @@ pub(crate) enum Topic {
     PauseChanged,
     /// A rate limit will admit a task sooner than the instances expect.
     LimitTimerSet,
-    /// A queue has its first record, or messages in its outbox.
+    /// A queue has its first record that will expire (a result, batch or checkpoint), or messages for other queues.
     UpkeepNeeded,
 }
 
@@ -54,7 +56,8 @@ impl Topic {
     /// Those with a channel for each queue.
     const PER_QUEUE: [Self; 3] = [Self::TaskCancelled, Self::LimitTimerSet, Self::UpkeepNeeded];
 
-    /// The topic of a channel of [`Subscriber::to_topics`], by its position.
+    /// The topic of a channel of [`Subscriber::to_topics`], by its position: first all topics for the main queue, and then
+    /// the per-queue topics for each other queue.
     pub(crate) fn of_channel(position: usize) -> Option<Self> {
         Self::ALL.into_iter().chain(Self::PER_QUEUE.into_iter().cycle()).nth(position)
     }
@@ -81,7 +84,7 @@ impl Topic {
 pub(crate) enum Notification {
     /// The subscription has begun, or begun again, so earlier messages may have been missed.
     Subscribed,
-    /// With the position of its channel.
+    /// The position of its channel among those subscribed to, and its payload.
     Message(usize, String),
     /// Subscribing has failed.
     Failed(CallError),
@@ -108,6 +111,7 @@ impl Subscriber {
     /// Subscribes to a queue's results and finished batches. Each message is the name of a record.
     pub(crate) fn to_results(store: &QueueStore) -> Result<Self, Error> {
         let mut subscriber = Self::new(store, vec![store.keys.ended_channel()])?;
+        // On a cluster, it then breaks when the stream's node restarts, so the listener learns of that.
         subscriber.subscription.stay_with(&store.keys.stream);
         Ok(subscriber)
     }

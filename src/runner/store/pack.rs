@@ -11,7 +11,7 @@ impl Packer {
         self
     }
 
-    /// Lua reads strings with any bytes, but no binary values.
+    /// Writes a string, which need not be UTF-8. Lua reads strings with any bytes, but not MessagePack's binary type.
     pub(super) fn text(&mut self, text: impl AsRef<[u8]>) -> &mut Self {
         rmp::encode::write_str_len(&mut self.0, text.as_ref().len() as u32).ok();
         self.0.extend_from_slice(text.as_ref());
@@ -23,7 +23,7 @@ impl Packer {
         texts.iter().fold(self, Self::text)
     }
 
-    /// A nil would leave a hole in a Lua list.
+    /// Writes `false` for `None`, since a nil would leave a hole in a Lua list.
     pub(super) fn text_or_false(&mut self, text: Option<impl AsRef<[u8]>>) -> &mut Self {
         match text {
             Some(text) => _ = self.text(text),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::connection::BoundedConnection;
-use super::connection::pool::{Borrower, ConnectionPool};
+use super::connection::pool::{BorrowLimit, Borrower, ConnectionPool};
 use super::dispatch::ids::IdSource;
 use super::keys::QueueKeys;
 use super::settle::trim::Trimmer;
@@ -47,7 +47,8 @@ pub(crate) struct ServerConnections {
 }
 
 impl Queue {
-    /// Whether Go or an older release could be configured like this. Their leaders do not say which queue is theirs.
+    /// Whether the Go version or an older release could have this queue: one made with [`Queue::new`], or the group's
+    /// default queue. Their leaders do not say which queue is theirs.
     pub(crate) fn may_have_older_leader(&self, group: &str) -> bool {
         self.has_prefix() || self.is_own(group)
     }
@@ -58,6 +59,7 @@ impl ServerConnections {
         Self { pool: Arc::new(ConnectionPool::new(redis.endpoint())), redis }
     }
 
+    /// A group's queue on these connections. Fails if its names or options are invalid.
     pub(crate) fn queue(&self, group: &str, queue: &Queue) -> Result<QueueStore, Error> {
         queue.check(group)?;
         Ok(QueueStore { pool: Arc::clone(&self.pool), ..QueueStore::new(self.redis.clone(), group, queue)? })
@@ -99,7 +101,8 @@ impl QueueStore {
     pub(crate) fn connection(&self, stop: &Arc<StopSignal>, call_limit: Duration) -> BoundedConnection {
         // On a cluster, calls to a node that hangs must not hold up those to the others.
         let limit = if self.keys.is_cluster { u32::MAX } else { SHARED_CONNECTIONS };
-        BoundedConnection::new(Arc::clone(&self.pool), (Borrower::Runner, limit), stop, call_limit)
+        let borrow_limit = BorrowLimit { borrower: Borrower::Runner, limit };
+        BoundedConnection::new(Arc::clone(&self.pool), borrow_limit, stop, call_limit)
     }
 
     /// The same for a client, whose calls use at most `limit` connections at once.
@@ -109,7 +112,8 @@ impl QueueStore {
         call_limit: Duration,
         limit: u32,
     ) -> BoundedConnection {
-        BoundedConnection::new(Arc::clone(&self.pool), (Borrower::Client, limit), stop, call_limit)
+        let borrow_limit = BorrowLimit { borrower: Borrower::Client, limit };
+        BoundedConnection::new(Arc::clone(&self.pool), borrow_limit, stop, call_limit)
     }
 
     /// A connection that is not shared, for commands that block.
@@ -118,7 +122,8 @@ impl QueueStore {
         stop: &Arc<StopSignal>,
         call_limit: Duration,
     ) -> BoundedConnection {
-        BoundedConnection::new(Arc::new(self.pool.sibling()), (Borrower::Runner, 1), stop, call_limit)
+        let borrow_limit = BorrowLimit { borrower: Borrower::Runner, limit: 1 };
+        BoundedConnection::new(Arc::new(self.pool.sibling()), borrow_limit, stop, call_limit)
     }
 
     /// Counts when this queue's connections may have reached another server.
@@ -141,7 +146,7 @@ impl QueueStore {
         self.pool.close_idle(SURPLUS_LASTS, SHARED_CONNECTIONS * if self.keys.is_cluster { 2 } else { 1 });
     }
 
-    /// For when another connection has reached the server.
+    /// Lets the next call try to connect, despite a recent failure. For when another connection has reached the server.
     pub(crate) fn forget_outage(&self) {
         self.pool.forget_outage();
     }

@@ -1,4 +1,7 @@
 //! The registry of a group's queues. Runners renew their queues with each poll, and clients those that they dispatch to.
+//!
+//! A runner's *main queue* is the first that it is configured with. Older releases and the Go version have only that one,
+//! and do not register it.
 
 pub(super) mod instances;
 pub(super) mod poll;
@@ -33,18 +36,21 @@ impl RegistryStore<'_> {
 
     /// This queue with the options that its runners have registered, or with its own if those are unknown.
     pub(crate) fn with_registered_options(&mut self) -> Result<QueueStore, Error> {
-        // A registration without queues only reads, and respects a producer's ACL.
-        let reply = self.send_registration(self.session.call_limit() / 4, "[]");
+        // A registration without queues only reads, and respects a producer's ACL. The caller can do without the
+        // answer, so it gets only a part of the time, and a failure counts as an empty registry.
+        let no_queues = "[]";
+        let reply = self.send_registration(self.session.call_limit() / 4, no_queues);
         let registry = self.parse(reply, "read").unwrap_or_default();
 
         let store = self.session.store;
         store.sibling(registry.served(&store.name).as_ref().unwrap_or(&store.options))
     }
 
-    /// Registers this queue by name, within `limit`. Returns an empty registry after a failure that need not affect the
-    /// queue itself: a refusal, or the outage of another cluster node.
+    /// Registers this queue by name, within `limit`, and returns the registry. That is empty after a failure that need not
+    /// affect the queue itself: a refusal, or the outage of another cluster node.
     pub(crate) fn register(&mut self, limit: Duration) -> Result<Registry, Error> {
         let Session { store, keys, .. } = self.session;
+        // On a cluster, the registry's node may hang while the queue's works. The caller then needs the remaining time.
         let limit = if keys.is_cluster { limit / 4 } else { limit };
 
         match self.send_registration(limit, &client_registration(&store.name)) {
@@ -63,19 +69,23 @@ impl RegistryStore<'_> {
         self.parse(reply, "register")
     }
 
-    /// The queue for delayed tasks that name none, if this is the leader's main queue. They come from older producers,
-    /// which cannot have meant a queue that was added for a specialized instance.
+    /// The name of the queue for delayed tasks that name none. The leader calls this on its main queue.
+    ///
+    /// Such tasks come from older producers, which cannot have meant a queue that was added for a specialized instance. So
+    /// this queue is the first choice only if an older release could have it, and this instance serves it.
     pub(crate) fn queue_of_older_producers(&mut self) -> Result<Arc<str>, Error> {
         let store = self.session.store;
         let own = Arc::clone(&store.name);
         let is_served = store.options.weight > 0;
-        if store.may_have_older_leader() && is_served {
+        let suits_older_release = store.may_have_older_leader();
+        if suits_older_release && is_served {
             return Ok(own);
         }
+        // Next best is a main queue that some runner has registered, and then this queue although it is not served here.
         if let Some(main) = self.read()?.latest_main_queue(&own) {
             return Ok(main.into());
         }
-        if store.may_have_older_leader() {
+        if suits_older_release {
             return Ok(own);
         }
 
@@ -85,6 +95,7 @@ impl RegistryStore<'_> {
         match exists {
             Ok(true) => Ok(default.name),
             Err(error) if error.kind() != ErrorKind::Permanent => Err(error),
+            // It does not exist, or asking again would not help, as when the ACL forbids its key.
             _ => Ok(own),
         }
     }
@@ -96,7 +107,9 @@ impl RegistryStore<'_> {
             keys.retries(),
             keys.own_delayed(),
             keys.delayed_set(DelayedSet::Workflow),
+            // Tasks that a limit holds back.
             keys.limit_held(),
+            // Messages for other queues that are not yet delivered.
             keys.outbox(),
             keys.schedules(),
             keys.paused(),
@@ -110,6 +123,8 @@ impl RegistryStore<'_> {
     }
 
     /// Removes this queue from the registry, unless it was used since `registry` was read. Returns whether it did.
+    ///
+    /// Only the leader does this: `fence` makes the script fail once its term has ended.
     pub(crate) fn forget_queue(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -118,13 +133,15 @@ impl RegistryStore<'_> {
         let key = self.session.keys.registry();
         let name = &*self.session.store.name;
         let mut eval = fence.eval(FORGET_QUEUE, &[&key]);
-        eval.arg(name).arg(registry.used_ms(name).unwrap_or(0));
+        let last_used_ms = registry.used_ms(name).unwrap_or(0);
+        eval.arg(name).arg(last_used_ms);
 
         let reply =
             fence.send(&mut self.session, &key, &eval, || format!("remove queue {name:?} from {key:?}"))?;
         Ok(int(&reply) == Some(1))
     }
 
+    /// Adds or renews the queues in `registration`, a JSON list. The reply has the whole registry.
     fn send_registration(&mut self, limit: Duration, registration: &str) -> Reply {
         let keys = self.session.keys;
         let key = keys.registry();

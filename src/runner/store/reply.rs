@@ -143,7 +143,7 @@ impl Entry {
         Self::from_value(value).filter(|entry| parse_id(&entry.id).is_some())
     }
 
-    /// The same for an entry that arrives [packed](crate::redis::Request::pack_lists_at).
+    /// The same for an entry that arrives [packed](crate::redis::Request::pack_lists_at): its id and fields in one string.
     pub(super) fn from_packed_delivery(value: Value) -> Option<Self> {
         let read_id = |id: &[u8]| str::from_utf8(id).ok().filter(|id| parse_id(id).is_some()).map(Arc::from);
         let (id, fields) = Fields::unpack(bytes(value)?, read_id)?;

@@ -19,10 +19,11 @@ macro_rules! script {
 }
 pub(crate) use script;
 
-/// What a script that includes `fence.lua` checks first.
+/// What a script that includes `fence.lua` checks first, so that a former leader cannot write. `token` is the fencing token
+/// of the caller's term.
 #[derive(Clone, Copy)]
 pub(super) enum FenceCheck<'a> {
-    /// That the term holds this lease.
+    /// That the key `lease` has this leader's `id`, and the hash `term` has its token.
     Lease { lease: &'a str, term: &'a str, id: &'a str, token: &'a str },
     /// That this key has no higher token.
     Token { key: &'a str, token: &'a str },
@@ -36,6 +37,8 @@ pub(super) enum FenceCheck<'a> {
 impl Script {
     /// The command that runs a script which includes `fence.lua`. Arguments can be added to it.
     pub(super) fn eval_behind(self, fence: FenceCheck<'_>, keys: &[&str]) -> Cmd {
+        // The fence always takes two keys and three arguments: the kind of check, the leader's id and its token. A check that
+        // needs fewer repeats a key, and leaves arguments empty.
         let (fence_keys, arguments) = match fence {
             FenceCheck::Lease { lease, term, id, token } => ([lease, term], ["lease", id, token]),
             FenceCheck::Token { key, token } => ([key; 2], ["token", "", token]),

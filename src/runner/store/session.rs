@@ -46,8 +46,11 @@ impl Session<'_> {
     }
 
     /// Fails if the stream's server is out of memory. It writes nothing.
+    ///
+    /// It also fails if the server does not answer. Other refusals, such as the ACL's, are ignored.
     pub(crate) fn check_memory(&mut self) -> Result<(), CallError> {
         let key = self.keys.cancelled();
+        // A full server refuses every ZADD. With XX, and a member that does not exist, this one changes nothing.
         match self.send(&key, cmd("ZADD").arg(&key).arg("XX").arg(0).arg("")) {
             Err(error) if error.is_out_of_memory() || error.outcome() != Outcome::Refused => Err(error),
             _ => Ok(()),

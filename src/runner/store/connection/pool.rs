@@ -1,4 +1,7 @@
 //! The connections that the threads of one runner or client share. Each call borrows one.
+//!
+//! During an outage, a runner's calls share errors: for a moment after one has failed to connect, the others fail with
+//! its error instead of making their own attempts.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,6 +27,13 @@ pub(crate) enum Borrower {
     Client,
 }
 
+/// A kind of borrower, and the most connections that this kind may have at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BorrowLimit {
+    pub(crate) borrower: Borrower,
+    pub(crate) limit: u32,
+}
+
 /// Opens connections as they are needed, and serves waiting callers in order.
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
@@ -36,13 +46,15 @@ pub(crate) struct ConnectionPool {
 struct Connections {
     /// With the time of their last use, the most recent last.
     idle: Vec<(Connection, Instant)>,
-    /// How many each kind of borrower has.
+    /// How many are lent out, indexed by [`Borrower`].
     lent: [u32; 2],
     /// Each caller, with the limit of its kind.
     waiting: VecDeque<(Thread, Borrower, u32)>,
+    /// When an additional connection last failed to open. See [`GROWTH_PAUSE`].
     refused_at: Option<Instant>,
-    /// Unused on a cluster, where other nodes may work.
+    /// The error that a runner's calls share. Unused on a cluster, where other nodes may work.
     outage: OutageGate<CallError>,
+    /// The runner is stopping, so errors are no longer shared.
     is_stopping: bool,
 }
 
@@ -53,7 +65,10 @@ pub(crate) struct Loan<'a> {
 }
 
 /// Counts a borrower until it is dropped.
-struct LoanPermit<'a>(&'a ConnectionPool, Borrower);
+struct LoanPermit<'a> {
+    pool: &'a ConnectionPool,
+    borrower: Borrower,
+}
 
 impl ConnectionPool {
     pub(crate) fn new(endpoint: &Endpoint) -> Self {
@@ -74,9 +89,12 @@ impl ConnectionPool {
     }
 
     /// Borrows a connection. If this kind of borrower already has `limit` of them, waits for most of the time until `end`.
+    ///
+    /// If a connection fails to open while others are lent out, it waits for one of those. Fails if that wait ends without a
+    /// connection, if `stop` is set meanwhile, or with the shared error of an outage.
     pub(crate) fn lend(
         &self,
-        (borrower, limit): (Borrower, u32),
+        BorrowLimit { borrower, limit }: BorrowLimit,
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
@@ -87,17 +105,23 @@ impl ConnectionPool {
 
         // A command that is sent at the last moment would time out with an unknown outcome.
         let now = Instant::now();
-        let (last_start, mut refusal) = (now + end.saturating_duration_since(now) / 4 * 3, None);
+        let last_start = now + end.saturating_duration_since(now) / 4 * 3;
+        let mut refusal = None;
         while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, last_start) {
-            let (idle, is_additional) = (state.idle.pop(), state.lent != [0; 2]);
+            let idle = state.idle.pop().map(|(connection, _)| connection);
+            let is_additional = state.is_any_lent();
             state.lent[borrower as usize] += 1;
             wake_next(state);
-            let permit = LoanPermit(self, borrower);
-            match self.open(idle.map(|(idle, _)| idle), is_additional, stop, end) {
+            let permit = LoanPermit { pool: self, borrower };
+            match self.open(idle, is_additional, stop, end) {
                 Ok(connection) => return Ok(Loan { connection, permit }),
                 Err(error) if !is_additional || Instant::now() >= end => return Err(error),
                 // The server may be at `maxclients`, while the open connections work.
-                Err(error) => (self.lock().refused_at, refusal) = (Some(Instant::now()), Some(error)),
+                Err(error) => {
+                    let failed_at = Instant::now();
+                    self.lock().refused_at = Some(failed_at);
+                    refusal = Some(error);
+                }
             }
         }
         if stop.is_set() {
@@ -127,7 +151,8 @@ impl ConnectionPool {
         state.idle.drain(..stale);
     }
 
-    /// An additional connection is opened at once, so that its caller can use another one if that fails.
+    /// Returns the `idle` connection, or else a new one. It connects on first use, unless it `is_additional` to others that
+    /// are lent out. Then it connects at once, so that its caller can wait for one of those if that fails.
     fn open(
         &self,
         idle: Option<Connection>,
@@ -146,7 +171,8 @@ impl ConnectionPool {
         Ok(connection)
     }
 
-    /// Returns `None` if `end` or the stop comes first.
+    /// Waits in line until this thread may borrow a connection, and returns the locked state. Returns `None` if `end` or
+    /// the stop comes first.
     fn wait_for_turn(
         &self,
         borrower: Borrower,
@@ -154,7 +180,8 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
     ) -> Option<MutexGuard<'_, Connections>> {
-        let (mut state, id) = (self.lock(), thread::current().id());
+        let mut state = self.lock();
+        let id = thread::current().id();
         state.waiting.push_back((thread::current(), borrower, limit));
         loop {
             let is_next = state.next_caller().is_some_and(|next| next.id() == id);
@@ -191,19 +218,24 @@ impl Connections {
         if self.is_stopping { Ok(()) } else { self.outage.permit_attempt(Instant::now()) }
     }
 
+    fn is_any_lent(&self) -> bool {
+        self.lent != [0; 2]
+    }
+
     /// The caller that has waited longest among those that can be served now.
     fn next_caller(&self) -> Option<&Thread> {
         let may_open =
-            || self.lent == [0; 2] || self.refused_at.is_none_or(|at| at.elapsed() >= GROWTH_PAUSE);
-        let next = self.waiting.iter().find(|(_, borrower, limit)| self.lent[*borrower as usize] < *limit)?;
-        (!self.idle.is_empty() || may_open()).then_some(&next.0)
+            || !self.is_any_lent() || self.refused_at.is_none_or(|at| at.elapsed() >= GROWTH_PAUSE);
+        let (thread, ..) =
+            self.waiting.iter().find(|(_, borrower, limit)| self.lent[*borrower as usize] < *limit)?;
+        (!self.idle.is_empty() || may_open()).then_some(thread)
     }
 }
 
 impl Loan<'_> {
-    /// Notes whether a call has reached the server.
-    pub(crate) fn note_replies(&self, replies: &[Reply]) {
-        let pool = self.permit.0;
+    /// Begins or continues an outage if the call with these replies could not connect. Any other result ends the outage.
+    pub(crate) fn note_outage(&self, replies: &[Reply]) {
+        let pool = self.permit.pool;
         let mut state = pool.lock();
         if let Some(Err(error)) = replies.first()
             && error.outcome() == Outcome::NotSent
@@ -218,7 +250,7 @@ impl Loan<'_> {
 
     /// Returns the connection to the pool, unless `stop` is set.
     pub(crate) fn keep(self, stop: &StopSignal) {
-        let mut state = self.permit.0.lock();
+        let mut state = self.permit.pool.lock();
         // Checked under the lock, so that no connection is added after a stop has closed them all.
         if !stop.is_set() {
             // One that has lost its socket comes last in line: the server may not accept a new one.
@@ -230,18 +262,20 @@ impl Loan<'_> {
 
 impl Drop for LoanPermit<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
-        state.lent[self.1 as usize] -= 1;
+        let mut state = self.pool.lock();
+        state.lent[self.borrower as usize] -= 1;
         wake_next(state);
     }
 }
 
+/// Releases the lock, and wakes the caller that can be served now, if any.
 fn wake_next(state: MutexGuard<'_, Connections>) {
     let next = state.next_caller().cloned();
     drop(state);
     next.iter().for_each(Thread::unpark);
 }
 
+/// The error for a call that a stop has kept from being sent.
 pub(crate) fn stopping() -> CallError {
     CallError::not_sent("the task runner is being stopped")
 }

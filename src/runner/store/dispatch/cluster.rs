@@ -2,6 +2,9 @@
 //!
 //! The lock and the stream can be on different nodes, so one call takes the lock and another adds the task. If the process
 //! dies in between, the lock stays until it expires.
+//!
+//! A task's `fingerprint` is the digest of its idempotency key. A *repeat* has the key of an earlier task, and gets that
+//! task's id. A *duplicate* finds the lock taken, and is an error.
 
 use std::time::Duration;
 
@@ -59,7 +62,10 @@ struct UniqueDispatch<'a> {
 }
 
 impl UniqueDispatch<'_> {
-    /// Takes the task's lock, and then adds the task. Returns its id.
+    /// Takes the task's lock, and then adds the task. Returns its id, or for a repeat that of the earlier task.
+    ///
+    /// Fails if another task holds the lock, or a call fails. After a failed call it releases the lock, unless the task
+    /// may have been added.
     fn run(mut self, mut prepared: PreparedTask) -> Result<String, Error> {
         let task = self.task;
         let (lock, lasts) = prepared.lock.take().expect("a unique task has a lock");
@@ -98,6 +104,7 @@ impl UniqueDispatch<'_> {
         }
         let Some(taken) = taken else { return Err(duplicate(task, &lock.name)) };
 
+        // A lock has two possible keys. The message names the one that was taken, so that the worker releases it.
         prepared.message = taken.lock.put_into(&prepared.message).into_owned();
         let added = self.add(&prepared);
         if added.is_err() && !is_unknown(&added) {
@@ -106,21 +113,24 @@ impl UniqueDispatch<'_> {
         entry_id(task, &prepared, added)
     }
 
-    /// Looks for an earlier dispatch with the task's idempotency key. Returns the reply, unless there is no such dispatch.
+    /// Looks for an earlier dispatch with the task's idempotency key. Returns that task's id, or the call's error.
+    /// Returns `None` if there is no such dispatch, or the task has no key.
     fn recall(&mut self, prepared: &PreparedTask) -> Option<Reply> {
         let fingerprint = prepared.fingerprint?;
         let keys = self.session.keys;
         let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
+        // The task has two keys: its own, and the one that older releases use.
         let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
 
         let end = Instant::now() + self.quarters(2);
+        // It is sent like a dispatch of one placeholder task. So it is repeated while its outcome is unknown, and waits
+        // until the replicas have the earlier task.
+        let placeholder = [()];
+        let per_command = 1;
+        let is_repeatable = |(): ()| true;
         let mut replies = self.session.connection.until(end, |connection| {
-            PartSender::new(connection, self.replicas, &keys.stream).send_repeating(
-                &[()],
-                1,
-                |()| true,
-                script,
-            )
+            let mut sender = PartSender::new(connection, self.replicas, &keys.stream);
+            sender.send_repeating(&placeholder, per_command, is_repeatable, script)
         });
         match replies.swap_remove(0) {
             Ok(Value::Nil) => None,
@@ -134,11 +144,13 @@ impl UniqueDispatch<'_> {
         let end = Instant::now() + self.quarters(3);
         let mut replies = self.session.connection.until(end, |connection| {
             let mut sender = PartSender::new(connection, self.replicas, &store.keys.stream);
-            TaskAdder { store }.send_by_rules(&mut sender, &[prepared], 1)
+            let per_script = 1;
+            TaskAdder { store }.send_by_rules(&mut sender, &[prepared], per_script)
         });
         replies.swap_remove(0)
     }
 
+    /// Takes the lock. Returns `None` if another task holds it.
     fn take(&mut self, request: &LockRequest<'_>) -> Result<Option<TakenLock>, CallError> {
         let limit = self.quarters(2);
         self.session.locks().take(request, limit)

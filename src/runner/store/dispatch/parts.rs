@@ -67,6 +67,7 @@ impl<'a> PartSender<'a> {
     /// tasks too, it fails them without sending them.
     ///
     /// `send_part` returns a reply for each task of a part, and `read_reply` turns that into the task's result.
+    /// `task` only gives its name to errors.
     pub(crate) fn send_in_parts<T, R>(
         self,
         task: &AnyTask,
@@ -119,6 +120,7 @@ impl<'a> PartSender<'a> {
         mut command: impl FnMut(&[T]) -> Cmd,
     ) -> Vec<Reply> {
         let is_one_command = (1..=per_command).contains(&tasks.len());
+        // The usual small dispatch needs neither a pipeline nor a WAIT.
         if is_one_command && self.replicas == 0 {
             let reply = self.connection.send(self.key, &command(tasks));
             return split_reply(reply, tasks.len());
@@ -146,7 +148,7 @@ impl<'a> PartSender<'a> {
     }
 
     /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call
-    /// limits in all.
+    /// limits (timeouts of a call) in all. A task keeps its first error unless a repeat succeeds.
     pub(crate) fn send_repeating<T: Copy>(
         &mut self,
         tasks: &[T],

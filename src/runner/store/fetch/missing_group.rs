@@ -8,13 +8,14 @@ use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 use crate::runner::store::reply::{list, pairs, text};
 use crate::runner::store::{BoundedConnection, QueueKeys};
 
-/// Checks the streams in a reply to XREADGROUP. Redis leaves out those without new entries, so it rarely costs a call there.
+/// Fails if a reply to XREADGROUP lists only empty streams, and the first of them lacks the group. `streams` has the name
+/// and the entries of each. Redis leaves out those without new entries, so this rarely costs a call there.
 pub(super) fn check_groups(
     connection: &mut BoundedConnection,
     keys: &QueueKeys,
     streams: &[(Value, Value)],
 ) -> Result<(), CallError> {
-    // An error would lose the entries of the other streams.
+    // If any stream has delivered entries, an error would lose them.
     let is_empty =
         |(_, entries): &(Value, Value)| matches!(entries, Value::Array(entries) if entries.is_empty());
     let Some(stream) = streams.first().and_then(|(name, _)| text(name)) else { return Ok(()) };

@@ -1,4 +1,11 @@
 //! Pending entries: keeping them with heartbeats, claiming idle ones, and returning them to the group.
+//!
+//! An entry that is *returned*, or handed back, stays pending under a placeholder consumer until an instance claims it.
+//! A *suspect* is an entry whose task was running at several crashes, and may be their cause. One consumer at a time does
+//! the *search* through all pending entries for idle ones.
+//!
+//! The server's count of deliveries tells how often a task has started. A first delivery is counted by the fetch, and a later
+//! one only when its task starts, so that a crash is not charged to tasks that merely waited.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -63,19 +70,30 @@ impl Holding {
 /// An entry that needs a heartbeat.
 pub(crate) struct HeartbeatRequest<'a> {
     pub(crate) entry: &'a Entry,
-    /// Another server may have delivered it.
+    /// Another server may have delivered it, before a failover. Its id may then name another task on this one.
     pub(crate) is_in_doubt: bool,
+    /// Its task has begun to run.
     pub(crate) has_started: bool,
-    /// Only its counted delivery keeps it from expiring.
+    /// Its task has a deadline to start, and only its counted delivery shows that it has started.
     pub(crate) could_expire: bool,
+}
+
+/// How far an entry's task has come, in the numbers of `heartbeat.lua`.
+#[derive(Clone, Copy)]
+enum StartState {
+    /// Its delivery may not be counted yet.
+    NotStarted = 0,
+    Started = 1,
+    /// If a failover has lost the count of its delivery, the script restores it, so that the task does not expire.
+    StartedWithExpiry = 2,
 }
 
 /// An entry that this consumer has claimed and not read.
 pub(crate) struct ClaimedEntry {
     pub(crate) id: Arc<str>,
-    /// See [`Entry::deliveries`].
+    /// How often it was delivered, this time included.
     pub(crate) deliveries: u32,
-    /// See [`Entry::has_waited`].
+    /// It has waited long enough for an instance that knows its task, and can be given up.
     pub(crate) has_waited: bool,
 }
 
@@ -94,7 +112,7 @@ pub(crate) struct Claimant<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimRoom {
     pub(crate) entries: u32,
-    /// One more, if that is idle.
+    /// It takes one entry more than `entries`, if that has been idle for the reclaim delay.
     pub(crate) takes_extra: bool,
     /// One of the entries may be a suspect that waits for its turn.
     pub(crate) takes_suspect: bool,
@@ -124,7 +142,8 @@ pub(crate) struct PendingStore<'a> {
 }
 
 impl PendingStore<'_> {
-    /// Resets the idle time of a consumer's first entries: as many as fit into one call.
+    /// Resets the idle time of a consumer's first entries: as many as fit into one call. Returns the state of each of those,
+    /// in order. The caller sends the remaining entries in another call.
     pub(crate) fn heartbeat<'a>(
         &mut self,
         consumer: &str,
@@ -137,7 +156,8 @@ impl PendingStore<'_> {
         let mut count = 0;
         let mut compared_bytes = 0;
         for HeartbeatRequest { entry, is_in_doubt, has_started, could_expire } in entries.take(MAX_IDS) {
-            // Reading a large entry blocks the server, and our own ids hardly ever repeat.
+            // For an entry in doubt, the script compares the stored fields with ours, by digest. A large entry with one of
+            // our random ids is exempt: reading it blocks the server, and such ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
             if compares {
                 compared_bytes += entry.size();
@@ -146,10 +166,15 @@ impl PendingStore<'_> {
                 break;
             }
 
+            // An empty argument skips that comparison.
             let deliveries = if is_in_doubt { entry.deliveries.to_string() } else { String::new() };
             let digest = if compares { digest(entry) } else { String::new() };
-            let start = u8::from(has_started) + u8::from(has_started && could_expire);
-            eval.arg(&*entry.id).arg(deliveries).arg(digest).arg(start);
+            let start = match (has_started, could_expire) {
+                (false, _) => StartState::NotStarted,
+                (true, false) => StartState::Started,
+                (true, true) => StartState::StartedWithExpiry,
+            };
+            eval.arg(&*entry.id).arg(deliveries).arg(digest).arg(start as u8);
             count += 1;
         }
 
@@ -159,7 +184,8 @@ impl PendingStore<'_> {
         Ok(WithCancelled { reply: holdings.ok_or_else(malformed)?, cancelled })
     }
 
-    /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks.
+    /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks. It does not
+    /// read them; [`read_claimed`](Self::read_claimed) does.
     pub(crate) fn claim<'a>(
         &mut self,
         claimant: Claimant<'_>,
@@ -168,18 +194,22 @@ impl PendingStore<'_> {
     ) -> Result<Claim, CallError> {
         let Session { store, keys, .. } = self.session;
         let reclaim_delay = store.options.reclaim_delay;
-        // The consumers whose entries this instance can take without waiting for them to be idle.
+        // The consumers whose entries this instance can take without waiting for them to be idle. The script expects
+        // that of the returned entries last.
         let holders = Vec::from_iter(known_tasks.map(|name| keys.waiting_for(name)).chain([keys.returned()]));
         let suspects = if room.takes_suspect { keys.suspects() } else { String::new() };
+        // What the names of all consumers that hold entries of unknown tasks begin with.
+        let unknown_prefix = keys.waiting_for("");
+        // The search stays with this consumer for this long. A longer gap between any two claims counts as an outage.
+        let search_lease = 2 * claimant.longest_pause;
+        let outage_grace = reclaim_delay.min(OUTAGE_GRACE);
 
         let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
         eval.arg(&keys.group).arg(claimant.consumer).arg(millis(reclaim_delay)).arg(room.entries);
-        eval.arg(millis(2 * claimant.longest_pause))
-            .arg(millis(UNKNOWN_TASK_WAIT))
-            .arg(claimant.last_attempt);
-        eval.arg(keys.waiting_for("")).arg(holders.join("\n")).arg(room.takes_extra);
+        eval.arg(millis(search_lease)).arg(millis(UNKNOWN_TASK_WAIT)).arg(claimant.last_attempt);
+        eval.arg(unknown_prefix).arg(holders.join("\n")).arg(room.takes_extra);
         eval.arg(keys.returned_channel()).arg(suspects);
-        eval.arg(millis(reclaim_delay.min(OUTAGE_GRACE))).arg(millis(claimant.running_for));
+        eval.arg(millis(outage_grace)).arg(millis(claimant.running_for));
 
         let (claimed, deleted, has_more, pause_ms): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
             self.session.query(&keys.stream, &eval)?;
@@ -196,7 +226,8 @@ impl PendingStore<'_> {
         })
     }
 
-    /// Takes back the first delivery of these entries, which the consumer keeps.
+    /// Sets the delivery count of these entries from 1 back to 0, which marks their tasks as not started. The consumer
+    /// keeps them.
     pub(crate) fn uncount_deliveries(&mut self, consumer: &str, ids: &[&str]) -> Result<(), CallError> {
         for ids in ids.chunks(MAX_IDS) {
             let mut eval = UNCOUNT_DELIVERIES
@@ -206,7 +237,8 @@ impl PendingStore<'_> {
         Ok(())
     }
 
-    /// Counts a delivery that was left uncounted or taken back.
+    /// Sets an entry's delivery count to `delivery`, if a claim or [`uncount_deliveries`](Self::uncount_deliveries) has left
+    /// it one short. Returns whether the consumer still holds the entry.
     pub(crate) fn count_delivery(
         &mut self,
         consumer: &str,
@@ -255,7 +287,9 @@ impl PendingStore<'_> {
         entries: &[ReturnedEntry],
     ) -> Result<Vec<String>, CallError> {
         let keys = self.session.keys;
-        let (next, idle) = match to {
+        // The entries move to a consumer whose name says who may claim them at once. Their new idle time decides when
+        // anybody else does: at the reclaim delay.
+        let (next_consumer, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
             NextInstance::TakesSuspect(pause) => {
                 (keys.suspects(), self.session.store.options.reclaim_delay.saturating_sub(*pause))
@@ -267,12 +301,15 @@ impl PendingStore<'_> {
             }
         };
 
+        // Placing entries before all others is slow on some servers, so the script then limits its work per call.
+        let become_oldest = matches!(to, NextInstance::AnyAtOnce);
+
         let mut deleted = Vec::new();
         let mut left = entries;
         while !left.is_empty() {
             let mut eval = RETURN_ENTRIES.eval(&[&keys.stream]);
-            eval.arg(&keys.group).arg(consumer).arg(&next).arg(millis(idle)).arg(keys.returned_channel());
-            eval.arg(matches!(to, NextInstance::AnyAtOnce));
+            eval.arg(&keys.group).arg(consumer).arg(&next_consumer).arg(millis(idle));
+            eval.arg(keys.returned_channel()).arg(become_oldest);
             for (id, deliveries) in left.iter().take(MAX_IDS) {
                 eval.arg(&**id).arg(*deliveries);
             }
@@ -285,7 +322,8 @@ impl PendingStore<'_> {
         Ok(deleted)
     }
 
-    /// Lists a consumer's entries that were delivered or got a heartbeat after `since`, as they would be handed back unused.
+    /// Lists a consumer's entries that were delivered or got a heartbeat after `since`. Each has its id and its deliveries
+    /// without the current one, which does not count if the entry is handed back unstarted.
     pub(crate) fn list(&mut self, consumer: &str, since: Instant) -> Result<Vec<ReturnedEntry>, CallError> {
         let keys = self.session.keys;
         let mut all = Vec::new();
@@ -295,6 +333,7 @@ impl PendingStore<'_> {
             list.arg(&keys.stream).arg(&keys.group).arg(&from).arg("+").arg(MAX_IDS).arg(consumer);
             let rows: Vec<(String, String, u64, u32)> = self.session.query(&keys.stream, &list)?;
 
+            // A row has the id, the consumer, the idle time in ms and the deliveries. The extra ms allows for rounding.
             let recent = rows.iter().filter(|(_, _, idle, _)| *idle <= millis(since.elapsed()) + 1);
             all.extend(
                 recent.map(|(id, _, _, deliveries)| (id.as_str().into(), deliveries.saturating_sub(1))),
@@ -306,7 +345,8 @@ impl PendingStore<'_> {
         }
     }
 
-    /// The ids and deliveries of the oldest pending entries that have outlived several instances, the most first.
+    /// The ids and delivery counts of the suspects among the oldest pending entries, the highest count first. Here a suspect
+    /// is any entry with at least [`CRASHES`] deliveries.
     pub(crate) fn list_suspects(&mut self) -> Result<Vec<(String, u64)>, Error> {
         let QueueKeys { stream, group, .. } = self.session.keys;
         let mut pending: Vec<(String, String, u64, u64)> = self
@@ -338,13 +378,14 @@ impl PendingStore<'_> {
         let mut replies =
             self.session.connection.send_in_any_order(&self.session.keys.stream, [eval, &read]).into_iter();
         let reply = replies.next().ok_or_else(malformed)??;
-        // The next heartbeat reads them again, and a chore of its thread reports a lasting error.
+        // A failure to read the cancellations is ignored: the next heartbeat reads them again, and its thread reports
+        // a lasting error separately.
         let cancelled = replies.next().and_then(Result::ok).map(texts).unwrap_or_default();
         Ok(WithCancelled { reply, cancelled })
     }
 }
 
-/// What `heartbeat.lua` computes from the stored entry.
+/// The SHA-1 of an entry's field names and values, in hex. `heartbeat.lua` computes the same from the stored entry.
 fn digest(entry: &Entry) -> String {
     let hash = entry
         .fields

@@ -1,6 +1,9 @@
 //! Reading the entries that the group has not yet delivered to anybody.
 //!
 //! A small read is a plain XREADGROUP. A larger one goes through `read_new.lua`, which bounds the bytes of its reply.
+//!
+//! Both ask for *packed* lists, to save allocations: the connection returns each list at a given depth of the reply as one
+//! byte string, in which each element follows its length.
 
 use std::time::Duration;
 
@@ -73,6 +76,7 @@ fn read_plainly(
     };
     let streams = streams.ok_or_else(malformed)?;
 
+    // Some servers reply with empty streams instead of an error if the group does not exist.
     check_groups(connection, keys, &streams)?;
     by_queue(request.queues, streams).ok_or_else(malformed)
 }

@@ -33,6 +33,7 @@ pub(crate) struct InstanceCount {
 }
 
 impl InstanceCount {
+    /// Adds up the live instances of a group, and those that serve the queue `store`.
     pub(crate) fn of(store: &QueueStore, records: &[InstanceRecord]) -> Self {
         let add = |sum: u32, record: &InstanceRecord| sum.saturating_add(record.workers);
         let serving = || records.iter().filter(|record| record.serves(store));
@@ -68,10 +69,12 @@ impl InstanceRecord {
     }
 }
 
+/// The commands whose replies [`parse_instances`] reads.
 pub(crate) fn instances_commands(keys: &QueueKeys) -> Vec<Cmd> {
     vec![cmd("TIME"), cmd("HGETALL").arg(&keys.instances).take()]
 }
 
+/// The records of the live instances. Outdated and invalid ones are left out. `None` if the replies are malformed.
 pub(crate) fn parse_instances(replies: Vec<Value>) -> Option<Vec<InstanceRecord>> {
     let (now_ms, records) = time_and_hash(replies)?;
     Some(records.iter().filter_map(|(id, record)| parse_record(id, record, now_ms)).collect())
@@ -96,6 +99,7 @@ fn parse_record(id: &str, record: &str, now_ms: u64) -> Option<InstanceRecord> {
     if stalled_seconds.is_some() {
         served.pop();
     }
+    // An instance that serves only its main stream does not repeat it.
     if served.is_empty() {
         served.extend(stream.clone());
     }
@@ -150,7 +154,8 @@ impl InstanceStore<'_> {
         Ok(InstanceCount::of(self.session.store, &records))
     }
 
-    /// Whether the task runner with this id knows about several queues. `None` if no runner has recorded that id.
+    /// Whether the task runner with this id is of a release that supports several queues. `None` if no runner has recorded
+    /// that id.
     pub(crate) fn knows_queues(&mut self, id: &str) -> Result<Option<bool>, Error> {
         let key = &self.session.keys.instances;
         let record = self.session.send(key, cmd("HGET").arg(key).arg(id));
@@ -161,7 +166,7 @@ impl InstanceStore<'_> {
 
     /// Writes an instance's record, and the key by which Go instances count it.
     pub(crate) fn record(&mut self, instance: &InstanceReport<'_>) -> Result<(), Error> {
-        let record = record_script(self.session.store, instance, false);
+        let record = record_script(self.session.store, instance, RecordChange::Write);
         let go_key = replication(instance.host);
         let mut for_go = RECORD_INSTANCE_FOR_GO.eval(&[&go_key]);
         for_go.arg(instance.id).arg(INSTANCE_LASTS.as_secs());
@@ -173,9 +178,10 @@ impl InstanceStore<'_> {
 
     /// Deletes what [`record`](Self::record) has written.
     pub(crate) fn remove(&mut self, id: &str, host: &str) -> Result<(), Error> {
+        // To delete a record, the script uses only the id.
         let stopped = InstanceReport { id, host, workers: 0, stalled: Duration::ZERO, served: &[] };
-        let delete = record_script(self.session.store, &stopped, true);
-        // Another instance on this host may have replaced the key's value, which this script compares.
+        let delete = record_script(self.session.store, &stopped, RecordChange::Delete);
+        // Another instance on this host may have overwritten Go's key. The unlock script deletes it only if it has this id.
         let go_key = replication(host);
         let for_go = UNLOCK.eval_with(&[&go_key], &[id]);
 
@@ -194,8 +200,16 @@ impl InstanceStore<'_> {
     }
 }
 
+/// What [`record_script`] does with a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RecordChange {
+    Write,
+    Delete,
+}
+
 /// The call of `record_instance.lua`, which writes the record of an instance with this main queue, or deletes it.
-fn record_script(main: &QueueStore, instance: &InstanceReport<'_>, deletes: bool) -> Cmd {
+fn record_script(main: &QueueStore, instance: &InstanceReport<'_>, change: RecordChange) -> Cmd {
+    let deletes = change == RecordChange::Delete;
     let mut eval = RECORD_INSTANCE.eval(&[&main.keys.instances]);
     eval.arg(instance.id)
         .arg(instance.names(main))

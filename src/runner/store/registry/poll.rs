@@ -1,7 +1,8 @@
 //! One command that renews an instance's record and checks for everything that a notification could have announced.
 //!
-//! It saves an idle instance from polling for each chore. On a cluster the keys are in several slots, so there each
-//! chore polls for itself.
+//! A *chore* is a recurring background job, such as moving delayed tasks that are due, and a [`Topic`] names the event that
+//! wakes it. The poll saves an idle instance from polling for each chore. On a cluster the keys are in several slots, so
+//! there each chore polls for itself.
 
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ const UNTIL_WOKEN: Duration = Duration::from_secs(60 * 60);
 /// The instance that polls, and what it wants to know.
 pub(crate) struct PollRequest<'a> {
     pub(crate) instance: InstanceReport<'a>,
-    /// See [`registration`](super::queues::registration).
+    /// The queues to renew in the group's registry, as JSON. See [`registration`](super::queues::registration).
     pub(crate) registration: &'a str,
     pub(crate) is_leader: bool,
     /// Whether to have the leader look at its schedules, if there are any.
@@ -54,6 +55,8 @@ pub(crate) struct PollReply {
 }
 
 impl InstanceStore<'_> {
+    /// Renews the instance's record and its queues in the registry, and returns which chores have work. If the server refuses
+    /// the script, it renews both in separate calls, and still fails.
     pub(crate) fn poll(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
         let keys = self.session.keys;
         if keys.is_cluster {
@@ -74,7 +77,7 @@ impl InstanceStore<'_> {
     /// Renews the records and checks the queues, in separate calls. It does not look for the chores' work.
     fn poll_cluster(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
         self.record(&request.instance)?;
-        // The leader reports what is wrong with the registry.
+        // A failure is ignored here, since the leader reports what is wrong with the registry.
         let registry = self.session.registry().register_runner(request.registration).ok();
 
         // The fetchers report what is wrong with a stream's node. This stops at the first one that fails.
@@ -111,8 +114,10 @@ pub(crate) fn unless_polled(store: &QueueStore, pause: Duration) -> Duration {
 fn poll_script(main: &QueueStore, request: &PollRequest<'_>) -> Cmd {
     let keys = &main.keys;
     let instance = &request.instance;
+    // The script takes its keys by position: ten for the group and its main queue, and then four for each served queue.
     let mut all_keys = vec![
         keys.instances.clone(),
+        // The key by which Go instances count this one.
         replication(instance.host),
         keys.retries(),
         keys.delayed.clone(),
@@ -127,10 +132,13 @@ fn poll_script(main: &QueueStore, request: &PollRequest<'_>) -> Cmd {
         all_keys.extend([keys.stream.clone(), keys.retries(), keys.paused(), keys.limits()]);
     }
 
+    // The leader also asks for retries and delayed tasks that become due within two polls. 0 skips that check.
     let ahead_ms = if request.is_leader { millis(2 * LEADER_POLL) } else { 0 };
     let mut eval = POLL.eval(&Vec::from_iter(all_keys.iter().map(String::as_str)));
     eval.arg(instance.id).arg(instance.names(main)).arg(instance.workers).arg(millis(INSTANCE_LASTS));
     eval.arg(&keys.group).arg(ahead_ms).arg(request.with_schedules);
+    // A task with an unreadable payload waits among the retries for at most `LONGEST_OFFER_MS`, so a retry that is due
+    // within that time may be one to reclaim.
     eval.arg(request.registration).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
     eval
 }
@@ -138,28 +146,30 @@ fn poll_script(main: &QueueStore, request: &PollRequest<'_>) -> Cmd {
 /// Reads the reply of `poll.lua`.
 fn parse(reply: Value) -> Option<PollReply> {
     let [
-        pending,
-        retries,
-        delayed,
+        may_reclaim,
+        retries_due,
+        delayed_due,
         capacity,
         schedules,
         paused,
-        groups,
-        own_delayed,
-        queues,
-        limits,
+        other_groups,
+        own_or_workflow_due,
+        registry,
+        has_limits,
         cancelled,
         is_full,
     ] = array(reply)?;
 
+    // Each of these is 1 if the topic's chore has work. One flag covers two sets of delayed tasks.
     let due = [
-        (Topic::EntriesReturned, pending),
-        (Topic::RetryAdded, retries),
-        (Topic::LimitTimerSet, limits),
-        (Topic::DelayedAdded, delayed),
-        (Topic::OwnDelayedAdded, own_delayed.clone()),
-        (Topic::WorkflowDelayed, own_delayed),
+        (Topic::EntriesReturned, may_reclaim),
+        (Topic::RetryAdded, retries_due),
+        (Topic::LimitTimerSet, has_limits),
+        (Topic::DelayedAdded, delayed_due),
+        (Topic::OwnDelayedAdded, own_or_workflow_due.clone()),
+        (Topic::WorkflowDelayed, own_or_workflow_due),
     ];
+    // Each of these is a text that changes with the state, such as a digest, or nil if it was not checked.
     let versions = [
         (Topic::CapacityChanged, capacity),
         (Topic::SchedulesChanged, schedules),
@@ -168,13 +178,13 @@ fn parse(reply: Value) -> Option<PollReply> {
     ];
 
     Some(PollReply {
-        registry: Registry::parse(queues),
+        registry: Registry::parse(registry),
         is_full: int(&is_full) == Some(1),
         due: due.into_iter().filter(|(_, is_due)| int(is_due) == Some(1)).map(|(topic, _)| topic).collect(),
         versions: versions
             .iter()
             .filter_map(|(topic, value)| Some((*topic, text(value)?.to_owned())))
             .collect(),
-        other_groups: list(groups)?.into_iter().map(texts).collect(),
+        other_groups: list(other_groups)?.into_iter().map(texts).collect(),
     })
 }

@@ -1,4 +1,7 @@
 //! What the registry says about each queue, and what a runner or a client writes into it.
+//!
+//! A runner's *main queue* is the first that it is configured with. It is registered as such only if the runner serves it,
+//! and the Go version or an older release could have it too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -24,8 +27,9 @@ pub(crate) struct Registry {
 
 #[derive(Debug)]
 struct RegisteredQueue {
+    /// When a runner or client last renewed it, in Unix ms.
     used_ms: u64,
-    /// 0 if it never was a main queue.
+    /// When a runner last renewed it as its main queue, in Unix ms. 0 if none ever did.
     main_ms: u64,
     /// `None` until a runner serves it.
     options: Option<RegisteredOptions>,
@@ -37,10 +41,12 @@ struct RegisteredOptions {
     reclaim_delay_ms: u64,
     dead_max_age_ms: Option<u64>,
     dead_max_count: Option<u64>,
+    /// Dead letters in the oldest storage format are exempt from these two limits.
     spares_format_1: bool,
+    /// For how many ms results are kept, by the task's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     results: BTreeMap<String, u64>,
-    /// The longest time in ms and the largest number of finished tasks.
+    /// If finished tasks are kept: for at most how many ms, and at most how many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     finished: Option<(Option<u64>, Option<u64>)>,
 }
@@ -55,7 +61,8 @@ impl Registry {
         self.queues.keys().map(String::as_str)
     }
 
-    /// A queue with the options that its runners have registered, or else with the default ones.
+    /// A queue with the options that its runners have registered, or else with the default ones. `None` if the registry does
+    /// not have it.
     pub(crate) fn get(&self, name: &str) -> Option<Queue> {
         let registered = self.queues.get(name)?;
         let Some(options) = &registered.options else { return Some(Queue::named(name)) };
@@ -91,7 +98,7 @@ impl Registry {
         self.queues.is_empty()
     }
 
-    /// The retention of the runners that serve a queue. `None` if none ever did.
+    /// The retention of a queue's dead letters, as its runners have registered it. `None` if no runner ever served it.
     pub(crate) fn retention(&self, name: &str) -> Option<Retention> {
         let options = self.queues.get(name)?.options.as_ref()?;
         Some(Retention {
@@ -116,7 +123,7 @@ impl Registry {
         self.names().filter(|name| self.queues[*name].main_ms > 0).collect()
     }
 
-    /// The queue that was a runner's main queue last, or `preferred` if that ever was one.
+    /// Returns `preferred` if that ever was a main queue, and otherwise the most recent main queue, if any.
     pub(super) fn latest_main_queue(&self, preferred: &str) -> Option<&str> {
         self.past_main_queues()
             .into_iter()
@@ -186,6 +193,7 @@ pub(super) fn client_registration(name: &str) -> String {
     json!([name_only(name)]).to_string()
 }
 
+/// A queue in a registration that is no main queue, and whose stored options are kept.
 fn name_only(name: &str) -> serde_json::Value {
     json!([name, false, ""])
 }
