@@ -4,6 +4,9 @@
 //!
 //! They are the leader work of the election, so that they never run twice at once. What an old leader still sends
 //! changes nothing, see [`term`].
+//!
+//! A *term* lasts from this instance's election until it loses the lead. The chores of the whole group and of this instance's
+//! main queue run on the calling thread. Each other queue gets a thread of its own.
 
 mod backlog;
 mod cancellations;
@@ -62,9 +65,11 @@ impl Chores {
         if leadership.is_valid() && connection.is_refused_for(CONNECT_LIMIT) {
             return self.give_up(leadership);
         }
+        // The loop also ends when the runner stops. The leader work lasts until the term is over.
         leadership.lost().recv().ok();
     }
 
+    /// Reports that the system refuses a connection, and steps down.
     fn give_up(&self, leadership: &Leadership) {
         let what = format!(
             "could not open a connection for the leader's work in group {:?}, so this instance steps down; raise the limit \
@@ -106,6 +111,7 @@ impl Chores {
             }
         }
 
+        // These two report in batches, so the last batch may still be unreported.
         state.main.report_pruned();
         state.migrator.log_progress(self);
     }

@@ -44,8 +44,9 @@ pub(super) struct BacklogReader {
 }
 
 impl BacklogReader {
-    /// Reports the queues that cannot be read, and leaves them out. Fails if none can be read. `average` is the time that
-    /// a task takes.
+    /// Adds up the backlogs of the counted queues. `average` is the time that a task takes.
+    ///
+    /// A queue that cannot be read is reported and left out for a while. Fails if none can be read.
     pub(super) fn read(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -105,6 +106,7 @@ fn counted_queues(
     counted: CountedQueues,
 ) -> HashMap<String, Queue> {
     let group = &term.session.keys.group;
+    // This instance serves a queue, that is, runs its tasks, if the weight is above 0.
     let (served, unserved): (Vec<_>, _) =
         term.chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
     let registered = registry
@@ -116,6 +118,8 @@ fn counted_queues(
     queues.map(|queue| (queue.name_in(group), queue)).collect()
 }
 
+/// Reads the backlog of one queue. A paused one counts as empty if only runnable queues count.
+///
 /// `main_instances` are those of the leader's main queue, which is the session's.
 fn read_queue(
     main: &mut Session<'_>,

@@ -1,6 +1,10 @@
 //! Ends the members of cancelled batches without waiting for their turn, and cancelled tasks that were handed back.
 //!
 //! Passes over the queue repeat for as long as anything is listed as cancelled, ever more rarely while they find nothing.
+//!
+//! A *batch* is a set of tasks, its *members*, which can be in several queues. A task is *handed back* when an instance
+//! returns it to the queue unfinished. A *pass* searches the queue once, in short steps. A batch is *swept* when this queue
+//! has none of its members left. The *outbox* holds what this queue still has to forward to others, such as a batch's counts.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -26,7 +30,7 @@ const CLEAN_UP_FOR: Duration = Duration::from_millis(50);
 pub(super) struct Cancellations {
     batches: Search,
     tasks: Search,
-    /// Locks or counts are left. The queue may have no instance to see to them.
+    /// Ended tasks may have left locks to release or messages in the outbox. The queue may have no instance to do that.
     needs_clean_up: bool,
     forwarder: Forwarder,
 }
@@ -34,13 +38,15 @@ pub(super) struct Cancellations {
 /// The passes for either batches or tasks.
 #[derive(Default)]
 struct Search {
-    /// When each was cancelled, as of the start of the last pass.
+    /// When each batch or task was cancelled, by id, as of the start of the last pass.
     cancelled: HashMap<String, f64>,
     /// The batches of which the last pass saw no member.
     unseen: HashSet<String>,
-    /// With its start.
+    /// The pass that is under way, and when it began.
     pass: Option<(CancelledPass, Instant)>,
+    /// The pause after the last pass.
     pause: Duration,
+    /// When to repeat the pass even without a new cancellation.
     repeat_at: Option<Instant>,
 }
 
@@ -49,7 +55,7 @@ impl Cancellations {
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, Error> {
         let began = Instant::now();
         let cancelled = term.session.cancellations().read_times()?;
-        let (batches, tasks) = cancelled.into_iter().partition(|(id, _)| queue_of_batch(id).is_some());
+        let (batches, tasks) = cancelled.into_iter().partition(|(id, _)| is_batch_id(id));
         self.batches.begin_if_due(batches, CancelledPass::for_batches, began);
         self.tasks.begin_if_due(tasks, CancelledPass::for_tasks, began);
 
@@ -60,10 +66,11 @@ impl Cancellations {
             has_more |= self.clean_up(term)?;
         }
         if has_more {
-            // This leaves the server half its time.
+            // A pause as long as this step leaves the server half its time for other clients.
             return Ok(Instant::now() + began.elapsed());
         }
 
+        // On one server, the instance's poll wakes the main queue's chores when there is work, so they can sleep longer.
         let pause = if self.needs_clean_up { LOOK_EVERY } else { term.unless_polled(LOOK_EVERY) };
         let repeats = [self.batches.repeat_at, self.tasks.repeat_at].into_iter().flatten();
         Ok(repeats.fold(began + pause, Instant::min))
@@ -86,7 +93,9 @@ impl Cancellations {
         Ok(has_stepped)
     }
 
-    /// Releases the locks of ended tasks and forwards the outbox, each for a moment. Returns whether work remains.
+    /// Releases the locks of ended tasks and forwards the outbox, each for a moment.
+    ///
+    /// Returns whether to go on at once. Work that has failed only sets `needs_clean_up`, and so waits for the next look.
     fn clean_up(&mut self, term: &mut LeaderTerm<'_>) -> Result<bool, Error> {
         let report = |error| term.chores.callbacks.report(error);
         let released = term.session.locks().release_ended(CLEAN_UP_FOR);
@@ -115,6 +124,7 @@ impl Search {
             return;
         }
 
+        // An id with a new time was cancelled again, and counts as new.
         let is_known = |id: &String| self.cancelled.get(id) == cancelled.get(id);
         let has_new = !cancelled.keys().all(is_known);
         let is_due = has_new || self.repeat_at.is_none_or(|at| at <= now);
@@ -130,7 +140,8 @@ impl Search {
         self.pass = Some((new_pass(), now));
     }
 
-    /// Does the next step of the pass, or concludes it. Returns whether that has changed anything.
+    /// Does the next step of the pass, or concludes it: reports the swept batches, and sets the time of the next pass.
+    /// Returns whether it has ended a task or reported a batch.
     fn step(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
         let Some((pass, began)) = &mut self.pass else { return Ok(false) };
         if !pass.is_finished() {
@@ -138,8 +149,8 @@ impl Search {
         }
 
         // One pass can miss a member that moves, so a batch counts as swept only if two in a row have seen none. The
-        // report is repeated, since release 9215a0f drops it when forwarding.
-        let batches = self.cancelled.keys().filter(|id| queue_of_batch(id).is_some());
+        // report is repeated after each pass, since an instance of release 9215a0f drops it when it forwards the outbox.
+        let batches = self.cancelled.keys().filter(|id| is_batch_id(id));
         let unseen = HashSet::from_iter(batches.filter(|id| !pass.seen.contains(*id)).cloned());
         let swept = Vec::from_iter(unseen.intersection(&self.unseen));
         session.cancellations().report_swept(&swept)?;
@@ -155,4 +166,9 @@ impl Search {
         self.pass = None;
         Ok(has_reported)
     }
+}
+
+/// Only the id of a batch names a queue.
+fn is_batch_id(id: &str) -> bool {
+    queue_of_batch(id).is_some()
 }

@@ -1,4 +1,6 @@
 //! Deciding the capacity: how many workers each instance runs.
+//!
+//! The *policy* is the user's closure that turns the load into that number. The leader publishes it for all instances.
 
 use std::iter;
 use std::sync::Arc;
@@ -18,8 +20,9 @@ pub(super) struct PublishedCapacity {
     /// The call of the policy that has not returned yet.
     pending: Option<PendingResults<Result<u32, String>>>,
     backlog: BacklogReader,
+    /// The number of the last attempt to publish. The server ignores an attempt whose number is too low.
     sequence: u64,
-    /// The workers of the last decision, which can be none. `None` before the first one.
+    /// What was published last: `Some(None)` is a withdrawal. `None` before the first attempt, and after an ignored one.
     last: Option<Option<u32>>,
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct ClosureThread {
 }
 
 impl ClosureThread {
-    /// Also returns the thread's body, which runs until the signal is set or the handle is dropped.
+    /// Returns the handle and the body for the caller to spawn, which runs until the signal is set or the handle is dropped.
     pub(crate) fn new() -> (Self, impl FnOnce(&StopSignal) + Send) {
         let (jobs, received) = bounded::<ClosureJob>(1);
         let body = move |exiting: &StopSignal| loop {
@@ -40,7 +40,9 @@ impl ClosureThread {
         (Self { jobs, first_wait: FIRST_WAIT }, body)
     }
 
-    /// Evaluates a lazy iterator on the thread. It must catch the panics of user code.
+    /// Prepares a job that evaluates `calls` on the thread. The first [`PendingResults::take`] sends it there.
+    ///
+    /// `calls` is a lazy iterator that calls the user's closure for each item. It must catch the closure's panics.
     pub(super) fn start<T: Send + 'static>(
         &self,
         calls: impl ExactSizeIterator<Item = T> + Send + 'static,
@@ -73,12 +75,15 @@ pub(super) struct PendingResults<T> {
     unsent: Option<(Sender<ClosureJob>, ClosureJob)>,
     results: Receiver<T>,
     left: usize,
+    /// Until when `take` blocks for results.
     wait_until: Instant,
+    /// When the current call is reported as too slow.
     report_at: Instant,
 }
 
 impl<T> PendingResults<T> {
-    /// Takes the results that have arrived, in order. It blocks only briefly after the start.
+    /// Sends the job if it is still unsent, and takes the results that have arrived, in order. It blocks only briefly
+    /// after the start.
     pub(super) fn take(&mut self) -> Vec<T> {
         if let Some((jobs, job)) = self.unsent.take()
             && let Err(refused) = jobs.try_send(job)

@@ -2,6 +2,10 @@
 //!
 //! The leader does this in passes over all tasks that are due, each in parts of a bounded size. What the server refuses
 //! stays where it is, and delays no other task.
+//!
+//! An entry that *stays* was refused, or waits for its *unique key*, which a closure of the user's computes on another thread.
+//! Such entries gather at the beginning of the set, so later parts skip them by their count. Refusals are tracked by *kind*
+//! (unreadable, needs a lock, belongs to another queue), and each kind backs off by itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,7 +43,7 @@ pub(super) struct DelayedScheduler {
     set: DelayedSet,
     planner: MovePlanner,
     upcoming: UpcomingTasks,
-    /// The pauses between checks for unique keys that are slow to compute.
+    /// The current pause between checks for unique keys that are slow to compute.
     key_pause: Duration,
     /// How many entries at the beginning are skipped, because they stayed before.
     skipped: usize,
@@ -49,7 +53,7 @@ pub(super) struct DelayedScheduler {
     is_midway: bool,
     /// How often `MAX_BYTES` is halved: once more after each call without a reply, and once less after each success.
     halvings: u32,
-    /// The beginnings of the tasks that were postponed, one for each time.
+    /// The first bytes of each task that was postponed, which identify it. A task is listed once for each time.
     postponed: VecDeque<Vec<u8>>,
     /// The entries that cannot be read.
     unreadable: RefusedKind,
@@ -64,9 +68,9 @@ impl DelayedScheduler {
         Self { set, ..Self::default() }
     }
 
-    /// Moves one part of what is due. Returns when to run again.
+    /// Moves one part of what is due. Returns when to run again. The time spent is added to `times`.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
-        // A read now would delay the next move, whose own read finds any new task.
+        // A task that was read ahead is about to be due. A call now would delay its move, which also reads any new task.
         if let Some(at) = self.upcoming.imminent_move(Instant::now()) {
             return Ok(at);
         }
@@ -76,6 +80,7 @@ impl DelayedScheduler {
                 Ok(next)
             }
             Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Unknown => {
+                // The call got no reply, perhaps because it was too large.
                 self.halvings = (self.halvings + 1).min(MAX_HALVINGS);
                 Err(self.postpone(term, error).into())
             }
@@ -83,21 +88,26 @@ impl DelayedScheduler {
         }
     }
 
+    /// Reads one part of the pass and moves it. Returns when to run again: at once if more is due.
     fn move_due(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
         let began = Instant::now();
         // Before the read, which would otherwise return these entries again.
-        self.move_late(term)?;
-        self.begin(began);
+        self.move_newly_keyed(term)?;
+        self.begin_pass_unless_midway(began);
 
         let window = self.window();
+        // The same round trip moves the tasks that an earlier read saw coming.
         let due = self.upcoming.move_and_read(term, window)?;
         let due_count = due.entries.len();
         let left = self.plan_and_move(term, due.entries)?;
-        if left < due_count || due.has_moved {
+        let has_moved_any = left < due_count || due.has_moved;
+        if has_moved_any {
             times.add(began.elapsed());
         }
-        self.end(left, !due.has_more);
+        let is_last_part = !due.has_more;
+        self.end_part(left, is_last_part);
 
+        // On one server, the instance's poll wakes the main queue's chores when there is work, so they can sleep longer.
         let mut pause = if due.has_more { Duration::ZERO } else { term.unless_polled(LONGEST_PAUSE) };
         if self.planner.is_waiting() {
             pause = pause.min(self.key_pause);
@@ -107,8 +117,9 @@ impl DelayedScheduler {
         Ok((began + pause).min(due.next).min(self.retry_at()))
     }
 
-    /// Moves the entries whose unique keys were slow to compute, and have arrived since the last part.
-    fn move_late(&mut self, term: &mut LeaderTerm<'_>) -> Result<(), ChoreError> {
+    /// Moves the entries whose unique keys were slow to compute, and have arrived since the last part. If none has, the
+    /// next check comes later.
+    fn move_newly_keyed(&mut self, term: &mut LeaderTerm<'_>) -> Result<(), ChoreError> {
         let late = self.planner.take_late(term.chores);
         if late.is_empty() {
             self.key_pause = (self.key_pause * 2).clamp(CHECK_EVERY, SKIPPED_FOR);
@@ -123,7 +134,8 @@ impl DelayedScheduler {
         Ok(())
     }
 
-    /// Returns how many of these entries stay: those that are refused, and those whose unique keys are not known yet.
+    /// Finds the target of each entry, and moves it there. Returns how many stay: those that are refused, and those whose
+    /// unique keys are not known yet.
     fn plan_and_move(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -185,11 +197,12 @@ impl DelayedScheduler {
         Ok(left)
     }
 
-    /// Begins a pass, unless one goes on.
-    fn begin(&mut self, now: Instant) {
+    /// Decides which kinds a new pass skips, and whether it starts from the first entry or behind those that stayed.
+    fn begin_pass_unless_midway(&mut self, now: Instant) {
         if self.is_midway {
             return;
         }
+        // Only the queues that are backing off need to be remembered.
         self.others.retain(|_, kind| kind.retry_at.is_some());
         let mut is_retrying = false;
         for kind in [&mut self.unreadable, &mut self.unique].into_iter().chain(self.others.values_mut()) {
@@ -202,8 +215,9 @@ impl DelayedScheduler {
         }
     }
 
-    /// Ends a part of a pass, of which `left` entries stay. Those of the last part are read again at once.
-    fn end(&mut self, left: usize, is_last: bool) {
+    /// Ends a part of a pass, of which `left` entries stay. The next part skips them. Those of the last part are not skipped:
+    /// the next pass reads them again.
+    fn end_part(&mut self, left: usize, is_last: bool) {
         self.is_midway = !is_last;
         if !is_last {
             self.skipped += left;
@@ -230,7 +244,9 @@ impl DelayedScheduler {
             .unwrap_or(Instant::NEVER)
     }
 
-    /// Moves entries to the stream. Returns how many stay.
+    /// Moves entries to this queue's stream. Returns how many stay.
+    ///
+    /// If a cluster node refuses a lock, the tasks that need locks back off and the others go on. Any other error is returned.
     fn move_readable(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -249,10 +265,11 @@ impl DelayedScheduler {
         report_moves(term, &moves, &report.results);
         let left = skipped + report.left();
         match report.error {
-            // Only the node of this lock refuses it.
             Some(error) if report.is_error_isolated => {
+                // A permanent error concerns one lock. After any other, the calls for further locks might hang.
                 self.unique.is_skipped |= error.kind() != ErrorKind::Permanent;
-                if self.unique.refused(began, Instant::now()) {
+                let is_first_in_pass = self.unique.refused(began, Instant::now());
+                if is_first_in_pass {
                     term.chores.report_unless_exiting(error);
                 }
             }
@@ -292,7 +309,7 @@ impl DelayedScheduler {
         Error::with(error.kind(), what, error)
     }
 
-    /// The beginnings of the tasks that become dead letters instead of being postponed again.
+    /// The first bytes of the tasks that become dead letters instead of being postponed again.
     fn postponed_too_often(&self) -> Vec<Vec<u8>> {
         let mut times = BTreeMap::new();
         for beginning in &self.postponed {
@@ -303,7 +320,8 @@ impl DelayedScheduler {
     }
 }
 
-/// Moves entries of one kind. After a failure, it reports that and backs off from the kind. Returns how many stay.
+/// Moves entries of one kind. After a failure, it backs off from the kind, and reports that once in a pass.
+/// Returns how many stay. It fails only if the term has ended.
 fn move_or_back_off(
     term: &mut LeaderTerm<'_>,
     kind: &mut RefusedKind,
@@ -352,7 +370,7 @@ fn chunks(moves: Vec<PlannedMove>, max_bytes: usize) -> Vec<Vec<PlannedMove>> {
     chunks
 }
 
-/// Reports entries that did not go to the stream.
+/// Reports the entries that were dropped as duplicates or became dead letters.
 fn report_moves(term: &LeaderTerm<'_>, moves: &[PlannedMove], results: &[MoveResult]) {
     for (planned, result) in moves.iter().zip(results) {
         let shown = || String::from_utf8_lossy(&planned.entry).chars().take(200).collect::<String>();
@@ -387,26 +405,26 @@ mod tests {
     #[test]
     fn a_pass_goes_on_behind_what_stays_to_the_end_and_then_begins_again() {
         let (mut scheduler, now) = (DelayedScheduler::default(), Instant::now());
-        scheduler.begin(now);
+        scheduler.begin_pass_unless_midway(now);
         for skipped in [0, 500, 1000] {
             assert_eq!(scheduler.skipped, skipped);
-            scheduler.end(500, false);
+            scheduler.end_part(500, false);
             // However long it takes.
-            scheduler.begin(now + SKIPPED_FOR * 2);
+            scheduler.begin_pass_unless_midway(now + SKIPPED_FOR * 2);
         }
         assert_eq!(scheduler.skipped, 1500);
-        scheduler.end(499, true);
-        scheduler.begin(now + ms(999));
+        scheduler.end_part(499, true);
+        scheduler.begin_pass_unless_midway(now + ms(999));
         assert_eq!(scheduler.skipped, 1500, "they are skipped for a while");
-        scheduler.begin(now + SKIPPED_FOR);
+        scheduler.begin_pass_unless_midway(now + SKIPPED_FOR);
         assert_eq!(scheduler.skipped, 0);
         // Those that were refused are tried again.
-        scheduler.end(500, false);
-        scheduler.end(0, true);
-        scheduler.begin(now + SKIPPED_FOR);
+        scheduler.end_part(500, false);
+        scheduler.end_part(0, true);
+        scheduler.begin_pass_unless_midway(now + SKIPPED_FOR);
         assert_eq!(scheduler.skipped, 500);
         scheduler.unreadable.refused(now, now);
-        scheduler.begin(now + SKIPPED_FOR);
+        scheduler.begin_pass_unless_midway(now + SKIPPED_FOR);
         assert_eq!(scheduler.skipped, 0);
     }
 }

@@ -1,4 +1,8 @@
 //! When the leader migrates the legacy queue, and what it logs about it.
+//!
+//! The *legacy queue* is the stream `default:queue`, which older releases use by default. A *survey* finds out what the group
+//! has left there, and who still uses it. The leader moves that to the group's own queue, unless an instance still uses it or
+//! its ownership is unclear. In the latter case an operator has to run the migration.
 
 use std::time::Duration;
 
@@ -28,7 +32,7 @@ pub(super) struct Migrator {
     /// What was migrated since the last message about it.
     unlogged: Migrated,
     progress_logged_at: Option<Instant>,
-    /// When the reason for waiting was logged, and whether that was an operator.
+    /// When the reason for waiting was logged, and whether the migration needed an operator then.
     waiting_logged: Option<(Instant, bool)>,
 }
 
@@ -47,10 +51,12 @@ impl Migrator {
     }
 
     /// How long to wait after an error. It passes the error on only if this group has a legacy queue, and may read it.
+    /// Most groups have none, so other errors are only logged, unless they are permanent.
     fn pause_after(&self, chores: &Chores, error: Error) -> Result<Duration, Error> {
         if self.is_relevant && !is_denied(&error) {
             return Err(error);
         }
+        // An ACL that leaves out the legacy keys is normal for a group that has nothing there.
         if !self.is_relevant && is_denied(&error) {
             log::debug!("{error}");
             return Ok(CHECK_DENIED_EVERY);
@@ -62,6 +68,7 @@ impl Migrator {
 
         // On a cluster, this can be an outage of a node that the group does not otherwise need.
         log::debug!("{error}");
+        // A call without a reply has held up the other chores, so it is repeated less often.
         Ok(if error.kind() == ErrorKind::Unknown { CHECK_ABSENT_EVERY } else { CHECK_IDLE_EVERY })
     }
 
@@ -107,6 +114,7 @@ impl Migrator {
 
     /// Whether this user may read the legacy keys, and any of them may exist. That is cheaper to ask than a survey.
     fn is_worth_a_survey(&mut self, migration: &mut MigrationStore<'_>) -> Result<bool, Error> {
+        // Cleared first, so that the ACL is asked again after an error.
         let had_access = std::mem::take(&mut self.was_absent);
         if !had_access && !migration.may_access()? {
             return Ok(false);

@@ -4,6 +4,10 @@
 //! unless it has changed since the leader read it. So each task is added once, even if a reply or the leader is lost.
 //!
 //! The leader reads all schedules only when their definitions have changed. In between it remembers when each is due.
+//!
+//! A *look* is one run of this chore, and an *occurrence* is a time at which a schedule is due. One is *missed* if it was due
+//! while no leader could run it. To *reconcile* is to apply the instances' declarations to the stored schedules. A schedule
+//! that no live instance declares is *retired*. Release 4f39bc6 bypasses the declarations and writes the schedules directly.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -48,11 +52,11 @@ pub(super) struct PeriodicScheduler {
     applied_at: Option<u64>,
     /// An older release has declared a schedule since then.
     is_overwritten: bool,
-    /// Where the spot checks for that go on.
-    checked: usize,
-    /// That time and the connections' interruptions when all schedules were last read. A failover can set them back.
-    read_as_of: Option<(u64, u64)>,
-    /// When to look at each schedule, in Unix ms.
+    /// The position in the timetable at which the spot checks for such writes go on.
+    next_spot_check: usize,
+    /// The version at which all schedules were last read.
+    read_as_of: Option<DefinitionsVersion>,
+    /// When to look at each schedule, by name, in Unix ms. `u64::MAX` means never.
     timetable: BTreeMap<String, u64>,
     /// These are checked at each look, since resuming one changes no definition.
     paused: HashSet<String>,
@@ -61,9 +65,20 @@ pub(super) struct PeriodicScheduler {
     pub(super) catching_up: HashMap<String, CatchUp>,
 }
 
+/// While this stays the same, so do the definitions of the schedules.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct DefinitionsVersion {
+    /// When the declarations were last applied, in Unix µs.
+    applied_at: u64,
+    /// How often the connections were interrupted. Each time may have been a failover, which can set the schedules back.
+    interruptions: u64,
+}
+
+/// A unique schedule that runs its missed occurrences one by one, each once the one before has released the lock.
 #[derive(Debug)]
 pub(super) struct CatchUp {
-    /// Fixed at the start. Otherwise a task that takes longer than its interval would never catch up.
+    /// Occurrences up to this time, in Unix ms, count as missed. It is fixed at the start. Otherwise a task that takes longer
+    /// than its interval would never catch up.
     missed_until: u64,
     /// The pauses between attempts to take the lock.
     backoff: Backoff,
@@ -78,6 +93,7 @@ impl PeriodicScheduler {
             term.session.server_millis().map_err(|error| Error::call("read the server's time", error))?;
         let schedules = self.read_due(term, now)?;
 
+        // The next reconciliation takes such a write into account, so it has to come soon.
         self.is_overwritten |= schedules.iter().any(|schedule| self.is_declared_directly(schedule));
         if self.is_overwritten {
             pause = pause.min(RECONCILE_PAUSE);
@@ -94,12 +110,14 @@ impl PeriodicScheduler {
         if pause > 2 * LONGEST_PAUSE {
             pause -= LONGEST_PAUSE;
         }
+        // On one server, the instance's poll wakes the main queue's chores when there is work, so they can sleep longer.
         let longest = if self.timetable.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
         // Counted from before the read, so that no task is late for the time that this took.
         Ok(began + pause.min(term.unless_polled(longest)))
     }
 
-    /// Has the server apply the declarations. If it has just done so, this returns the time until it may again.
+    /// Has the server apply the declarations, and returns `None`. If it has just done so, this only returns the time until
+    /// it may again.
     fn reconcile_if_due(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -133,7 +151,9 @@ impl PeriodicScheduler {
 
     /// Reads the schedules that need a look at this time: all of them if their definitions may have changed.
     fn read_due(&mut self, term: &mut LeaderTerm<'_>, now: u64) -> Result<Vec<StoredSchedule>, Error> {
-        let as_of = self.applied_at.map(|at| (at, term.store().interruptions()));
+        let as_of = self
+            .applied_at
+            .map(|applied_at| DefinitionsVersion { applied_at, interruptions: term.store().interruptions() });
         let mut store = term.session.schedules();
         if as_of.is_none() || as_of != self.read_as_of {
             let all = store.read_all()?;
@@ -151,7 +171,7 @@ impl PeriodicScheduler {
 
         let due = self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str());
         let schedules = store.read(&Vec::from_iter(due))?;
-        // Those that no longer exist are forgotten.
+        // The due ones are replaced by those that were found, so deleted schedules are forgotten.
         self.timetable.retain(|_, at| *at > now);
         self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)));
         Ok(schedules)
@@ -159,16 +179,17 @@ impl PeriodicScheduler {
 
     /// Makes the next few schedules due for a look, so that in time all are read.
     fn add_spot_checks(&mut self) {
-        if self.checked >= self.timetable.len() {
-            self.checked = 0;
+        if self.next_spot_check >= self.timetable.len() {
+            self.next_spot_check = 0;
         }
-        for look_at in self.timetable.values_mut().skip(self.checked).take(SPOT_CHECKS) {
+        for look_at in self.timetable.values_mut().skip(self.next_spot_check).take(SPOT_CHECKS) {
             *look_at = AT_ONCE;
         }
-        self.checked += SPOT_CHECKS;
+        self.next_spot_check += SPOT_CHECKS;
     }
 
-    /// Runs a schedule, unless it is paused or retired. Returns when to look at it again, in Unix ms.
+    /// Runs a schedule, unless it is paused or retired. A retired one is removed in the end.
+    /// Returns when to look at it again, in Unix ms, or `None` if there is no need.
     fn look_at(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -189,7 +210,7 @@ impl PeriodicScheduler {
         }
 
         match self.run_schedule(term, schedule, leads_since, now) {
-            // It delays no other schedule.
+            // Only reported, so that a broken schedule delays no other.
             Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
                 term.chores.callbacks.report(error);
                 Ok(Some(now + millis(RETRY_AFTER)))
@@ -198,7 +219,8 @@ impl PeriodicScheduler {
         }
     }
 
-    /// Adds the tasks of one schedule that are due, or some of them if there are many. Returns when to look at it again.
+    /// Adds the tasks of one schedule that are due, or some of them if there are many.
+    /// Returns when to look at it again, or `None` if it has no further occurrence. All times are in Unix ms.
     pub(super) fn run_schedule(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -212,6 +234,7 @@ impl PeriodicScheduler {
 
         let missed_until = match self.catching_up.get(name) {
             Some(catch_up) => catch_up.missed_until,
+            // What was due before this leader began, or while the schedule was retired, was missed.
             None => Missed::until(leads_since.max(schedule.revived_at), now),
         };
         // Each run of a unique task has a lock of its own.
@@ -232,13 +255,16 @@ impl PeriodicScheduler {
 
             let step = ScheduleStep { due, done_until, waits_for_lock };
             match term.session.schedules().run(&term.fence, schedule, &mut task, step)? {
+                // The schedule has changed since it was read, so it is read again at once.
                 ScheduleRun::Changed => return Ok(Some(now)),
                 ScheduleRun::Locked if waits_for_lock => {
                     let catch_up = self.catching_up.entry(name.clone()).or_insert(new_catch_up);
                     return Ok(Some(now + millis(catch_up.backoff.next())));
                 }
+                // The schedule has advanced without a task.
                 ScheduleRun::Locked => term.chores.callbacks.report(duplicate_run(name, &task.task_name)),
                 ScheduleRun::Done if waits_for_lock => {
+                    // The next missed occurrence starts with a new backoff.
                     self.catching_up.insert(name.clone(), new_catch_up);
                 }
                 ScheduleRun::Done => {}
@@ -252,8 +278,8 @@ impl PeriodicScheduler {
         Ok(next)
     }
 
-    /// Fails if the server is full, since the leader's scripts would add tasks there too. What is due until then counts
-    /// as missed.
+    /// Fails if the server is out of memory. The leader's scripts can write even then, and would add more and more tasks.
+    /// What falls due while the server is full counts as missed.
     fn check_memory(&mut self, term: &mut LeaderTerm<'_>, schedule: &str, now: u64) -> Result<(), Error> {
         let Err(error) = term.session.check_memory() else { return Ok(()) };
         if error.is_out_of_memory() {
@@ -263,13 +289,15 @@ impl PeriodicScheduler {
     }
 }
 
-/// Removes a retired schedule that has been kept for long enough. Otherwise returns when it will have, in Unix ms.
+/// Removes a retired schedule that has been kept for long enough, and returns `None`. Otherwise returns when to remove it,
+/// in Unix ms.
 fn remove_if_expired(
     term: &mut LeaderTerm<'_>,
     schedule: &StoredSchedule,
     leads_since: u64,
     now: u64,
 ) -> Result<Option<u64>, ChoreError> {
+    // For a retired schedule, `declared_at` is when it was retired.
     let kept_until =
         schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR);
     if now <= kept_until {

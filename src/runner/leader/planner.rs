@@ -1,4 +1,8 @@
 //! Turns a delayed task that is due into the message for the stream, which may need the user's closure for its unique key.
+//!
+//! An *entry* is a member of a sorted set of delayed tasks, and to *plan* it is to find its queue, message and lock. There are
+//! three sets: the group's *shared* one, with tasks for any queue; each queue's *own*; and each queue's *workflow* set, with
+//! follow-ups (tasks that the end of another one starts) and members of batches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,37 +18,41 @@ use crate::runner::store::{DelayedSet, EntryFields, MoveTarget, PlannedMove, Que
 pub(super) struct MovePlanner {
     /// Each result has the entry's position in its batch.
     pending: Option<PendingResults<(usize, PlannedMove)>>,
-    /// The task of each call in that batch.
+    /// The task name of each call in that batch, for reporting a slow one.
     names: Vec<Arc<str>>,
 }
 
 impl MovePlanner {
     /// Plans these entries in order, leaving out those whose unique key is not known yet.
+    ///
+    /// [`take_late`](Self::take_late) returns those later. While an earlier batch is waiting, entries that need a closure
+    /// are not planned at all: they stay in their set and are read again.
     pub(super) fn plan_all(
         &mut self,
         chores: &Chores,
         mut router: Router,
         entries: Vec<Vec<u8>>,
     ) -> Vec<PlannedMove> {
-        // Most groups have none, and then no entry is parsed twice.
+        // Most groups have no key closures, and then no entry is parsed twice.
         let has_closures = chores.tasks.values().any(AnyTask::has_key_closure);
         let mut planned = Vec::new();
-        let mut keyed = Vec::new();
+        let mut needing_closure = Vec::new();
         let mut names = Vec::new();
         for (position, entry) in entries.into_iter().enumerate() {
             if has_closures && let Some(task) = task_with_closure(&chores.tasks, &entry) {
                 names.push(Arc::clone(task.name()));
-                keyed.push((position, entry));
+                needing_closure.push((position, entry));
             } else {
                 planned.push((position, router.plan(&chores.tasks, entry)));
             }
         }
 
         // The closures run on another thread, one batch at a time. Those that return at once keep their entries' places.
-        if !keyed.is_empty() && !self.is_waiting() {
+        if !needing_closure.is_empty() && !self.is_waiting() {
             let tasks = Arc::clone(&chores.tasks);
-            let calls =
-                keyed.into_iter().map(move |(position, entry)| (position, router.plan(&tasks, entry)));
+            let calls = needing_closure
+                .into_iter()
+                .map(move |(position, entry)| (position, router.plan(&tasks, entry)));
             *self = Self { pending: Some(chores.key_thread.start(calls)), names };
             planned.extend(self.take(chores));
             planned.sort_by_key(|(position, _)| *position);
@@ -70,6 +78,7 @@ impl MovePlanner {
             return planned;
         }
 
+        // The calls run in order, so the first one without a result is running.
         let running = &self.names[self.names.len() - pending.left()];
         let closure = format!("the closure for the unique key of task {running:?}");
         if let Some(error) = pending.overrun(&closure, "delayed tasks that need such a closure wait") {
@@ -88,12 +97,14 @@ fn task_with_closure<'a>(tasks: &'a TasksByName<AnyTask>, entry: &[u8]) -> Optio
 /// Finds the queue of each entry of one set.
 pub(super) struct Router {
     set: DelayedSet,
+    /// The leader's main queue, from which the stores of other queues are made.
     main: Arc<QueueStore>,
     /// The queue whose chore reads the set.
     own_name: Arc<str>,
     own_stream: String,
     /// The queue of the entries that name none.
     default: Arc<str>,
+    /// The other queues that entries have named so far, by name.
     others: HashMap<String, Arc<QueueStore>>,
 }
 
@@ -128,6 +139,7 @@ impl Router {
         // An entry for which any of this fails becomes a dead letter. It keeps what was found out about it by then.
         let target = DelayedMessage::parse(&entry).and_then(|delayed| {
             fields = EntryFields::of(&delayed);
+            // In the workflow set, `target` names the queue that a follow-up is for, if that is another one.
             let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
             other_queue = self.other_queue(queue).map_err(|error| error.to_string())?;
             let stream = other_queue.as_ref().map_or(&self.own_stream, |queue| &queue.keys.stream);
@@ -138,14 +150,15 @@ impl Router {
             target: target.unwrap_or_else(MoveTarget::DeadLetters),
             entry,
             source: self.set,
-            // A follow-up reaches another queue through the outbox.
+            // The leader never moves a follow-up to another queue itself: the script puts it into this queue's outbox.
             other_queue: other_queue.filter(|_| !is_workflow),
             headers: fields.headers,
             retry: fields.retry,
         }
     }
 
-    /// The queue that an entry names, unless that is the one whose chore reads the set. A queue's own set has no others.
+    /// The queue that an entry names, or the default one if `name` is empty. `None` if that is the queue whose chore reads
+    /// the set, as it always is for a queue's own set.
     fn other_queue(&mut self, name: &str) -> Result<Option<Arc<QueueStore>>, Error> {
         let name = if name.is_empty() { &self.default } else { name };
         if self.set == DelayedSet::Own || name == &*self.own_name {

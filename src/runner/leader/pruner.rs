@@ -1,4 +1,7 @@
 //! Deletes the dead letters that exceed the retention limits, and reports them.
+//!
+//! By default the retention *spares* the letters that the oldest releases wrote: they are neither deleted nor counted towards
+//! the limit. The cursor remembers where they end, and how many there are.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +18,15 @@ const PRUNE_EVERY: Duration = Duration::from_secs(60);
 const RECOUNT_EVERY: Duration = Duration::from_secs(60 * 60);
 /// How many tasks a report names.
 const NAMED_TASKS: usize = 20;
+/// Stands for the tasks that a report does not name, and for letters whose task is unknown.
+const OTHER_TASKS: &str = "";
 
 /// The retention chore of one term. It remembers the spared letters, so that it does not read them every minute.
 pub(super) struct Pruner {
     retention: Retention,
     cursor: PruneCursor,
     recount_at: Instant,
-    /// The letters deleted since the last report, by task. The empty name stands for all other tasks.
+    /// The letters deleted since the last report, by task name or under [`OTHER_TASKS`].
     deleted: BTreeMap<String, u64>,
 }
 
@@ -51,7 +56,7 @@ impl Pruner {
         let pruned = term.session.dead_letters().prune(&term.fence, self.retention, &mut self.cursor)?;
         for task in pruned.tasks {
             let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(&task);
-            *self.deleted.entry(if is_named { task } else { String::new() }).or_default() += 1;
+            *self.deleted.entry(if is_named { task } else { OTHER_TASKS.to_owned() }).or_default() += 1;
         }
         if pruned.has_more {
             return Ok(Instant::now());
@@ -59,6 +64,7 @@ impl Pruner {
 
         self.report(term);
         if self.cursor.spared > 0 && Instant::now() >= self.recount_at {
+            // A new cursor counts the spared letters again.
             *self = Self::new(self.retention);
         }
         Ok(Instant::now() + PRUNE_EVERY)
@@ -71,7 +77,7 @@ impl Pruner {
             return;
         }
         let by_task = deleted.iter().rev().map(|(task, count)| match task.as_str() {
-            "" => format!("{count} of others"),
+            OTHER_TASKS => format!("{count} of others"),
             task => format!("{count} of task {task:?}"),
         });
         let what = format!(

@@ -1,4 +1,7 @@
 //! The chores that the leader does for each queue.
+//!
+//! The *registry* lists the group's queues, with the options of the runners that *serve* them, that is, run their tasks.
+//! The leader also does the chores of queues that it does not serve. A queue that leaves the registry is *forgotten*.
 
 use std::time::Duration;
 
@@ -37,7 +40,7 @@ pub(super) struct QueueChores<'a> {
     periodic: PeriodicScheduler,
     sweeper: Sweeper,
     cancellations: Cancellations,
-    /// As set by the runners that serve the queue, if any ever did.
+    /// The queue's option, as set by the runners that serve it, if any ever did. `prune` looks it up for `sample_depth`.
     delete_on_ack: Option<bool>,
 }
 
@@ -86,6 +89,7 @@ impl<'a> QueueChores<'a> {
         match registry.unused_for(&self.term.store().name) {
             Some(unused_for) if unused_for > FORGET_AFTER => self.forget_if_empty(&registry)?,
             Some(_) => {}
+            // The queue is not in the registry.
             None => self.register_unless_empty()?,
         }
         Ok(Instant::now() + CLEAN_UP_EVERY)
@@ -99,7 +103,8 @@ impl<'a> QueueChores<'a> {
         Ok(())
     }
 
-    /// For a queue that is not in the registry. If it is empty and not configured here, its chores end.
+    /// Registers a queue that is not in the registry, if it has a task, a schedule or a pause. If it has none of those and is
+    /// not configured here, its chores end.
     fn register_unless_empty(&mut self) -> Result<(), ChoreError> {
         // Set first, so that an operator can also remove a queue that the leader cannot read.
         self.is_forgotten = !self.term.is_configured();
@@ -136,6 +141,7 @@ impl<'a> QueueChores<'a> {
     }
 
     /// Applies the retention of the runners that serve the queue. If none ever did, its dead letters stay.
+    /// It also refreshes `delete_on_ack`, which comes from the same options.
     fn prune(&mut self) -> Result<Instant, ChoreError> {
         let store = self.term.store();
         if self.term.is_served() {
@@ -147,9 +153,11 @@ impl<'a> QueueChores<'a> {
         }
 
         let next = self.pruner.run(&mut self.term)?;
+        // Even without a limit it runs again, since the options may change.
         Ok(next.min(Instant::now() + CLEAN_UP_EVERY))
     }
 
+    /// Records the number of waiting tasks, once in each minute of the server's clock.
     fn sample_depth(&mut self) -> Result<Instant, ChoreError> {
         let until_next_minute =
             self.term.session.history().sample_depth(&self.term.fence, self.delete_on_ack)?;

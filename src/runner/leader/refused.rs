@@ -1,4 +1,6 @@
 //! Backing off from the delayed tasks that the server refuses to move, so that they delay no others.
+//!
+//! A *pass* is one walk of the leader over all delayed tasks that are due.
 
 use crate::base::{Backoff, Instant};
 use crate::runner::backoff::BACKOFF;
@@ -23,16 +25,18 @@ impl Default for RefusedKind {
 }
 
 impl RefusedKind {
-    /// Begins a pass. Returns whether it tries again what was refused.
+    /// Begins a pass, which skips this kind until its backoff has run out. Returns true for the first pass after that.
     pub(super) fn begin(&mut self, now: Instant) -> bool {
         self.is_skipped = self.retry_at.is_some_and(|retry_at| retry_at > now);
+        // Nothing was refused since the last retry.
         if self.retry_at.is_none() {
             self.backoff.reset();
         }
         !self.is_skipped && self.retry_at.take().is_some()
     }
 
-    /// The server has refused them, in an attempt that began at `began`. Returns whether this is the first time in this pass.
+    /// Backs off after a refused attempt that began at `began`. Returns whether it is the first refusal in this pass, which
+    /// is the one to report.
     pub(super) fn refused(&mut self, began: Instant, now: Instant) -> bool {
         if self.retry_at.is_some() {
             return false;

@@ -12,13 +12,16 @@ const BETWEEN_BATCHES: Duration = Duration::from_secs(1);
 
 /// The sweeping chore of one queue.
 #[derive(Default)]
-pub(super) struct Sweeper(SweepCursor);
+pub(super) struct Sweeper {
+    cursor: SweepCursor,
+}
 
 impl Sweeper {
     /// Checks one batch. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
-        let pause = match term.session.indexes().sweep(&term.fence, &mut self.0)? {
-            _ if self.0.is_finished() => BETWEEN_PASSES,
+        let stale_entries = term.session.indexes().sweep(&term.fence, &mut self.cursor)?;
+        let pause = match stale_entries {
+            _ if self.cursor.is_finished() => BETWEEN_PASSES,
             0 => BETWEEN_BATCHES,
             _ => Duration::ZERO,
         };

@@ -82,7 +82,8 @@ impl<'a> LeaderTerm<'a> {
         self.configurations().any(|queue| queue.weight > 0)
     }
 
-    /// How long a chore without work sleeps. The instance's poll covers only the main queue.
+    /// How long a chore without work sleeps: for `pause`, or until it is woken if the instance's regular poll of the server
+    /// checks for its work. That poll covers only the main queue, and only without a cluster.
     pub(super) fn unless_polled(&self, pause: Duration) -> Duration {
         let is_main = self.store().name == self.chores.store.name;
         if is_main { unless_polled(self.store(), pause) } else { pause }

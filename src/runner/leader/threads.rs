@@ -1,5 +1,8 @@
 //! The threads for the chores of each queue but the leader's main one. With them, a cluster node that hangs holds up only its
 //! own queues. They share the runner's connections.
+//!
+//! The *registry* lists the group's queues. A queue that leaves it is *forgotten*, and its thread ends. A runner *serves* a
+//! queue if it runs its tasks.
 
 use std::collections::HashSet;
 use std::thread::{self, Scope};
@@ -72,7 +75,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
         for name in self.ended.try_iter() {
             self.known.remove(&name);
         }
-        // These do not depend on the registry.
+        // The configured queues get their threads even if the registry cannot be read.
         for queue in chores.settings.queues() {
             self.start(queue)?;
         }
@@ -88,6 +91,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
             Err(error) => return Err(error.into()),
         };
 
+        // On one server, the instance's poll wakes this chore when there is a new queue, so it can sleep longer.
         let mut pause = unless_polled(main.store, READ_REGISTRY_EVERY);
         for (name, queue) in registry.names().zip(registry.queues()) {
             if self.known.len() <= MAX_THREADS || registry.was_served(name) {
@@ -123,6 +127,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
 impl QueueThread<'_> {
     /// The thread's body. A panic ends the term.
     fn run(&self, store: &QueueStore) {
+        // A slow logger or destructor of the user's must not hold up this thread.
         let _defers = defer_on_this_thread();
         if let Err(panic) = caught(|| self.do_chores(store)) {
             let what = format!(
@@ -134,7 +139,7 @@ impl QueueThread<'_> {
             return self.leadership.fail(error);
         }
 
-        // The queue may have been registered again just now.
+        // The queue may have been registered again just now, so `start_missing` has to check whether it needs a new thread.
         if self.ended.send(store.name.to_string()).is_ok() {
             self.chores.wakeups.wake(Topic::QueuesChanged);
         }
@@ -143,6 +148,7 @@ impl QueueThread<'_> {
     /// Does the chores of one queue, until it is forgotten or `alive` disconnects.
     fn do_chores(&self, store: &QueueStore) {
         let Chores { settings, callbacks, exiting, .. } = self.chores;
+        // A branch gets every notification without taking it away from the other threads.
         let wakeups = self.chores.wakeups.branch();
         let mut connection = store.connection(exiting, settings.call_limit);
         let term = LeaderTerm::new(self.chores, store.session(&mut connection), self.leadership);
@@ -155,6 +161,7 @@ impl QueueThread<'_> {
         // One chore at a time, so that a node that hangs delays the end of the term by only one call.
         while !state.is_forgotten && matches!(chores.wait(&self.alive), WakeReason::Chore) {
             if !self.leadership.is_valid() {
+                // The term is over. Ending before `alive` disconnects could get this thread started again.
                 self.alive.recv().ok();
                 break;
             }

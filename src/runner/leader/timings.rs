@@ -2,6 +2,9 @@
 //!
 //! The timings are collected, used and then deleted, so that each report is in one measurement. If a leader ends
 //! between the last two steps, the next one uses the same timings again.
+//!
+//! To *collect* them, the leader renames their key to one with its fencing *token*, which identifies its term. So it can
+//! also find a collection that an earlier leader has not deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,6 +54,7 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
     // From here on the timings are used, even if they cannot be deleted.
     collected.mark_used(&collections, &term.fence.token);
     term.session.timings().delete(&term.fence, &collections, sum)?;
+    // Those collections are gone now.
     collected.used_tokens.clear();
     Ok(())
 }
@@ -74,6 +78,7 @@ impl CollectedTimings {
                     continue;
                 };
                 let timing = timings.entry(field.task.clone()).or_default();
+                // Each task has two fields: the total time of its runs, and their number.
                 let total = if field.is_sum { &mut timing.sum_ms } else { &mut timing.count };
                 *total = total.saturating_add(value);
             }
@@ -81,7 +86,7 @@ impl CollectedTimings {
         timings
     }
 
-    /// Reads the backlog, and passes it to the callbacks with these timings.
+    /// Reads the backlog, and passes it to the callbacks with these timings. A long predicted wait is also an event.
     fn call_back(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -114,6 +119,7 @@ impl CollectedTimings {
         }
     }
 
+    /// Remembers these collections, so that the next measurement leaves them out if deleting them fails.
     fn mark_used(&mut self, collections: &[TimingCollection], own_token: &str) {
         for collection in collections {
             if collection.token == own_token {

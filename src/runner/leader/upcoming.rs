@@ -29,10 +29,10 @@ const ROUTER_LASTS: Duration = Duration::from_secs(1);
 pub(super) struct UpcomingTasks {
     /// Each with the earliest time to send its move.
     entries: Vec<(Instant, Vec<u8>)>,
-    /// The faster of the last two calls, so that a single stall delays no later task.
+    /// The duration of the faster of the last two calls, so that a single stall delays no later task.
     round_trip: Duration,
     last_call: Option<Duration>,
-    /// With the time at which it was made.
+    /// Finds the queue and the message of each entry. It comes with the time at which it was made.
     router: Option<(Router, Instant)>,
 }
 
@@ -57,11 +57,13 @@ impl UpcomingTasks {
 
     /// The time of the next move, if a call that began `now` would delay it.
     pub(super) fn imminent_move(&self, now: Instant) -> Option<Instant> {
-        let at = self.entries.first()?.0 + self.margin();
+        let (due_at, _) = self.entries.first()?;
+        let at = *due_at + self.margin();
         (now < at && at < now + self.round_trip).then_some(at)
     }
 
-    /// Moves the entries whose time has come, and reads those that are due in this window.
+    /// In one round trip, moves the remembered entries whose time has come, and reads those that are due in this window.
+    /// It remembers those that are about to be due for the next call.
     pub(super) fn move_and_read(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -109,7 +111,8 @@ impl UpcomingTasks {
         MARGIN + self.round_trip / MARGIN_DIVISOR
     }
 
-    /// Forgets all entries, and plans those that are due. It stops at one that needs more than the shortcut, which keeps the order.
+    /// Plans the entries that are due, and forgets all: the next read returns the others again. To keep the order, it stops
+    /// at the first one that needs a closure, a lock, another queue or the dead letters.
     fn take_due(&mut self, term: &LeaderTerm<'_>) -> Vec<PlannedMove> {
         let entries = std::mem::take(&mut self.entries);
         let Some((router, _)) = &mut self.router else { return Vec::new() };

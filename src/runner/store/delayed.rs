@@ -3,6 +3,8 @@
 //! A delayed task's id is a version 8 UUID that starts with the due time: 48 bits of ms, the version, and 12 bits of
 //! µs. For a coalescing task, the rest is the digit `c`, the time of its dispatch in 52 bits of Unix µs, and 8 random
 //! bits.
+//!
+//! A *draft* is a task's entry without the id and the time, which the script fills in by the server's clock.
 
 pub(super) mod cluster;
 pub(super) mod due;
@@ -48,7 +50,7 @@ impl DelayedStore<'_> {
     }
 
     /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added. A task counts as added
-    /// once this many `replicas` have it.
+    /// once this many `replicas` have it. The tasks are sent in parts of a bounded size.
     pub(crate) fn dispatch(
         &mut self,
         replicas: u32,
@@ -61,6 +63,7 @@ impl DelayedStore<'_> {
         let parts = PartSplitter::new(drafts, MAX_TASKS_IN_PART, |draft| draft.after_time.len());
 
         let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
+            // If a reply is lost, only a task with an idempotency key can safely be sent again.
             let has_idempotency_key = |draft: &DelayedDraft| draft.fingerprint.is_some();
             let script = |drafts: &[&DelayedDraft]| dispatch_script(keys, set, due, drafts);
             sender.send_repeating(drafts, MAX_TASKS_IN_SCRIPT, has_idempotency_key, script)
@@ -87,7 +90,8 @@ fn dispatch_script(keys: &QueueKeys, set: DelayedSet, due: DueTime, drafts: &[&D
         DueTime::At(time) => eval.arg("at").arg(micros_of(time)),
         DueTime::After(delay) => eval.arg("after").arg(micros_of(delay)),
     };
-    eval.arg(keys.delayed_channel(set)).arg(set != DelayedSet::Shared).arg(window_ms);
+    let channel_wakes_all_queues = set != DelayedSet::Shared;
+    eval.arg(keys.delayed_channel(set)).arg(channel_wakes_all_queues).arg(window_ms);
 
     for draft in drafts {
         eval.arg(&draft.before_time).arg(&draft.after_time);
@@ -95,7 +99,7 @@ fn dispatch_script(keys: &QueueKeys, set: DelayedSet, due: DueTime, drafts: &[&D
     eval
 }
 
-/// Rounded up, since a task must not run early.
+/// The time in µs, rounded up, since a task must not run early.
 pub(crate) fn micros_of(time: Duration) -> String {
     time.as_nanos().div_ceil(1000).to_string()
 }

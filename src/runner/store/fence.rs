@@ -1,5 +1,8 @@
 //! The fence in front of all that the leader writes: each script first checks on the server that the term has not
 //! ended.
+//!
+//! On one server the script checks the election's lease. On a cluster the lease can be on another node. There each term's
+//! *token*, which grows from term to term, is recorded beside the keys that it writes, and the script refuses a lower one.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -89,7 +92,9 @@ impl<'a> ChoreFence<'a> {
         script.eval_behind(fence, keys)
     }
 
-    /// Sends such a command. `action` is for the error, see [`Error::call`].
+    /// Sends a command from [`eval`](Self::eval) to the node of `key`. `action` is for the error, see [`Error::call`].
+    ///
+    /// A refusal by the fence is [`ChoreError::NotLeader`], unless the term goes on and so the recorded token is wrong.
     pub(crate) fn send(
         &self,
         session: &mut Session<'_>,
@@ -124,13 +129,14 @@ impl<'a> ChoreFence<'a> {
         Ok(decode(reply).map_err(|error| Error::call(action(), error))?)
     }
 
-    /// The key with the highest token that has written to `key`, on a cluster. Groups can share a stream and its dead
-    /// letters, but their tokens are unrelated, so only the group that the stream is named after uses the key that
-    /// older releases check.
+    /// The key that records the highest token that has written to `key`, on a cluster.
+    ///
+    /// Groups can share a stream and its dead letters, but their tokens are unrelated. So the group that the stream is named
+    /// after uses the plain suffix `token`, which older releases check, and any other group appends its name.
     fn token_key(&self, key: &str) -> String {
         let QueueKeys { stream, dead_letters, group, .. } = self.keys;
-        let has_own_prefix = stream.rsplit_once(':').is_some_and(|(prefix, _)| prefix == group);
-        if !has_own_prefix && (key == stream || key == dead_letters) {
+        let is_named_after_group = stream.rsplit_once(':').is_some_and(|(prefix, _)| prefix == group);
+        if !is_named_after_group && (key == stream || key == dead_letters) {
             beside(key, format!("token:{group}"))
         } else {
             beside(key, "token")
@@ -138,7 +144,7 @@ impl<'a> ChoreFence<'a> {
     }
 
     /// Whether the term was renewed after the fence had refused it. Then there is no later leader, and the key with the
-    /// highest token is wrong.
+    /// highest token is wrong. The first call records when the term would end; a term that outlasts that was renewed.
     fn is_refused_wrongly(&self) -> bool {
         let now = Instant::now();
         let remaining = self.remaining();

@@ -101,7 +101,8 @@ impl ScheduleStore<'_> {
         Ok(found.into_iter().map(|(field, _)| field["paused:".len()..].to_owned()).collect())
     }
 
-    /// Reads these kinds of fields of the named schedules. Returns those that exist, with their values.
+    /// Reads these kinds of fields, such as `paused`, of the named schedules.
+    /// Returns those that exist, as `kind:name` and value.
     fn read_fields(&mut self, names: &[&str], kinds: &[&str]) -> Result<Vec<(String, String)>, Error> {
         let key = &self.session.keys.schedules();
         let mut found = Vec::new();
@@ -145,6 +146,9 @@ impl ScheduleStore<'_> {
     }
 
     /// Adds the schedule's `task` once for each time that is due in the step, and advances the schedule.
+    ///
+    /// A unique task first takes its lock, which is written into `task`. If another task holds the lock, none is added, and
+    /// the schedule advances only if the step does not wait for the lock.
     pub(crate) fn run(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -159,7 +163,7 @@ impl ScheduleStore<'_> {
 
         // The script takes a unique task's lock, except on a cluster, where that needs a call before it.
         let mut lock_keys = Vec::new();
-        let mut is_skipped = false;
+        let mut was_locked = false;
         if task.unique && !step.due.is_empty() {
             let lock = lock_of_next_run(keys, schedule, task);
             task.unique_lock_value = lock.value.clone().into();
@@ -173,12 +177,13 @@ impl ScheduleStore<'_> {
                     .take(&request, limit)
                     .map_err(|error| Error::call(action(), error))?
                 {
+                    // A lock has two possible keys, and the message must name the one that was taken.
                     Some(taken) => task.unique_key = taken.lock.name.into(),
                     None if step.waits_for_lock => return Ok(ScheduleRun::Locked),
                     None => {
                         // The schedule advances without a task.
                         step.due.clear();
-                        is_skipped = true;
+                        was_locked = true;
                     }
                 }
             } else {
@@ -189,13 +194,15 @@ impl ScheduleStore<'_> {
         let all_keys = [&key, &keys.stream].into_iter().chain(&lock_keys);
         let mut eval = fence.eval(RUN_SCHEDULE, &Vec::from_iter(all_keys.map(String::as_str)));
         eval.arg(id_seed()).arg(&schedule.name).arg(schedule.done_until).arg(step.done_until);
+        // A unique task's message now names its lock. Any other is sent as it is stored.
         eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
         eval.arg(&*task.unique_lock_value).arg(millis(lock_lasts)).arg(step.waits_for_lock).arg(step.due);
 
         let reply = fence.send(&mut self.session, &key, &eval, action)?;
         Ok(match text(&reply) {
             Some("changed") => ScheduleRun::Changed,
-            Some("done") if !is_skipped => ScheduleRun::Done,
+            Some("done") if !was_locked => ScheduleRun::Done,
+            // The script has replied "duplicate", or the lock was found to be held before it ran.
             _ => ScheduleRun::Locked,
         })
     }
@@ -237,7 +244,7 @@ fn parse_schedules(fields: Vec<(String, String)>) -> Vec<StoredSchedule> {
     by_name.into_iter().filter_map(|(name, fields)| parse_schedule(name, fields)).collect()
 }
 
-/// `fields` has the values by their kind.
+/// Builds a schedule from its values by kind, such as `timing`. `None` if a necessary one is missing or invalid.
 fn parse_schedule(name: String, mut fields: BTreeMap<String, String>) -> Option<StoredSchedule> {
     let number = |text: Option<&String>| text.and_then(|text| text.parse().ok());
     let missed =

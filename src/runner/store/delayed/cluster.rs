@@ -1,6 +1,10 @@
 //! Moving due tasks on a cluster, where a set, its stream and the locks can be on different nodes.
 //!
 //! A move takes the locks, adds the tasks, and then removes their entries. So a task can be there twice, but is never lost.
+//!
+//! Only a unique task needs a lock. The lock's value is made from the entry, so a later attempt recognises it as its own.
+//! If another task holds the lock, the entry is a *duplicate* and is dropped. It is *awaited* if its end has to be recorded,
+//! for example as a result or in its batch. An error of kind `Unknown` means that the call may have been carried out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,6 +51,7 @@ pub(crate) struct AddReport {
 }
 
 impl DelayedStore<'_> {
+    /// Moves entries that all have the same source and target: takes their locks, adds the tasks, removes the entries.
     pub(super) fn move_on_cluster(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -79,7 +84,8 @@ impl DelayedStore<'_> {
         self.remove_moved(fence, moves, report, &added.ids)
     }
 
-    /// Takes the locks that entries need. An entry whose lock is refused stays. If a node does not answer, all later
+    /// Takes the locks that entries need. An entry's result is `Moved` if it may be added now, `Duplicate` if another task
+    /// holds its lock, and `Refused` if the call failed, so that it stays in its set. If a node does not answer, all later
     /// entries that need a lock stay, too, since each call might take as long.
     pub(crate) fn take_locks<'a>(
         &mut self,
@@ -133,6 +139,7 @@ impl DelayedStore<'_> {
             if limit.is_zero() {
                 return;
             }
+            // How long the lock lasts does not matter for releasing it.
             let request = LockRequest::for_stored_task(self.session.keys, lock, Duration::ZERO);
             self.session.locks().undo_take(&request, limit).ok();
         }
@@ -179,7 +186,9 @@ impl DelayedStore<'_> {
         Ok(report)
     }
 
-    /// Removes from their set the entries that were added under these ids, and the duplicates that nobody awaits.
+    /// Removes from their set the entries that were added, and the duplicates that nobody awaits. Passes the report on.
+    ///
+    /// `ids` are those that the added tasks got in their target. They serve to delete the tasks again if this fails.
     pub(crate) fn remove_moved(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -187,7 +196,8 @@ impl DelayedStore<'_> {
         report: MoveReport,
         ids: &[Vec<u8>],
     ) -> Result<MoveReport, ChoreError> {
-        if report.left() == moves.len() {
+        let are_all_refused = report.left() == moves.len();
+        if are_all_refused {
             return Ok(report);
         }
 

@@ -1,4 +1,8 @@
 //! Reading the delayed tasks that are due, and moving them to the stream or the dead letters.
+//!
+//! An *entry* is a member of a sorted set of delayed tasks. It is a *duplicate*, and is dropped, if another task holds its
+//! unique lock. It is *awaited* if its end has to be recorded, for example as a result or in its batch. The *workflow* set
+//! holds follow-ups and members of batches.
 
 use std::time::Duration;
 
@@ -28,7 +32,7 @@ pub(crate) struct DueWindow {
     pub(crate) set: DelayedSet,
     /// How many entries at the beginning it skips.
     pub(crate) skipped: usize,
-    /// A single entry can have more.
+    /// How many bytes of entries it handles. A single entry can have more.
     pub(crate) max_bytes: usize,
 }
 
@@ -91,6 +95,7 @@ impl DelayedStore<'_> {
         fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
+        // Follow-ups and members of batches have their own script, which also counts them in their batches.
         if moves.first().is_some_and(|first| first.source == DelayedSet::Workflow && !first.is_unreadable()) {
             return self.enqueue_due(fence, moves);
         }
@@ -104,7 +109,8 @@ impl DelayedStore<'_> {
         Ok(report)
     }
 
-    /// Postpones the first task in the window, if it alone has more bytes than the window.
+    /// Postpones the first task in the window, if it is due and alone has more bytes than the window. If it was given up,
+    /// it becomes a dead letter instead. Returns `None` if there is no such task.
     pub(crate) fn postpone(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -113,7 +119,8 @@ impl DelayedStore<'_> {
     ) -> Result<Option<Postponed>, ChoreError> {
         let keys = self.session.keys;
         let set = keys.delayed_set(window.set);
-        // On a cluster the keys can be on different nodes, and a batch would not count it. So it is postponed again and again.
+        // The script cannot make a dead letter on a cluster, where the keys can be on different nodes, nor from the workflow
+        // set, since the task's batch would not count it. There the task is postponed again and again.
         let can_give_up = !keys.is_cluster && window.set != DelayedSet::Workflow;
         let given_up = if can_give_up { postponement.given_up } else { &[] };
 
@@ -168,6 +175,7 @@ impl DelayedStore<'_> {
                 }
                 (_, Some("moved")) => MoveResult::Moved,
                 (_, Some("duplicate")) => MoveResult::Duplicate,
+                // The script's only other word is "gone".
                 (_, Some(_)) => MoveResult::Gone,
                 (_, None) => return Err(failed(malformed()).into()),
             };
@@ -176,7 +184,7 @@ impl DelayedStore<'_> {
         Ok(report)
     }
 
-    /// The call of `move_due.lua`.
+    /// The call of `move_due.lua`. It takes seven arguments for each move, and two keys for each lock.
     fn move_command(&self, fence: &ChoreFence<'_>, moves: &[PlannedMove]) -> Cmd {
         let Session { store, keys, .. } = self.session;
         let locks = moves.iter().filter_map(PlannedMove::lock);
@@ -200,6 +208,7 @@ impl DelayedStore<'_> {
             eval.arg(kind).arg(&planned.entry).arg(text).arg(&planned.retry);
             match planned.lock() {
                 Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
+                // No lock value, and no duration.
                 None => eval.arg("").arg(""),
             };
             eval.arg(&planned.headers);
@@ -217,9 +226,11 @@ impl DelayedStore<'_> {
             let entry = &planned.entry;
             let error = match (*result, &planned.target) {
                 (MoveResult::Duplicate, _) if is_awaited(store, entry) => {
+                    // The move has left it in its set. This removes it, and it ends as cancelled.
                     endings.cancel_member(&source, entry).err()
                 }
                 (MoveResult::Moved, MoveTarget::DeadLetters(why)) if is_awaited(store, entry) => {
+                    // The move has removed it, so there is no set to name.
                     endings.end_delayed(None, &[entry], Ending::Dead, why).err()
                 }
                 _ => None,

@@ -1,4 +1,6 @@
 //! Moving due tasks by the script that enqueues follow-ups, which can also reach other queues and count in batches.
+//!
+//! A *follow-up* is a task that the end of another one starts. A *lane* is one key under a rate or concurrency limit.
 
 use redis::Cmd;
 
@@ -15,7 +17,7 @@ use crate::runner::store::{ChoreError, ChoreFence, DelayedSet, Script, script};
 const ENQUEUE_DUE: Script = script!("workflow/enqueue_due");
 
 impl DelayedStore<'_> {
-    /// Moves readable entries of [`DelayedSet::Workflow`]. Workers apply their limits, as for other delayed tasks.
+    /// Moves readable entries of [`DelayedSet::Workflow`]. The script does not say what became of each, so all count as moved.
     pub(super) fn enqueue_due(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -43,14 +45,17 @@ impl DelayedStore<'_> {
         Ok(())
     }
 
-    /// `start` begins the command from its keys.
+    /// The call of `enqueue_due.lua`: for each readable entry of `set`, its member and its task as MessagePack.
+    /// `start` begins the command from its keys, with or without a fence.
     fn enqueue_command(&self, start: impl FnOnce(&[&str]) -> Cmd, set: &str, moves: &[PlannedMove]) -> Cmd {
         let store = self.session.store;
+        // The script shares the first keys and arguments of those that end tasks.
         let mut eval = eval_ending_by(store, start, &[set]);
 
         for planned in moves {
             let MoveTarget::Stream { message, lock } = &planned.target else { continue };
             let target_queue = DelayedMessage::parse(&planned.entry).ok().and_then(|task| task.target);
+            // The worker that fetches the task applies its limits, as for other delayed tasks.
             let no_lanes = "";
             let task = EnqueuedTask {
                 fields_and_lanes: [planned.fields(message), vec![no_lanes]].concat(),
@@ -58,9 +63,10 @@ impl DelayedStore<'_> {
                 lock: lock.as_ref(),
             };
 
-            let mut packed = Packer::default();
-            task.pack(&store.name, &mut packed);
-            eval.arg(&planned.entry).arg(packed.0);
+            let mut packer = Packer::default();
+            task.pack(&store.name, &mut packer);
+            let packed_task = packer.0;
+            eval.arg(&planned.entry).arg(packed_task);
         }
         eval
     }

@@ -1,4 +1,6 @@
 //! Moving delayed tasks without a leader, for an operator who hands a queue over to Go instances or older releases.
+//!
+//! Their leaders read only the group's *shared* set, and know neither batches nor follow-ups for other queues.
 
 use redis::cmd;
 
@@ -38,6 +40,7 @@ impl DelayedStore<'_> {
                 Vec::from_iter(due.into_iter().filter_map(|entry| plan_from_entry(store, set, entry)));
             self.enqueue_unfenced(set, &moves)?;
             moved += moves.len() as u64;
+            // The unreadable ones stay at the beginning of the set.
             window.skipped += due_count - moves.len();
         }
     }
@@ -62,10 +65,12 @@ impl DelayedStore<'_> {
             tasks.retain(|(_, member)| suits_older_leader(store, member));
             self.move_to_shared_set(&key, &tasks).map_err(failed)?;
             moved += tasks.len() as u64;
+            // The others stay at the beginning of the set.
             skipped += read_count - tasks.len();
         }
     }
 
+    /// Moves these tasks with their scores: atomically on one server, and in two calls on a cluster.
     fn move_to_shared_set(&mut self, from: &str, tasks: &[ScoredMember]) -> Result<(), CallError> {
         let keys = self.session.keys;
         let shared = &keys.delayed;
@@ -90,11 +95,15 @@ fn plan_from_entry(store: &QueueStore, source: DelayedSet, entry: Vec<u8>) -> Op
     };
 
     let EntryFields { retry, headers } = EntryFields::of(&delayed);
-    let target = plan_task(&stream, &TasksByName::default(), &delayed, &entry, true).ok()?;
+    // Without declarations, the task keeps the lock that its entry names, as in a workflow.
+    let no_declarations = TasksByName::default();
+    let is_workflow = true;
+    let target = plan_task(&stream, &no_declarations, &delayed, &entry, is_workflow).ok()?;
     Some(PlannedMove { entry, source, other_queue: None, headers, retry, target })
 }
 
-/// An older leader would drop a member's batch, and move a follow-up for another queue to this one.
+/// Whether an older leader would move this task correctly. It would lose the batch that a task belongs to, and put a
+/// follow-up for another queue into this one.
 fn suits_older_leader(store: &QueueStore, member: &[u8]) -> bool {
     let Ok(task) = DelayedMessage::parse(member) else { return false };
     let is_in_batch = task.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some());

@@ -1,4 +1,7 @@
 //! Turning a delayed task into an entry of the stream.
+//!
+//! A task's *declaration* is its options as this instance knows them. The producer may have had others, or this instance none.
+//! A *workflow* task is a follow-up of another task, or a member of a batch, which counts its members as they end.
 
 use std::time::Duration;
 
@@ -37,10 +40,10 @@ pub(crate) fn plan_task(
     let stored_lock = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
 
     // In a workflow, a declaration applies only if it agrees with the entry on whether the task is unique. Elsewhere it
-    // applies unless it would drop the entry's lock.
+    // applies unless it would drop the entry's lock. If none applies, the task gets the default options and the entry's lock.
     let undeclared;
     let (task, lock) = match tasks.get(&*delayed.task) {
-        // A batch has to count it, so this must not depend on a closure that can fail.
+        // It keeps the entry's lock. Computing one could fail in the user's closure, and its batch would never count it.
         Some(task) if is_workflow && task.is_unique() == stored_lock.is_some() => (task, stored_lock),
         Some(task) if !is_workflow && (task.is_unique() || stored_lock.is_none()) => {
             (task, task.lock(delayed.payload)?)

@@ -1,4 +1,6 @@
 //! Where a migration takes things from, and where it puts them.
+//!
+//! The *legacy queue* is the stream `default:queue` with its retries and dead letters. It moves to the group's own queue.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! The two ways to migrate: batch by batch behind the fence of the leader, or all at once on request.
+//!
+//! A *survey* finds out what the group has left in the legacy queue `default:queue`, and which instance may still use it.
+//! The *fence* is the check at the start of a script that the leader's term has not ended.
 
 use redis::Value;
 
@@ -32,7 +35,7 @@ impl MigrationStore<'_> {
         loop {
             let send = |call: FencedCall<'_>| send_unfenced(&mut self.session, &call);
             let has_more = self.migration.transfer(&survey, Scope::Claimed, done, send)?;
-            // A newer survey could miss the instance that prevented this transfer.
+            // Nothing is taken while an instance uses the queue. This survey is kept for the error: a newer one could miss it.
             if survey.left.as_ref().is_some_and(|left| left.used_by.is_some()) {
                 break;
             }
@@ -45,7 +48,7 @@ impl MigrationStore<'_> {
         self.check_complete(survey)
     }
 
-    /// Says why the migration has left something, if the survey after it shows that.
+    /// Fails with the reason if the survey after a migration shows that something had to stay.
     fn check_complete(&self, survey: Survey) -> Result<(), Error> {
         let Migration { legacy, own, queue, .. } = &self.migration;
         let fail = |kind, why: String| {
@@ -69,7 +72,8 @@ impl MigrationStore<'_> {
     }
 }
 
-/// Sends a call for a client. Its fence checks nothing, and only lets the script finish on a full server.
+/// Sends a call for a client, which has no term to check. In place of the fence, the script deletes an unused key: after a
+/// script's first write, a server that is out of memory lets it finish.
 fn send_unfenced(session: &mut Session<'_>, call: &FencedCall<'_>) -> Result<Value, Error> {
     let FencedCall { script, is_fenced, keys, arguments, action } = *call;
     // No group's name contains a control character, so this is not another group's key.

@@ -1,4 +1,7 @@
 //! What the legacy queue holds for a group, whose it is, and who still uses it. Nothing here writes.
+//!
+//! The *legacy queue* is the stream `default:queue`, which several groups may share. On a cluster, a batch on its way to the
+//! group's own queue is *staged* in an *outbox*. A consumer counts as alive for a *quiet period* after its last activity.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -66,6 +69,7 @@ pub(crate) struct Survey {
     pub(crate) has_group: bool,
     /// Whether it has other consumer groups.
     pub(super) is_shared: bool,
+    /// Whether the group has tasks that were delivered and not acknowledged.
     pub(super) has_pending: bool,
     /// Whether an outbox holds a batch.
     pub(super) has_staged: bool,
@@ -116,6 +120,7 @@ impl MigrationStore<'_> {
         Ok(count == 0)
     }
 
+    /// Counts what the group has left in the legacy queue, and finds out whether the leader may migrate it.
     pub(crate) fn survey(&mut self) -> Result<Survey, Error> {
         let group = &self.session.keys.group;
         let found = self.survey_tasks()?;
@@ -131,8 +136,10 @@ impl MigrationStore<'_> {
 
         let mut left = None;
         if may_be_ours && tasks + dead_letters > 0 {
+            // A consumer that was active just now counts even without a record of its instance.
             let used_by =
                 self.live_host(&found.recent_consumers)?.or(found.active_consumers.into_iter().next());
+            // Only a stream that this group alone reads is clearly its own. Otherwise an operator has to decide.
             let is_unclear = is_shared || !found.has_group;
             let command =
                 is_unclear.then(|| format!("taskrunner queue migrate {}", shell_option("group", group)));
@@ -165,7 +172,7 @@ impl MigrationStore<'_> {
         })
     }
 
-    /// The host of a live instance that may use the legacy queue.
+    /// The host of a live instance that may use the legacy queue. `consumers` are its recently active ones, by name.
     ///
     /// Idle times are not enough: a busy instance does not fetch, and before Redis 7.2 a fetch that finds nothing
     /// leaves no trace.
@@ -180,7 +187,8 @@ impl MigrationStore<'_> {
             return Ok(Some(user.host.clone()));
         }
 
-        // A Go instance records only its host, which is part of its consumers' names.
+        // A Go instance records only its host, which is part of its consumers' names: `GROUP_HOST_SUFFIX`.
+        // A host with an instance record is left out, since the check above has covered it.
         let prefix = format!("{}_", self.session.keys.group);
         let hosts: BTreeSet<_> = consumers
             .iter()
@@ -188,8 +196,8 @@ impl MigrationStore<'_> {
             .filter(|host| instances.iter().all(|instance| instance.host != *host))
             .collect();
         for host in hosts {
-            let key = replication(host);
-            if self.read(&key, cmd("EXISTS").arg(&key))? {
+            let go_host_record = replication(host);
+            if self.read(&go_host_record, cmd("EXISTS").arg(&go_host_record))? {
                 return Ok(Some(host.to_owned()));
             }
         }

@@ -3,6 +3,9 @@
 //! On one server, one script moves a batch. On a cluster the keys are in different slots, so it takes three, each of
 //! which can be repeated: *take* stages a numbered batch in an outbox beside the source, *deliver* adds it to the target
 //! unless that number has arrived before, and *confirm* empties the outbox.
+//!
+//! A [`Survey`] says what is left and whose it is. Each *part* (tasks, retries, dead letters) moves separately. The caller's
+//! `send` runs a script, behind the *fence* that checks the leader's term if the caller is the leader.
 
 use std::fmt;
 
@@ -81,17 +84,18 @@ impl Migration<'_> {
         done: &mut Migrated,
         mut send: impl FnMut(FencedCall<'_>) -> Result<Value, E>,
     ) -> Result<bool, E> {
+        // Nothing is taken from a queue that a live instance may still use.
         let unused = survey.left.as_ref().filter(|left| left.used_by.is_none());
-        let scope = match unused {
+        let script_scope = match unused {
             Some(_) if scope == Scope::Claimed => "claimed",
             Some(left) if !left.needs_operator() => "owned",
-            // A staged batch has left the legacy queue, so nobody else would run it.
+            // This only finishes a staged batch. It has left the legacy queue, so nobody else would run it.
             _ if survey.has_staged => "staged",
             _ => return Ok(false),
         };
 
         let mut move_batch = |part, count: &mut u64| -> Result<bool, E> {
-            let batch = self.take(part, scope, survey.is_shared, &mut send)?;
+            let batch = self.take(part, script_scope, survey.is_shared, &mut send)?;
             *count += batch.moved;
             release_dropped(part, &batch, &mut send)?;
             deliver_staged(part, &batch, count, &mut send)?;
@@ -104,6 +108,9 @@ impl Migration<'_> {
     }
 
     /// Takes one batch out of the legacy queue. On one server, that also adds it to the target.
+    ///
+    /// `scope` is `owned` or `claimed`, see [`Scope`], or `staged` to return only a batch that is in the outbox already.
+    /// `is_shared` says whether other groups read the stream.
     fn take<E: From<Error>>(
         &self,
         part: &Part,
@@ -111,10 +118,12 @@ impl Migration<'_> {
         is_shared: bool,
         send: &mut impl FnMut(FencedCall<'_>) -> Result<Value, E>,
     ) -> Result<TakenBatch, E> {
-        // The script reads the cancellations only for the stream. Any key of the slot stands in for the others.
+        // The script always takes a key of cancelled tasks, but reads it only for the stream. For the other parts, the source
+        // is a placeholder in the right cluster slot.
         let cancelled =
             if part.source == self.legacy.stream { self.legacy.cancelled() } else { part.source.clone() };
-        // The outbox comes first: a fence beside the source would lock out the leaders of other groups.
+        // The fence records the leader's token beside the first key. That is the group's own outbox, since a token beside
+        // the shared source would lock out the leaders of other groups.
         let mut keys = vec![part.outbox.as_str(), &part.source, &cancelled];
         if !self.own.is_cluster {
             keys.push(&part.target);
@@ -176,6 +185,7 @@ fn deliver_staged<E: From<Error>>(
 ) -> Result<(), E> {
     let Some((number, content)) = &batch.staged else { return Ok(()) };
     let action = &migrating(part);
+    // This key holds the number of the last batch that arrived, so a repeated delivery adds nothing.
     let receipt = beside(&part.target, "migrated");
     let seed = id_seed().to_string();
     let added = send(FencedCall {

@@ -98,7 +98,7 @@ impl ScheduleStore<'_> {
         Ok(text(&applied_at).and_then(|micros| micros.parse().ok()))
     }
 
-    /// The script needs no fence, since its result does not depend on who leads.
+    /// Runs `declare.lua`, and returns its reply. It needs no fence, since its result does not depend on who leads.
     fn send_declaration(&mut self, declaration: Declaration<'_>) -> Reply {
         let keys = self.session.keys;
         let schedules = keys.schedules();
@@ -116,8 +116,10 @@ impl ScheduleStore<'_> {
         self.session.send(&schedules, &eval)
     }
 
-    /// The instance records as JSON, on a cluster, where the script cannot read them. Schedules must keep running while
-    /// the records' node is down, so an error only makes them unknown. Renewing a record reports that error.
+    /// The instance records, which show who is alive, as a JSON list. `None` on one server, where the script reads them.
+    ///
+    /// Also `None` after an error, since schedules must keep running while the records' node is down. Renewing a record
+    /// reports that error.
     fn instances_for_script(&mut self) -> Option<String> {
         let keys = self.session.keys;
         if !keys.is_cluster {
