@@ -9,6 +9,9 @@ use taskrunner::runner::{Context, DeadLetterFilter, Problem, ProblemKind, Retry,
 use super::{HOUR, Shop, completes, succeed};
 use crate::support::{CAP, wait_until};
 
+const MINUTE: Duration = Duration::from_secs(60);
+const MAIL: &str = r#"{"task_name":"mail","payload":1}"#;
+
 fn id_from(age: Duration, number: u32) -> String {
     format!("{}-{number}", (UNIX_EPOCH.elapsed().expect("a time") - age).as_millis())
 }
@@ -41,6 +44,22 @@ impl Shop {
             &retry,
         ]);
         id
+    }
+
+    /// Adds a dead letter whose id is this old. The `extra` fields come after its message.
+    fn add_raw_letter(&self, age: Duration, message: &str, error: &str, extra: &[&str]) {
+        let id = id_from(age, 0);
+        let added = ["id", &id, "attempts", "1", "group", "shop", "error", error];
+        self.server
+            .command(&[&["XADD", "shop:queue:dead", &id, "payload", message], extra, &added].concat())
+            .text();
+    }
+
+    /// The command of the problem about this task's dead letters.
+    fn command_for_letters_of(&self, task: &str) -> String {
+        let mut problems = self.diagnosis().into_iter().filter(|it| it.kind == ProblemKind::DeadLetters);
+        let problem = problems.find(|it| it.summary.contains(task)).expect("a problem");
+        problem.command.expect("a command")
     }
 
     /// With the default of a minute, so that only old tasks count.
@@ -239,4 +258,49 @@ fn a_final_task_that_misses_members_is_not_requeued_and_the_advice_works() {
     completes(&runner, 2);
     assert_eq!(shop.client.delete_dead_letters(&DeadLetterFilter::all().task("export")).expect("a count"), 1);
     shop.has_no_problem();
+}
+
+#[test]
+fn an_outage_of_twelve_hours_can_be_requeued_among_the_letters_of_another_task() {
+    let shop = Shop::new();
+    shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+    for minutes in (1..800).rev() {
+        let is_mail = minutes <= 720 && minutes % 32 == 1;
+        let message = if is_mail { MAIL } else { r#"{"task_name":"sync","payload":1}"# };
+        shop.add_raw_letter(minutes * MINUTE, message, "down", &[]);
+    }
+
+    let command = shop.command_for_letters_of("mail");
+    assert!(command.contains("requeue") && command.contains("--newer-than 12h"), "{command}");
+}
+
+#[test]
+fn the_requeue_of_an_outage_includes_a_letter_that_was_migrated_during_it() {
+    let shop = Shop::new();
+    shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+    let died = id_from(115 * MINUTE, 0);
+    for minutes in [95, 63, 50, 32, 1] {
+        let extra: &[&str] = if minutes == 50 { &["migrated", &died] } else { &[] };
+        shop.add_raw_letter(minutes * MINUTE, MAIL, "down", extra);
+    }
+
+    let command = shop.command_for_letters_of("mail");
+    assert!(command.contains("--newer-than 2h"), "{command}");
+}
+
+#[test]
+fn a_name_in_a_nested_object_does_not_hide_a_dead_letter() {
+    let shop = Shop::new();
+    shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+    let nested = r#"{"parent":{"task_name":"mail"},"task_name":"sync","payload":1}"#;
+    for seconds in (1..=300).rev() {
+        shop.add_raw_letter(
+            Duration::from_secs(seconds),
+            if seconds == 150 { nested } else { MAIL },
+            "down",
+            &[],
+        );
+    }
+
+    assert!(shop.command_for_letters_of("sync").contains("--task sync"));
 }
