@@ -36,6 +36,8 @@ local function known_name_and_group(fields)
   local message, group = fields[2], fields[#fields - 2]
   local _, before_name = string.find(message, '"task_name":"', 1, true)
   if not before_name or before_name > (string.find(message, '"payload":', 1, true) or 0) then return nil end
+  -- The name may be that of a nested object.
+  if (string.find(message, '{', 2, true) or before_name) < before_name then return nil end
   local name = string.match(message, '^([^"\\]*)"', before_name + 1)
   return known_names[name] and name .. '"' .. group
 end

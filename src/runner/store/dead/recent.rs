@@ -25,8 +25,6 @@ const NEWEST_READS: usize = 10;
 const MAX_NAMES: usize = 10;
 /// How many reads the search for the start of an outage takes. Each can go back by an hour.
 const MAX_READS: u32 = 30;
-/// How many letters it reads first in each hour. During an outage, one of the first is usually the one that it needs.
-const FIRST_READ: usize = 25;
 
 impl DeadLetterStore<'_> {
     /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
@@ -130,7 +128,7 @@ struct OutageSearch<'a> {
     pattern: String,
     /// The server need not send the letters of these tasks.
     other_names: Vec<String>,
-    /// The times of the task's letters that the search has passed over. A requeue of the outage should not include them.
+    /// The times of the task's letters with other errors that it has seen. A requeue of the outage should not include them.
     unrelated: Vec<SystemTime>,
     reads_left: u32,
 }
@@ -167,12 +165,11 @@ impl OutageSearch<'_> {
         }
     }
 
-    /// Finds the task's oldest letter of this period that has the outage's error. Those before it go to `unrelated`.
+    /// Finds the task's oldest letter of this period that has the outage's error. A migrated letter can be older than its id.
     fn find_oldest(&mut self, period: &Range<SystemTime>) -> Result<Found, Error> {
         let keys = self.session.keys;
         let mut from = unix_ms(period.start).to_string();
         let to = &unix_ms(period.end).to_string();
-        let mut count = FIRST_READ;
 
         while self.reads_left > 0 {
             self.reads_left -= 1;
@@ -181,7 +178,7 @@ impl OutageSearch<'_> {
                 order: Order::OldestFirst,
                 from: &from,
                 to,
-                count,
+                count: MAX_ENTRIES,
                 skips_payloads: true,
                 known_names,
             };
@@ -191,17 +188,17 @@ impl OutageSearch<'_> {
             for letter in own.filter(|letter| task_name(letter).as_deref() == Some(self.task)) {
                 let Some(at) = died_at(letter).and_then(from_unix_ms) else { continue };
                 let (_task, pattern) = cause(letter);
-                if period.contains(&at) && pattern == self.pattern {
+                if pattern != self.pattern {
+                    self.unrelated.push(at);
+                } else if period.contains(&at) {
                     return Ok(Found::Letter(at));
                 }
-                self.unrelated.push(at);
             }
 
             let Some(last) = batch.letters.last().filter(|_| batch.has_more) else {
                 return Ok(Found::Nothing);
             };
             from = format!("({}", last.id);
-            count = MAX_ENTRIES;
         }
         Ok(Found::Unknown)
     }
