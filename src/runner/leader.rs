@@ -89,7 +89,8 @@ impl Chores {
         schedule_times: &'a RunTimes,
         threads: QueueThreads<'_, '_>,
     ) {
-        let (_, id) = self.identity.wait();
+        // The instance's id is set just after the elector has started, so this may wait for a moment.
+        let (_group, id) = self.identity.wait();
         let mut state = TermState {
             main: QueueChores::new(LeaderTerm::new(self, session, leadership), schedule_times),
             threads,
@@ -106,6 +107,7 @@ impl Chores {
         let mut chores = ChoreLoop { chores: TermState::chores(settings), wakeups, callbacks, exiting };
         while leadership.is_valid() && !state.main.term.session.connection.is_refused_for(CONNECT_LIMIT) {
             chores.run_all_due(&mut state);
+            // It sleeps until a chore is due. Any other reason to wake means that the lead is lost or the runner stops.
             if !matches!(chores.wait(leadership.lost()), WakeReason::Chore) {
                 break;
             }

@@ -1,4 +1,6 @@
 //! The backlog of all the group's queues together, for measurements and the capacity policy.
+//!
+//! A queue's *backlog* is its waiting tasks. The *registry* is the list in Redis of the group's queues and their options.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -62,7 +64,7 @@ impl BacklogReader {
         total.is_estimate = registry.is_err();
         let mut queues = counted_queues(term, &registry.unwrap_or_default(), counted);
 
-        // A queue that has failed lately is left out.
+        // Only the pauses that still run are kept, and their queues are left out.
         self.retry_at.retain(|name, at| *at > Instant::now() && queues.contains_key(name));
         queues.retain(|name, _| !self.retry_at.contains_key(name));
 
@@ -82,7 +84,7 @@ impl BacklogReader {
             }
         }
 
-        // If all have failed, the chore's own backoff takes over.
+        // If all have failed, the caller backs off as a whole, so no queue needs a pause of its own.
         if errors.len() == queues.len()
             && let Some(error) = errors.pop()
         {
@@ -94,6 +96,7 @@ impl BacklogReader {
         }
 
         total.is_estimate |= !self.retry_at.is_empty();
+        // Queues can share workers, so all tasks together may take longer than the slowest queue alone.
         total.predicted_wait = total.predicted_wait.max(predicted_wait(average, total.length, total.workers));
         Ok(total)
     }
@@ -113,7 +116,7 @@ fn counted_queues(
         .queues()
         .filter(|queue| counted == CountedQueues::All || registry.was_served(&queue.name_in(group)));
 
-    // The options of whoever serves a queue come last, and win.
+    // A later entry replaces an earlier one of the same name, so the options of whoever serves a queue win.
     let queues = unserved.into_iter().chain(registered).chain(served);
     queues.map(|queue| (queue.name_in(group), queue)).collect()
 }

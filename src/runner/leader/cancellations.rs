@@ -51,7 +51,8 @@ struct Search {
 }
 
 impl Cancellations {
-    /// Does one step. Returns when to run again.
+    /// Reads what is cancelled, does one step of the passes for batches and for tasks, and cleans up after the tasks that
+    /// have ended. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, Error> {
         let began = Instant::now();
         let cancelled = term.session.cancellations().read_times()?;
@@ -61,7 +62,8 @@ impl Cancellations {
 
         // Even after the last step of a pass it runs again, since something may have been cancelled meanwhile.
         let mut has_more = self.step_searches(&mut term.session)?;
-        // A batch that finishes leaves messages in its queue's outbox, and without an instance here nobody may forward them.
+        // A batch that finishes leaves messages in its queue's outbox. If this instance does not serve the queue, there may
+        // be nobody else to forward them.
         if self.needs_clean_up || !term.is_served() && term.session.outbox().has_messages()? {
             has_more |= self.clean_up(term)?;
         }
@@ -76,7 +78,8 @@ impl Cancellations {
         Ok(repeats.fold(began + pause, Instant::min))
     }
 
-    /// Does one step of each pass that is under way. Returns whether there was any.
+    /// Does one step of each pass that is under way, and returns whether there was such a pass. Sets `needs_clean_up` if a
+    /// step has changed something, or has failed.
     fn step_searches(&mut self, session: &mut Session<'_>) -> Result<bool, Error> {
         let mut has_stepped = false;
         for search in [&mut self.batches, &mut self.tasks] {
@@ -99,20 +102,22 @@ impl Cancellations {
     fn clean_up(&mut self, term: &mut LeaderTerm<'_>) -> Result<bool, Error> {
         let report = |error| term.chores.callbacks.report(error);
         let released = term.session.locks().release_ended(CLEAN_UP_FOR);
-        let has_locks = matches!(released, Ok(true));
+        let has_more_locks = matches!(released, Ok(true));
         let has_failed = released.is_err();
         if let Err(error) = released {
             report(error);
         }
 
-        let has_messages = term.session.outbox().forward(&mut self.forwarder, CLEAN_UP_FOR, report)?;
-        self.needs_clean_up = has_locks || has_failed || term.session.outbox().has_messages()?;
-        Ok(has_locks || has_messages)
+        let has_more_messages = term.session.outbox().forward(&mut self.forwarder, CLEAN_UP_FOR, report)?;
+        // `forward` skips a queue that has failed, so the outbox can still have messages when it has nothing more to do.
+        self.needs_clean_up = has_more_locks || has_failed || term.session.outbox().has_messages()?;
+        Ok(has_more_locks || has_more_messages)
     }
 }
 
 impl Search {
-    /// Begins a pass if there is a new cancellation, or if it is time to repeat the last one.
+    /// Begins a pass if there is a new cancellation, or if it is time to repeat the last one, unless one is under way.
+    /// `cancelled` is the current list: when each id was cancelled. If it is empty, the search is reset.
     fn begin_if_due(
         &mut self,
         cancelled: HashMap<String, f64>,
@@ -132,6 +137,7 @@ impl Search {
             return;
         }
 
+        // What the last pass has not seen says nothing about a batch that was cancelled again, or is no longer listed.
         self.unseen.retain(is_known);
         if has_new {
             self.pause = Duration::ZERO;
@@ -149,20 +155,22 @@ impl Search {
         }
 
         // One pass can miss a member that moves, so a batch counts as swept only if two in a row have seen none. The
-        // report is repeated after each pass, since an instance of release 9215a0f drops it when it forwards the outbox.
+        // report tells the batch to stop waiting for members in this queue. It is repeated after each pass, since an
+        // instance of release 9215a0f drops it when it forwards the outbox.
         let batches = self.cancelled.keys().filter(|id| is_batch_id(id));
-        let unseen = HashSet::from_iter(batches.filter(|id| !pass.seen.contains(*id)).cloned());
-        let swept = Vec::from_iter(unseen.intersection(&self.unseen));
+        let unseen_now = HashSet::from_iter(batches.filter(|id| !pass.seen.contains(*id)).cloned());
+        let swept = Vec::from_iter(unseen_now.intersection(&self.unseen));
         session.cancellations().report_swept(&swept)?;
         let has_reported = !swept.is_empty();
 
+        // `pass.seen` has the cancelled batches of which the pass has met members. While there are any, more may follow.
         self.pause = if pass.seen.is_empty() {
             (self.pause * 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
         } else {
             SHORTEST_PAUSE
         };
         self.repeat_at = Some(Instant::now() + self.pause.max(began.elapsed() * PAUSE_FACTOR));
-        self.unseen = unseen;
+        self.unseen = unseen_now;
         self.pass = None;
         Ok(has_reported)
     }

@@ -48,6 +48,7 @@ pub(super) fn decide(
             chores.policy_thread.start(iter::once_with(move || caught(|| policy(&load))))
         }
     };
+    // The call has a single result. Until it is there, the call is kept for the next run of this chore.
     let Some(decided) = call.take().pop() else {
         if let Some(error) = call.overrun("the capacity policy", "the number of workers does not change") {
             chores.callbacks.report(error);

@@ -69,6 +69,8 @@ impl DelayedScheduler {
     }
 
     /// Moves one part of what is due. Returns when to run again. The time spent is added to `times`.
+    ///
+    /// After a call without a reply, later calls are half as large, and a large task at the front is postponed.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
         // A task that was read ahead is about to be due. A call now would delay its move, which also reads any new task.
         if let Some(at) = self.upcoming.imminent_move(Instant::now()) {
@@ -91,7 +93,7 @@ impl DelayedScheduler {
     /// Reads one part of the pass and moves it. Returns when to run again: at once if more is due.
     fn move_due(&mut self, term: &mut LeaderTerm<'_>, times: &RunTimes) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        // Before the read, which would otherwise return these entries again.
+        // Entries whose unique keys have arrived go first, since the read would otherwise return them again.
         self.move_newly_keyed(term)?;
         self.begin_pass_unless_midway(began);
 
@@ -99,21 +101,23 @@ impl DelayedScheduler {
         // The same round trip moves the tasks that an earlier read saw coming.
         let due = self.upcoming.move_and_read(term, window)?;
         let due_count = due.entries.len();
-        let left = self.plan_and_move(term, due.entries)?;
-        let has_moved_any = left < due_count || due.has_moved;
+        let staying = self.plan_and_move(term, due.entries)?;
+        let has_moved_any = staying < due_count || due.has_moved;
         if has_moved_any {
             times.add(began.elapsed());
         }
         let is_last_part = !due.has_more;
-        self.end_part(left, is_last_part);
+        self.end_part(staying, is_last_part);
 
         // On one server, the instance's poll wakes the main queue's chores when there is work, so they can sleep longer.
         let mut pause = if due.has_more { Duration::ZERO } else { term.unless_polled(LONGEST_PAUSE) };
+        // Nothing announces a unique key that is still being computed, so it has to be checked for.
         if self.planner.is_waiting() {
             pause = pause.min(self.key_pause);
         } else {
             self.key_pause = Duration::ZERO;
         }
+        // It comes back sooner for the next task that falls due, or to retry a kind that was refused.
         Ok((began + pause).min(due.next).min(self.retry_at()))
     }
 
@@ -169,7 +173,8 @@ impl DelayedScheduler {
         Ok(left)
     }
 
-    /// Moves entries of the shared set that belong to other queues. Returns how many stay.
+    /// Moves entries that belong to other queues, which only the set that the whole group shares can have. Returns how many
+    /// stay.
     fn move_to_other_queues(
         &mut self,
         term: &mut LeaderTerm<'_>,
@@ -178,7 +183,8 @@ impl DelayedScheduler {
         let max_bytes = self.max_bytes();
         let mut left = 0;
 
-        // One call has one target: a queue's stream or its dead letters. Each round takes the entries for the first one's.
+        // One call has one target: a queue's stream, or its dead letters for unreadable entries. So each round takes all
+        // entries that have the same target as the first.
         while let Some(queue) = moves.first().and_then(|first| first.other_queue.clone()) {
             let is_unreadable = moves[0].is_unreadable();
             let (alike, rest) = moves.into_iter().partition(|planned| {
@@ -206,6 +212,7 @@ impl DelayedScheduler {
         self.others.retain(|_, kind| kind.retry_at.is_some());
         let mut is_retrying = false;
         for kind in [&mut self.unreadable, &mut self.unique].into_iter().chain(self.others.values_mut()) {
+            // True if this kind's backoff has just run out. Its entries are among the skipped ones.
             is_retrying |= kind.begin(now);
         }
 
@@ -253,6 +260,7 @@ impl DelayedScheduler {
         mut moves: Vec<PlannedMove>,
     ) -> Result<usize, ChoreError> {
         let count = moves.len();
+        // While the tasks that need locks are backing off, they stay without an attempt.
         if self.unique.is_skipped {
             moves.retain(|planned| planned.lock().is_none());
         }
@@ -260,11 +268,13 @@ impl DelayedScheduler {
         if moves.is_empty() {
             return Ok(skipped);
         }
+
         let began = Instant::now();
         let report = term.session.delayed().move_entries(&term.fence, &moves)?;
         report_moves(term, &moves, &report.results);
         let left = skipped + report.left();
         match report.error {
+            // Only on a cluster, where the error may concern just the node of one lock.
             Some(error) if report.is_error_isolated => {
                 // A permanent error concerns one lock. After any other, the calls for further locks might hang.
                 self.unique.is_skipped |= error.kind() != ErrorKind::Permanent;
@@ -279,9 +289,12 @@ impl DelayedScheduler {
         Ok(left)
     }
 
-    /// Postpones the first entry that is due, if it is large: after a call without a reply, it may be too large for any
-    /// call within the call limit, and all others wait behind it. It is tried again after a pause that is long compared
-    /// with the call, and in the end the server moves it to the dead letters. Returns the error to report.
+    /// Postpones the first entry that is due, if it is large, after a call has got no reply and failed with `error`.
+    ///
+    /// The entry may be too large to move within the *call limit*, the timeout of one call, and all others wait behind it.
+    /// After [`MAX_POSTPONEMENTS`] it becomes a dead letter instead, where the server can do that.
+    ///
+    /// Returns the error to report: `error` with what became of the entry, or unchanged if there was no such entry.
     fn postpone(&mut self, term: &mut LeaderTerm<'_>, error: Error) -> Error {
         let call_limit = term.session.call_limit();
         let pause = call_limit * PAUSE_FACTOR;
@@ -294,6 +307,7 @@ impl DelayedScheduler {
         // If this fails, the next part of the pass reports why.
         let Ok(Some(Postponed { size, beginning, is_dead_letter })) = postponed else { return error };
 
+        // `beginning` is the entry's first bytes, under which its postponements are counted.
         if is_dead_letter {
             self.postponed.retain(|other| *other != beginning);
             let list = term.store().keys.dead_letter_command("list");

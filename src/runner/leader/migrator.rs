@@ -50,8 +50,8 @@ impl Migrator {
         Ok(Instant::now() + pause)
     }
 
-    /// How long to wait after an error. It passes the error on only if this group has a legacy queue, and may read it.
-    /// Most groups have none, so other errors are only logged, unless they are permanent.
+    /// How long to wait after an error, or the error itself if this group has a legacy queue and the ACL has not denied the
+    /// call. Most groups have none, so any other error is only logged, or reported if it is permanent.
     fn pause_after(&self, chores: &Chores, error: Error) -> Result<Duration, Error> {
         if self.is_relevant && !is_denied(&error) {
             return Err(error);
@@ -84,7 +84,7 @@ impl Migrator {
         }
 
         let survey = migration.survey();
-        // Operators remove the stream from the ACL once it is drained.
+        // Operators remove the stream from the ACL once it is drained, so a denial counts as nothing left to migrate.
         if survey.as_ref().is_err_and(|error| is_denied(error)) {
             self.is_relevant = false;
         }
@@ -103,10 +103,11 @@ impl Migrator {
             self.log_waiting(chores, left);
         }
 
-        // It checks often while more is about to come: from an instance that is left, or lately from old producers.
         Ok(match survey.left {
             _ if !self.is_relevant => CHECK_ABSENT_EVERY,
+            // The leader can take the rest by itself, as soon as no old instance uses it.
             Some(left) if !left.needs_operator() => CHECK_ACTIVE_EVERY,
+            // It is drained, but something was migrated lately, so old producers may still be adding tasks.
             None if self.has_logged_lately() => CHECK_ACTIVE_EVERY,
             _ => CHECK_IDLE_EVERY,
         })
@@ -138,7 +139,8 @@ impl Migrator {
         }
     }
 
-    /// Logs why something is left, unless it has lately logged the same reason.
+    /// Logs why something is left in the legacy queue: an instance still uses it, or it needs an operator. It logs nothing
+    /// if neither is so, or if it has lately logged the same reason.
     fn log_waiting(&mut self, chores: &Chores, left: &LegacyQueue) {
         let needs_operator = left.needs_operator();
         let is_repeat = self.waiting_logged.is_some_and(|(at, needed_operator)| {

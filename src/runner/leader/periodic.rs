@@ -88,12 +88,14 @@ impl PeriodicScheduler {
     /// Adds the tasks that are due. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         let began = Instant::now();
-        let mut pause = self.reconcile_if_due(term, began)?.unwrap_or(Duration::MAX);
+        // `pause` is the time until the next look. Each reason to come back sooner lowers it.
+        let until_reconciling = self.reconcile_if_due(term, began)?;
+        let mut pause = until_reconciling.unwrap_or(Duration::MAX);
         let now =
             term.session.server_millis().map_err(|error| Error::call("read the server's time", error))?;
         let schedules = self.read_due(term, now)?;
 
-        // The next reconciliation takes such a write into account, so it has to come soon.
+        // If an older release has written a schedule directly, only a reconciliation takes that into account. It comes soon.
         self.is_overwritten |= schedules.iter().any(|schedule| self.is_declared_directly(schedule));
         if self.is_overwritten {
             pause = pause.min(RECONCILE_PAUSE);
@@ -150,16 +152,20 @@ impl PeriodicScheduler {
     }
 
     /// Reads the schedules that need a look at this time: all of them if their definitions may have changed.
+    /// Otherwise those that are due or were resumed, and a few spot checks. `now` is the server's time in Unix ms.
+    ///
+    /// Each one that it returns is `AT_ONCE` in the timetable, until the caller has looked at it and sets its next time.
     fn read_due(&mut self, term: &mut LeaderTerm<'_>, now: u64) -> Result<Vec<StoredSchedule>, Error> {
-        let as_of = self
+        // Without a version, nothing shows that the definitions are unchanged.
+        let version = self
             .applied_at
             .map(|applied_at| DefinitionsVersion { applied_at, interruptions: term.store().interruptions() });
         let mut store = term.session.schedules();
-        if as_of.is_none() || as_of != self.read_as_of {
+        if version.is_none() || version != self.read_as_of {
             let all = store.read_all()?;
             self.timetable = all.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)).collect();
             self.paused.clear();
-            self.read_as_of = as_of;
+            self.read_as_of = version;
             return Ok(all);
         }
 
@@ -237,8 +243,9 @@ impl PeriodicScheduler {
             // What was due before this leader began, or while the schedule was retired, was missed.
             None => Missed::until(leads_since.max(schedule.revived_at), now),
         };
-        // Each run of a unique task has a lock of its own.
+        // A unique task holds a lock until it ends, and one call takes one lock.
         let max_tasks = if task.unique { 1 } else { MAX_TASKS };
+        // `due` has the occurrences that get a task. `done_until` also passes the missed ones that the policy skips.
         let (due, done_until) =
             timing.plan(schedule.missed, schedule.done_until, missed_until, now, max_tasks);
         let next = timing.next_after(done_until);
@@ -257,11 +264,12 @@ impl PeriodicScheduler {
             match term.session.schedules().run(&term.fence, schedule, &mut task, step)? {
                 // The schedule has changed since it was read, so it is read again at once.
                 ScheduleRun::Changed => return Ok(Some(now)),
+                // An earlier task still holds the lock, and the occurrence stays due.
                 ScheduleRun::Locked if waits_for_lock => {
                     let catch_up = self.catching_up.entry(name.clone()).or_insert(new_catch_up);
                     return Ok(Some(now + millis(catch_up.backoff.next())));
                 }
-                // The schedule has advanced without a task.
+                // An earlier task still holds the lock, and the schedule has advanced without a new one.
                 ScheduleRun::Locked => term.chores.callbacks.report(duplicate_run(name, &task.task_name)),
                 ScheduleRun::Done if waits_for_lock => {
                     // The next missed occurrence starts with a new backoff.
@@ -298,6 +306,7 @@ fn remove_if_expired(
     now: u64,
 ) -> Result<Option<u64>, ChoreError> {
     // For a retired schedule, `declared_at` is when it was retired.
+    // A new leader also waits a while, so that instances can first declare their schedules again.
     let kept_until =
         schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR);
     if now <= kept_until {

@@ -132,14 +132,15 @@ impl Router {
 
     /// Decides where to move an entry. The message is built here, since a script would change numbers in the payload.
     pub(super) fn plan(&mut self, tasks: &TasksByName<AnyTask>, entry: Vec<u8>) -> PlannedMove {
+        // The closure below sets these two: the stream entry's other fields, and the queue if it is not the set's own.
         let mut fields = EntryFields::default();
         let mut other_queue = None;
         let is_workflow = self.set == DelayedSet::Workflow;
 
         // An entry for which any of this fails becomes a dead letter. It keeps what was found out about it by then.
-        let target = DelayedMessage::parse(&entry).and_then(|delayed| {
+        let target_or_why = DelayedMessage::parse(&entry).and_then(|delayed| {
             fields = EntryFields::of(&delayed);
-            // In the workflow set, `target` names the queue that a follow-up is for, if that is another one.
+            // In the workflow set, `delayed.target` names the queue that a follow-up is for, if that is another one.
             let queue = delayed.target.as_deref().filter(|_| is_workflow).unwrap_or(&delayed.queue);
             other_queue = self.other_queue(queue).map_err(|error| error.to_string())?;
             let stream = other_queue.as_ref().map_or(&self.own_stream, |queue| &queue.keys.stream);
@@ -147,10 +148,10 @@ impl Router {
         });
 
         PlannedMove {
-            target: target.unwrap_or_else(MoveTarget::DeadLetters),
+            target: target_or_why.unwrap_or_else(MoveTarget::DeadLetters),
             entry,
             source: self.set,
-            // The leader never moves a follow-up to another queue itself: the script puts it into this queue's outbox.
+            // A follow-up for another queue counts as this queue's: the script puts it into an outbox, to be forwarded later.
             other_queue: other_queue.filter(|_| !is_workflow),
             headers: fields.headers,
             retry: fields.retry,

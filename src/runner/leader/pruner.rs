@@ -47,13 +47,14 @@ impl Pruner {
         }
     }
 
-    /// Deletes one batch, and reports all batches after the last. Returns when to run again.
+    /// Deletes one batch of dead letters. Once none is left to delete, it reports them all. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         if self.retention == Retention::unlimited() {
             return Ok(Instant::NEVER);
         }
 
         let pruned = term.session.dead_letters().prune(&term.fence, self.retention, &mut self.cursor)?;
+        // One task name for each deleted letter. Names beyond the limit are counted together.
         for task in pruned.tasks {
             let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(&task);
             *self.deleted.entry(if is_named { task } else { OTHER_TASKS.to_owned() }).or_default() += 1;

@@ -127,7 +127,7 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
 impl QueueThread<'_> {
     /// The thread's body. A panic ends the term.
     fn run(&self, store: &QueueStore) {
-        // A slow logger or destructor of the user's must not hold up this thread.
+        // While this guard lives, the user's logger and destructors run elsewhere, so a slow one cannot hold up this thread.
         let _defers = defer_on_this_thread();
         if let Err(panic) = caught(|| self.do_chores(store)) {
             let what = format!(
@@ -148,7 +148,7 @@ impl QueueThread<'_> {
     /// Does the chores of one queue, until it is forgotten or `alive` disconnects.
     fn do_chores(&self, store: &QueueStore) {
         let Chores { settings, callbacks, exiting, .. } = self.chores;
-        // A branch gets every notification without taking it away from the other threads.
+        // A branch is this thread's own receiver: it gets every notification without taking it from the other threads.
         let wakeups = self.chores.wakeups.branch();
         let mut connection = store.connection(exiting, settings.call_limit);
         let term = LeaderTerm::new(self.chores, store.session(&mut connection), self.leadership);

@@ -40,6 +40,7 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
     // Each attempt has its own number, since one without a reply may still be carried out.
     let number = collected.next;
     collected.next += 1;
+    // The reply also has older collections that were never deleted, this leader's or an earlier one's.
     let collections = term.session.timings().collect(&term.fence, number)?;
 
     let timings = collected.sum_unused(term, &collections);
@@ -53,6 +54,7 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
 
     // From here on the timings are used, even if they cannot be deleted.
     collected.mark_used(&collections, &term.fence.token);
+    // The same call stores `sum`, from which clients read the average.
     term.session.timings().delete(&term.fence, &collections, sum)?;
     // Those collections are gone now.
     collected.used_tokens.clear();

@@ -63,18 +63,20 @@ impl UpcomingTasks {
     }
 
     /// In one round trip, moves the remembered entries whose time has come, and reads those that are due in this window.
-    /// It remembers those that are about to be due for the next call.
+    /// It remembers those that are about to be due for the next call. `window` names the set, and the part of it to read.
     pub(super) fn move_and_read(
         &mut self,
         term: &mut LeaderTerm<'_>,
         window: DueWindow,
     ) -> Result<DueReading, Error> {
         let moves = self.take_due(term);
+        // The shortcut does not work for every set, nor on a cluster. There the read does not look ahead.
         let can_move_ahead = term.session.delayed().moves_ahead(window.set);
         let ahead = if can_move_ahead { AHEAD + self.round_trip * ROUND_TRIPS_AHEAD } else { Duration::ZERO };
 
         // Times count from before the call, so that the next one arrives when the task is due.
         let sent = Instant::now();
+        // `entries` are due now. `next` is the time until the first entry behind them is due, so zero if more are due.
         let DueEntries { entries, next, upcoming } =
             term.session.delayed().move_and_read(&term.fence, &moves, window, ahead)?;
         self.record_call(sent.elapsed());
@@ -111,8 +113,10 @@ impl UpcomingTasks {
         MARGIN + self.round_trip / MARGIN_DIVISOR
     }
 
-    /// Plans the entries that are due, and forgets all: the next read returns the others again. To keep the order, it stops
-    /// at the first one that needs a closure, a lock, another queue or the dead letters.
+    /// Plans the moves of the remembered entries that are due. To keep the order, it stops at the first one that needs the
+    /// user's closure for its unique key, a lock, another queue or the dead letters.
+    ///
+    /// It forgets all entries, planned or not, since the next read returns those that were not moved.
     fn take_due(&mut self, term: &LeaderTerm<'_>) -> Vec<PlannedMove> {
         let entries = std::mem::take(&mut self.entries);
         let Some((router, _)) = &mut self.router else { return Vec::new() };

@@ -60,8 +60,10 @@ impl DelayedStore<'_> {
         drafts: impl Iterator<Item = Result<DelayedDraft, Error>>,
     ) -> Vec<Result<(String, DelayedDraft), Error>> {
         let keys = self.session.keys;
+        // The text after the time has the payload, so its length stands for the size of the task.
         let parts = PartSplitter::new(drafts, MAX_TASKS_IN_PART, |draft| draft.after_time.len());
 
+        // `send_in_parts` calls `send_part` for each part, and then `read_reply` for each of its tasks.
         let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
             // If a reply is lost, only a task with an idempotency key can safely be sent again.
             let has_idempotency_key = |draft: &DelayedDraft| draft.fingerprint.is_some();
@@ -81,6 +83,7 @@ impl DelayedStore<'_> {
 
 /// The call of `dispatch.lua`, which completes each draft with its id and its time by the server's clock.
 fn dispatch_script(keys: &QueueKeys, set: DelayedSet, due: DueTime, drafts: &[&DelayedDraft]) -> Cmd {
+    // For `window_ms`, these keys make a repeated dispatch return the first one's id. Tasks without a fingerprint have none.
     let (idempotency_keys, window_ms) = keys.idempotency_keys(drafts.iter().map(|draft| draft.fingerprint));
     let key = keys.delayed_set(set);
     let mut eval = DISPATCH_DELAYED
@@ -90,6 +93,7 @@ fn dispatch_script(keys: &QueueKeys, set: DelayedSet, due: DueTime, drafts: &[&D
         DueTime::At(time) => eval.arg("at").arg(micros_of(time)),
         DueTime::After(delay) => eval.arg("after").arg(micros_of(delay)),
     };
+    // On a channel that wakes every queue's chores, the script announces only tasks that are due soon.
     let channel_wakes_all_queues = set != DelayedSet::Shared;
     eval.arg(keys.delayed_channel(set)).arg(channel_wakes_all_queues).arg(window_ms);
 

@@ -83,10 +83,10 @@ impl<'a> ChoreFence<'a> {
     /// The command that runs a script on these keys, with the fence in front. The first key decides on the cluster
     /// slot.
     pub(crate) fn eval(&self, script: Script, keys: &[&str]) -> Cmd {
-        let highest_token = self.token_key(keys[0]);
+        let highest_token_key = self.token_key(keys[0]);
         let (lease, term, token) = (self.group.lease(), self.group.term(), self.token.as_str());
         let fence = match self.keys.is_cluster {
-            true => FenceCheck::Token { key: &highest_token, token },
+            true => FenceCheck::Token { key: &highest_token_key, token },
             false => FenceCheck::Lease { lease, term, id: self.id.as_str(), token },
         };
         script.eval_behind(fence, keys)
@@ -143,8 +143,10 @@ impl<'a> ChoreFence<'a> {
         }
     }
 
-    /// Whether the term was renewed after the fence had refused it. Then there is no later leader, and the key with the
-    /// highest token is wrong. The first call records when the term would end; a term that outlasts that was renewed.
+    /// Whether, on a cluster, the fence keeps refusing a term that is still valid. Called after each refusal.
+    ///
+    /// The first call records when the term would end without a renewal. A term that outlasts that time was renewed, so
+    /// there is no later leader, and the key with the highest token is wrong.
     fn is_refused_wrongly(&self) -> bool {
         let now = Instant::now();
         let remaining = self.remaining();

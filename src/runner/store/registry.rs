@@ -1,7 +1,7 @@
 //! The registry of a group's queues. Runners renew their queues with each poll, and clients those that they dispatch to.
 //!
 //! A runner's *main queue* is the first that it is configured with. Older releases and the Go version have only that one,
-//! and do not register it.
+//! and do not register it. A runner *serves* a queue if it runs its tasks, which it does if the queue's weight is above 0.
 
 pub(super) mod instances;
 pub(super) mod poll;
@@ -58,7 +58,7 @@ impl RegistryStore<'_> {
                 crate::base::log::debug!("could not register queue {:?}: {error}", store.name);
                 Ok(Registry::default())
             }
-            // No task was sent, whatever became of this call.
+            // A client registers before it dispatches. So no task was sent, whatever became of this call.
             reply => self.parse(reply.map_err(|error| error.with_outcome(Outcome::NotSent)), "register"),
         }
     }
@@ -71,8 +71,13 @@ impl RegistryStore<'_> {
 
     /// The name of the queue for delayed tasks that name none. The leader calls this on its main queue.
     ///
-    /// Such tasks come from older producers, which cannot have meant a queue that was added for a specialized instance. So
-    /// this queue is the first choice only if an older release could have it, and this instance serves it.
+    /// Such tasks come from older producers, which know only one queue. The best guess at it is, in this order:
+    ///
+    /// 1. this queue, if an older release could be configured with it and this instance serves it;
+    /// 2. a queue that a runner has registered as its main one: this one, or else the most recent;
+    /// 3. this queue, if an older release could be configured with it;
+    /// 4. the default queue, if its stream exists;
+    /// 5. this queue.
     pub(crate) fn queue_of_older_producers(&mut self) -> Result<Arc<str>, Error> {
         let store = self.session.store;
         let own = Arc::clone(&store.name);
@@ -81,7 +86,6 @@ impl RegistryStore<'_> {
         if suits_older_release && is_served {
             return Ok(own);
         }
-        // Next best is a main queue that some runner has registered, and then this queue although it is not served here.
         if let Some(main) = self.read()?.latest_main_queue(&own) {
             return Ok(main.into());
         }

@@ -8,6 +8,8 @@
 //! - `done`: The time up to which all occurrences have been handled.
 //! - `declared`: When a declaration was last applied.
 //! - `retired`, `revived`: Since when no live instance declares it, in place of `declared`, and when one did again.
+//!
+//! An *occurrence* is a time at which a schedule is due. The *fence* makes a script fail once the leader's term has ended.
 
 pub(super) mod declarations;
 
@@ -163,13 +165,14 @@ impl ScheduleStore<'_> {
 
         // The script takes a unique task's lock, except on a cluster, where that needs a call before it.
         let mut lock_keys = Vec::new();
-        let mut was_locked = false;
+        let mut is_held_by_another = false;
         if task.unique && !step.due.is_empty() {
             let lock = lock_of_next_run(keys, schedule, task);
             task.unique_lock_value = lock.value.clone().into();
             let request = LockRequest::for_stored_task(keys, &lock, lock_lasts);
 
             if keys.is_cluster {
+                // This call has no fence, so it must end within the term.
                 let limit = fence.unfenced_limit(&self.session)?;
                 match self
                     .session
@@ -179,11 +182,12 @@ impl ScheduleStore<'_> {
                 {
                     // A lock has two possible keys, and the message must name the one that was taken.
                     Some(taken) => task.unique_key = taken.lock.name.into(),
+                    // Another task holds the lock.
                     None if step.waits_for_lock => return Ok(ScheduleRun::Locked),
                     None => {
                         // The schedule advances without a task.
                         step.due.clear();
-                        was_locked = true;
+                        is_held_by_another = true;
                     }
                 }
             } else {
@@ -193,6 +197,7 @@ impl ScheduleStore<'_> {
 
         let all_keys = [&key, &keys.stream].into_iter().chain(&lock_keys);
         let mut eval = fence.eval(RUN_SCHEDULE, &Vec::from_iter(all_keys.map(String::as_str)));
+        // The script replies "changed", and adds nothing, unless the stored time is still `schedule.done_until`.
         eval.arg(id_seed()).arg(&schedule.name).arg(schedule.done_until).arg(step.done_until);
         // A unique task's message now names its lock. Any other is sent as it is stored.
         eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
@@ -201,7 +206,7 @@ impl ScheduleStore<'_> {
         let reply = fence.send(&mut self.session, &key, &eval, action)?;
         Ok(match text(&reply) {
             Some("changed") => ScheduleRun::Changed,
-            Some("done") if !was_locked => ScheduleRun::Done,
+            Some("done") if !is_held_by_another => ScheduleRun::Done,
             // The script has replied "duplicate", or the lock was found to be held before it ran.
             _ => ScheduleRun::Locked,
         })

@@ -5,6 +5,9 @@
 //! Only a unique task needs a lock. The lock's value is made from the entry, so a later attempt recognises it as its own.
 //! If another task holds the lock, the entry is a *duplicate* and is dropped. It is *awaited* if its end has to be recorded,
 //! for example as a result or in its batch. An error of kind `Unknown` means that the call may have been carried out.
+//!
+//! The *fence* makes a script fail once the leader's term has ended. Calls for locks have none, so they must end within the
+//! term.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,7 +60,8 @@ impl DelayedStore<'_> {
         fence: &ChoreFence<'_>,
         moves: &[PlannedMove],
     ) -> Result<MoveReport, ChoreError> {
-        // Entries that cannot be removed would be added again and again, so the script first runs without any.
+        // If the server refused to remove the entries, their tasks would be added again and again. So a removal of no
+        // entries first checks that it would not.
         let keys = self.session.keys;
         let source = source_key(keys, moves);
         let remove_none = fence.eval(REMOVE_DELAYED, &[&source]);
@@ -67,8 +71,8 @@ impl DelayedStore<'_> {
         let added = match self.add_moved(fence, moves, &locks.named, &mut locks.results) {
             Ok(added) => added,
             Err(error) => {
-                // If the tasks may have been added, or the next leader may have added them by now, the locks stay: the
-                // next attempt recognises them.
+                // The locks are released only if no task was added for certain. After a lost reply or the end of the term,
+                // this leader or the next may have added them, so the locks stay. The next attempt recognises them.
                 if matches!(&error, ChoreError::Failed(error) if error.kind() != ErrorKind::Unknown) {
                     self.release_locks(fence, &locks.taken);
                 }
@@ -109,10 +113,12 @@ impl DelayedStore<'_> {
             let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
             let result = match self.session.locks().take(&request, limit) {
                 Ok(Some(taken)) => {
-                    // If it was not free, it is from an earlier attempt, which may have added the task or not.
+                    // A lock that was not free is from an earlier attempt, which may have added the task. So it is left
+                    // out of those that are released after a failure.
                     if taken.was_free {
                         report.taken.push(lock);
                     }
+                    // A lock has two possible keys, and the message must name the one that was taken.
                     report.named.insert(position, taken.lock);
                     MoveResult::Moved
                 }
@@ -147,6 +153,8 @@ impl DelayedStore<'_> {
 
     /// Adds the entries whose result is `Moved`, and changes it to `Refused` for those that the server refuses. `named`
     /// has the lock that a message must name, by its position.
+    ///
+    /// Before the call, `Moved` only means that the entry needs no lock or has got it. `results` has one for each move.
     pub(crate) fn add_moved(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -162,6 +170,7 @@ impl DelayedStore<'_> {
 
         let keys = self.session.keys;
         let target = target_key(keys, moves);
+        // The script for tasks also lists them in the index that finds a task by its id, and makes stream ids from a seed.
         let mut add = if *target == keys.dead_letters {
             fence.eval(ADD_DEAD_LETTERS, &[target])
         } else {
@@ -173,6 +182,7 @@ impl DelayedStore<'_> {
         let reply = fence.send(&mut self.session, target, &add, || moving(keys, moves))?;
 
         let failed = |error| Error::call(moving(keys, moves), error);
+        // One reply for each entry that was sent: its new id, or the server's refusal.
         let replies = list(reply).filter(|replies| replies.len() == positions.len());
         let mut report = AddReport::default();
         for (position, reply) in positions.into_iter().zip(replies.ok_or_else(|| failed(malformed()))?) {
@@ -207,7 +217,7 @@ impl DelayedStore<'_> {
         for (planned, result) in moves.iter().zip(&report.results) {
             let stays = match result {
                 MoveResult::Refused => true,
-                // The script that stores its result removes it.
+                // An awaited one is removed later, by the script that records its end.
                 MoveResult::Duplicate => is_awaited(store, &planned.entry),
                 MoveResult::Moved | MoveResult::Gone => false,
             };
@@ -219,9 +229,9 @@ impl DelayedStore<'_> {
             return Ok(report);
         };
 
-        // The entries are moved again, here or by the next leader. So the tasks that were added are deleted, unless the
-        // entries may have been removed. The locks stay, since the tasks may run already; the next attempt recognises
-        // them.
+        // The removal has failed, so the entries will be moved again. To avoid a second copy, the tasks that were added are
+        // deleted, unless the entries may be gone after all: that could lose them. The locks stay, since the tasks may run
+        // already; the next attempt recognises them.
         let may_be_removed =
             matches!(&error, ChoreError::Failed(error) if error.kind() == ErrorKind::Unknown);
         if !may_be_removed && !ids.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! An *entry* is a member of a sorted set of delayed tasks. It is a *duplicate*, and is dropped, if another task holds its
 //! unique lock. It is *awaited* if its end has to be recorded, for example as a result or in its batch. The *workflow* set
-//! holds follow-ups and members of batches.
+//! holds follow-ups and members of batches. The *fence* makes a script fail once the leader's term has ended.
 
 use std::time::Duration;
 
@@ -184,12 +184,15 @@ impl DelayedStore<'_> {
         Ok(report)
     }
 
-    /// The call of `move_due.lua`. It takes seven arguments for each move, and two keys for each lock.
+    /// The call of `move_due.lua`. It takes two keys for each lock, a seed for the new stream ids, and seven arguments for
+    /// each move: its kind, the entry, its message or why it is unreadable, the `retry` field with which the task keeps its
+    /// id, its lock's value and duration, and its headers.
     fn move_command(&self, fence: &ChoreFence<'_>, moves: &[PlannedMove]) -> Cmd {
         let Session { store, keys, .. } = self.session;
         let locks = moves.iter().filter_map(PlannedMove::lock);
         let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
         let source = source_key(keys, moves);
+        // The index finds a task's stream entry by the task's id.
         let index = keys.stream_index();
         // Only the keys that are needed, since the user may lack access to others.
         let all_keys = [&source, target_key(keys, moves), &index].into_iter().chain(&lock_keys);
@@ -198,14 +201,14 @@ impl DelayedStore<'_> {
 
         for planned in moves {
             // The script leaves an awaited duplicate in its set, so that `end_dropped` can end it there.
-            let (kind, text) = match &planned.target {
+            let (kind, message_or_why) = match &planned.target {
                 MoveTarget::Stream { message, lock: Some(_) } if is_awaited(store, &planned.entry) => {
                     ("awaited", message)
                 }
                 MoveTarget::Stream { message, .. } => ("plain", message),
                 MoveTarget::DeadLetters(why) => ("dead", why),
             };
-            eval.arg(kind).arg(&planned.entry).arg(text).arg(&planned.retry);
+            eval.arg(kind).arg(&planned.entry).arg(message_or_why).arg(&planned.retry);
             match planned.lock() {
                 Some((lock, lasts)) => eval.arg(&lock.value).arg(millis(*lasts)),
                 // No lock value, and no duration.
@@ -250,6 +253,7 @@ impl DelayedStore<'_> {
 
 /// Reads the reply of `read_due.lua`.
 fn parse_due(reply: Value) -> Result<DueEntries, CallError> {
+    // The server's time, the due entries, the score of the entry behind them, and `[entry, score]` of those due soon.
     let (now_micros, entries, next_score, upcoming): (_, _, Option<f64>, Vec<Value>) = decode(reply)?;
     let now = Duration::from_micros(now_micros);
     // A score is in Unix seconds. An infinite one is never due, and a negative one is.

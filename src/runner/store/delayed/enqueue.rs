@@ -49,15 +49,17 @@ impl DelayedStore<'_> {
     /// `start` begins the command from its keys, with or without a fence.
     fn enqueue_command(&self, start: impl FnOnce(&[&str]) -> Cmd, set: &str, moves: &[PlannedMove]) -> Cmd {
         let store = self.session.store;
-        // The script shares the first keys and arguments of those that end tasks.
+        // This adds the queue's keys and options that all scripts which end tasks begin with, and `set` as a further key.
         let mut eval = eval_ending_by(store, start, &[set]);
 
         for planned in moves {
             let MoveTarget::Stream { message, lock } = &planned.target else { continue };
+            // Only a follow-up for another queue names a target.
             let target_queue = DelayedMessage::parse(&planned.entry).ok().and_then(|task| task.target);
             // The worker that fetches the task applies its limits, as for other delayed tasks.
             let no_lanes = "";
             let task = EnqueuedTask {
+                // The fields and values of its stream entry, with its lanes as the last item.
                 fields_and_lanes: [planned.fields(message), vec![no_lanes]].concat(),
                 queue: target_queue.as_deref().unwrap_or(&store.name),
                 lock: lock.as_ref(),

@@ -39,15 +39,17 @@ pub(crate) fn plan_task(
 ) -> Result<MoveTarget, Error> {
     let stored_lock = delayed.lock.as_ref().map(|(name, ms)| (name.clone(), Duration::from_millis(ms.get())));
 
-    // In a workflow, a declaration applies only if it agrees with the entry on whether the task is unique. Elsewhere it
-    // applies unless it would drop the entry's lock. If none applies, the task gets the default options and the entry's lock.
+    // Chooses the task's options and its lock, a name and a duration.
     let undeclared;
     let (task, lock) = match tasks.get(&*delayed.task) {
-        // It keeps the entry's lock. Computing one could fail in the user's closure, and its batch would never count it.
+        // In a workflow, a declaration applies only if it agrees with the entry on whether the task is unique. The entry's
+        // lock is kept: computing one could fail in the user's closure, and the task's batch would then never count it.
         Some(task) if is_workflow && task.is_unique() == stored_lock.is_some() => (task, stored_lock),
+        // Elsewhere the declaration also decides on the lock, unless that would drop the one that the entry has.
         Some(task) if !is_workflow && (task.is_unique() || stored_lock.is_none()) => {
             (task, task.lock(delayed.payload)?)
         }
+        // No declaration applies, so the task gets the default options and the entry's lock.
         _ => {
             undeclared = undeclared_task(&delayed.task, stored_lock.as_ref().map(|(_, lasts)| *lasts))?;
             (&undeclared, stored_lock)

@@ -30,16 +30,20 @@ impl MigrationStore<'_> {
     }
 
     /// Moves all that may belong to the group, and counts it in `done`. Fails if anything has to stay.
+    ///
+    /// An operator asks for this, and so *claims* for the group also what is of unclear ownership.
     pub(crate) fn migrate_all(&mut self, done: &mut Migrated) -> Result<(), Error> {
         let mut survey = self.survey()?;
         loop {
             let send = |call: FencedCall<'_>| send_unfenced(&mut self.session, &call);
             let has_more = self.migration.transfer(&survey, Scope::Claimed, done, send)?;
-            // Nothing is taken while an instance uses the queue. This survey is kept for the error: a newer one could miss it.
+            // `transfer` takes nothing while an instance uses the queue. This survey is kept so that the error names that
+            // instance, which a newer survey could miss.
             if survey.left.as_ref().is_some_and(|left| left.used_by.is_some()) {
                 break;
             }
 
+            // Also after the last batch, since the check below needs to know what is left.
             survey = self.survey()?;
             if !has_more {
                 break;

@@ -126,6 +126,7 @@ impl MigrationStore<'_> {
         let found = self.survey_tasks()?;
         let Part { source, outbox, .. } = &self.migration.dead_letters;
         let eval = SURVEY_DEAD_LETTERS.eval_with(&[source, outbox], &[group]);
+        // Those that are still in the legacy queue, and those in its outbox.
         let (letters, staged_letters): (u64, u64) = self.read(&source.clone(), &eval)?;
 
         let tasks = found.waiting + found.pending + found.staged;
@@ -177,7 +178,7 @@ impl MigrationStore<'_> {
     /// Idle times are not enough: a busy instance does not fetch, and before Redis 7.2 a fetch that finds nothing
     /// leaves no trace.
     fn live_host(&mut self, consumers: &[String]) -> Result<Option<String>, Error> {
-        // An older release does not record its stream.
+        // Each live Rust instance has a record. One without a stream is of an older release, and may use the legacy queue.
         let instances = self.session.instances().read()?;
         let legacy_stream = &self.migration.legacy.stream;
         let user = instances

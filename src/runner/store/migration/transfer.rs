@@ -85,11 +85,11 @@ impl Migration<'_> {
         mut send: impl FnMut(FencedCall<'_>) -> Result<Value, E>,
     ) -> Result<bool, E> {
         // Nothing is taken from a queue that a live instance may still use.
-        let unused = survey.left.as_ref().filter(|left| left.used_by.is_none());
-        let script_scope = match unused {
+        let takeable = survey.left.as_ref().filter(|left| left.used_by.is_none());
+        let script_scope = match takeable {
             Some(_) if scope == Scope::Claimed => "claimed",
             Some(left) if !left.needs_operator() => "owned",
-            // This only finishes a staged batch. It has left the legacy queue, so nobody else would run it.
+            // Nothing new may be taken, but a staged batch is finished: it has left the source, so nobody else would run it.
             _ if survey.has_staged => "staged",
             _ => return Ok(false),
         };
@@ -97,6 +97,7 @@ impl Migration<'_> {
         let mut move_batch = |part, count: &mut u64| -> Result<bool, E> {
             let batch = self.take(part, script_scope, survey.is_shared, &mut send)?;
             *count += batch.moved;
+            // `take` drops cancelled tasks instead of moving them, but leaves their unique locks.
             release_dropped(part, &batch, &mut send)?;
             deliver_staged(part, &batch, count, &mut send)?;
             Ok(batch.has_more)
@@ -130,6 +131,8 @@ impl Migration<'_> {
         }
 
         let flag = |is_set| if is_set { "1" } else { "0" };
+        // After the seed for new ids and what to take: whether to delete tasks from the source, for how many ms all its
+        // consumers must have been idle, and after how many ms a pending task counts as abandoned and is taken too.
         let arguments = [
             &id_seed().to_string(),
             part.kind,
@@ -149,9 +152,9 @@ impl Migration<'_> {
             action,
         })?;
 
-        let (has_more, moved, number, content, dropped): (_, _, Option<String>, _, _) =
+        let (has_more, moved, staged_number, staged_content, dropped): (_, _, Option<String>, _, _) =
             decode(reply).map_err(|error| Error::call(action, error))?;
-        Ok(TakenBatch { has_more, moved, staged: number.zip(content), dropped })
+        Ok(TakenBatch { has_more, moved, staged: staged_number.zip(staged_content), dropped })
     }
 }
 

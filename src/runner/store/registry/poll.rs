@@ -74,13 +74,14 @@ impl InstanceStore<'_> {
             .map_err(|error| Error::call(format!("poll group {:?}", keys.group), error))
     }
 
-    /// Renews the records and checks the queues, in separate calls. It does not look for the chores' work.
+    /// Renews the instance's record and its queues in the registry, in separate calls. It also reads the other consumer
+    /// groups of each served queue, and whether its node is out of memory. It does not look for the chores' work.
     fn poll_cluster(&mut self, request: &PollRequest<'_>) -> Result<PollReply, Error> {
         self.record(&request.instance)?;
         // A failure is ignored here, since the leader reports what is wrong with the registry.
         let registry = self.session.registry().register_runner(request.registration).ok();
 
-        // The fetchers report what is wrong with a stream's node. This stops at the first one that fails.
+        // This stops at the first queue that fails. The threads that fetch its tasks report what is wrong with its node.
         let served = request.instance.served;
         let mut other_groups = Vec::new();
         for queue in served {
@@ -137,8 +138,8 @@ fn poll_script(main: &QueueStore, request: &PollRequest<'_>) -> Cmd {
     let mut eval = POLL.eval(&Vec::from_iter(all_keys.iter().map(String::as_str)));
     eval.arg(instance.id).arg(instance.names(main)).arg(instance.workers).arg(millis(INSTANCE_LASTS));
     eval.arg(&keys.group).arg(ahead_ms).arg(request.with_schedules);
-    // A task with an unreadable payload waits among the retries for at most `LONGEST_OFFER_MS`, so a retry that is due
-    // within that time may be one to reclaim.
+    // A task whose payload an instance could not read waits among the retries for at most `LONGEST_OFFER_MS`, and is then
+    // offered again. So the script reports any retry that is due within that time as an entry that may need reclaiming.
     eval.arg(request.registration).arg(keys.registry_channel()).arg(LONGEST_OFFER_MS);
     eval
 }
