@@ -57,6 +57,7 @@ impl DispatchStore<'_> {
             return self.send_unique_on_cluster(replicas, task, tasks);
         }
 
+        // A part is sent in one round trip, and can have several scripts. With limits it has just one, to keep the order.
         let is_limited = !task.limits().is_empty();
         let per_part = if is_limited { MAX_LIMITED_TASKS } else { MAX_TASKS_IN_PART };
         let per_script = if is_limited { MAX_LIMITED_TASKS } else { MAX_TASKS_IN_SCRIPT };
@@ -90,14 +91,15 @@ impl TaskAdder<'_> {
         let first_id = locked(&self.store.ids).choose(id_seed(), Instant::now());
         let Some((ms, first_number)) = first_id else { return self.send_plain_by_script(sender, tasks) };
 
-        // This range is endless, so `next` always returns a number.
+        // The ids are `<ms>-<number>`, all with the same ms. This range is endless, so `next` always returns a number.
         let mut numbers = (first_number..).step_by(ID_STEP as usize);
         let mut replies = sender.send(tasks, TASKS_IN_XADD, |tasks| {
             let number = numbers.next().unwrap_or(first_number);
             self.xadd(&format!("{ms}-{number}"), tasks[0])
         });
 
-        // The stream refuses an id if another producer has added a later one meanwhile.
+        // The stream refuses an id if another producer has added a later one meanwhile. The script adds those tasks instead,
+        // and its replies overwrite the refusals.
         let (refusals, refused_tasks): (Vec<_>, Vec<_>) =
             replies.iter_mut().zip(tasks).filter(|(reply, _)| is_overtaken(reply)).unzip();
         if !refusals.is_empty() {
@@ -112,6 +114,7 @@ impl TaskAdder<'_> {
 
     /// Adds plain tasks by a script that chooses their ids. If this user may not run scripts, the stream chooses them.
     fn send_plain_by_script(&self, sender: &mut PartSender<'_>, tasks: &[&PreparedTask]) -> Vec<Reply> {
+        // The random part of the ids that the script chooses.
         let seed = id_seed();
         let may_run_scripts = locked(&self.store.ids).may_run_scripts(Instant::now());
         if may_run_scripts {
@@ -210,6 +213,7 @@ impl TaskAdder<'_> {
         let keys = &self.store.keys;
         let locks = tasks.iter().filter_map(|task| task.lock.as_ref());
         let lock_keys = Vec::from_iter(locks.flat_map(|(lock, _)| keys.lock_keys(&lock.name, lock.scope())));
+        // `window_ms` is for how long Redis remembers the idempotency keys.
         let (idempotency_keys, window_ms) = keys.idempotency_keys(tasks.iter().map(|task| task.fingerprint));
         let all_keys = [&keys.stream].into_iter().chain(&idempotency_keys).chain(&lock_keys);
 

@@ -147,6 +147,7 @@ impl LockStore<'_> {
             self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1))?;
 
         // It goes on after a failure, since other cluster nodes may work.
+        // A member that is not released stays in the set for the next call.
         let mut released = Vec::new();
         let mut first_error = None;
         for members in listed.chunks(locks_per_call(self.session.store)) {
@@ -168,6 +169,7 @@ impl LockStore<'_> {
         if !released.is_empty() {
             self.session.send(&key, cmd("ZREM").arg(&key).arg(&released))?;
         }
+        // There may be more if the read was full, or the time ran out.
         match first_error {
             Some(error) => Err(error),
             None => Ok(listed.len() == MAX_LOCKS || released.len() < listed.len()),
@@ -241,7 +243,10 @@ pub(super) fn bulk_confirmations(
                 results.extend(values.into_iter().map(of_lock));
             }
             // The command as a whole has failed or is malformed, which counts for each of its locks.
-            other => results.extend(iter::repeat_n(other.and(Err(malformed())), locks.len())),
+            other => {
+                let failure = other.and(Err(malformed()));
+                results.extend(iter::repeat_n(failure, locks.len()));
+            }
         }
     }
     confirmations(results)

@@ -51,7 +51,8 @@ impl RetryRequest<'_> {
         let delay_ms = if self.delay.is_zero() { 0 } else { millis(self.delay).max(1) };
         eval.arg(&*entry.id).arg(self.consumer).arg(entry.deliveries).arg(delay_ms);
 
-        // Sending a small entry is faster than copying it. For a large one, the script gets the number of values to copy.
+        // The member of the sorted set holds the entry's fields. For a small entry, it is faster to send them. For a large
+        // one, the script copies them from the stream, and gets their number: a name and a value for each field.
         let fields = entry.task_fields();
         let (member, values_to_copy) = if entry.size() <= MAX_SENT_BYTES {
             (self.member(group, &fields), 0)
@@ -125,7 +126,8 @@ impl RetryStore<'_> {
         let Session { store, keys, .. } = self.session;
         let mut retries = Vec::from_iter(retries);
 
-        // The script extends the locks, except on a cluster, where they can be on other nodes.
+        // A unique task's lock has to last until its retry. The script extends the locks, except on a cluster, where they can
+        // be on other nodes. There they are taken out of the requests, so `lock_keys` is empty.
         if keys.is_cluster {
             let locks = Vec::from_iter(retries.iter_mut().filter_map(|retry| retry.lock.take()));
             self.session.locks().extend_for_retries(&locks, report);
@@ -136,7 +138,8 @@ impl RetryStore<'_> {
         let mut eval =
             eval_ending(store, SCHEDULE_RETRIES, &Vec::from_iter(lock_keys.iter().map(String::as_str)));
 
-        // The leader polls often enough to find a later retry in time. An empty channel means that it is not notified.
+        // The leader moves due retries back to the stream. Its polling finds a later one in time, so the script notifies it
+        // only of one that is due before the next poll. An empty channel means no notification.
         let is_soon = retries.iter().any(|retry| retry.delay < LOOK_FOR_RETRIES_EVERY);
         eval.arg(if is_soon { keys.retries_channel() } else { String::new() });
         for retry in &retries {

@@ -44,7 +44,9 @@ impl EndingStore<'_> {
         self.session.query(&self.session.keys.stream, eval.arg(ending.as_str()).arg(error).arg(members))
     }
 
-    /// Cancels a member of a set of delayed tasks. Returns whether it was there.
+    /// Cancels a member of a sorted set of delayed tasks. Returns whether it was there.
+    ///
+    /// Usually one ZREM or one script does it all. An awaited task in the set that the group's queues share takes both.
     pub(crate) fn cancel_member(&mut self, set: &str, member: &[u8]) -> Result<bool, CallError> {
         // The end of an awaited task must be recorded, for example as its result or in its batch. That takes a script.
         let is_awaited = is_awaited(self.session.store, member);

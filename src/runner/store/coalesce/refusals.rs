@@ -57,23 +57,24 @@ fn longest_pause_ms() -> u64 {
     LONGEST_OFFER_MS + millis(REPORT_DELAY)
 }
 
-/// The wait that a limit's JSON record shows. `None` if it has no refusal, the last one is old, or a task of the name has
-/// run since.
+/// Since when and why tasks of this name are being refused, from the JSON record of their `limit`. `None` if it has no
+/// refusal, the last one is old, or a task of the name has run since.
 fn wait_of(task: &str, limit: &str, details: &QueueDetails) -> Option<Wait> {
     let limit: serde_json::Value = serde_json::from_str(limit).ok()?;
     let [first, last, why, id] = Vec::from_iter(limit["refused"].as_str()?.splitn(4, ' ')).try_into().ok()?;
     let time = |text: &str| -> Option<SystemTime> { from_unix_ms(text.parse().ok()?) };
-    let (first, last) = (time(first)?, time(last)?);
+    let (first_refusal, last_refusal) = (time(first)?, time(last)?);
 
+    // It is `None` if no run is known, which compares as earlier than any time, here and in `max` below.
     let last_run = details.last_run(task);
-    if last_run >= Some(last) || millis(between(last, details.now?)) > longest_pause_ms() {
+    if last_run >= Some(last_refusal) || millis(between(last_refusal, details.now?)) > longest_pause_ms() {
         return None;
     }
     let reason = if why == "unknown" { WaitReason::NoHandler } else { WaitReason::UnreadablePayload };
     Some(Wait {
         task: task.to_owned(),
         id: id.to_owned(),
-        since: last_run.max(Some(first)),
+        since: last_run.max(Some(first_refusal)),
         reason,
         error: String::new(),
     })

@@ -70,17 +70,18 @@ impl UniqueDispatch<'_> {
         let task = self.task;
         let (lock, lasts) = prepared.lock.take().expect("a unique task has a lock");
 
-        // This comes first, or the lock of the first dispatch would make its repeat a duplicate.
+        // Look for an earlier dispatch with this idempotency key first, or its lock would make this repeat a duplicate.
         if let Some(earlier) = self.recall(&prepared) {
             return entry_id(task, &prepared, earlier);
         }
 
+        // A lock has two possible keys, and the request takes one of them. A full server refuses it, like any dispatch.
         let keys = self.session.keys.lock_keys(&lock.name, lock.scope());
         let request = LockRequest { keys, value: &lock.value, lasts, ignores_maxmemory: false };
         let mut taken = self.take(&request);
         let may_be_taken = taken.as_ref().is_err_and(|error: &CallError| error.outcome() == Outcome::Unknown);
         if may_be_taken {
-            // If the first attempt has taken the lock, the script recognises its value.
+            // The reply was lost, so try once more. If the first attempt has taken the lock, the script recognises its value.
             taken = self.take(&request);
         }
 
@@ -97,14 +98,15 @@ impl UniqueDispatch<'_> {
             }
         };
 
-        // Another producer may have sent the same idempotency key meanwhile. No task would then release this lock.
+        // Another producer may have sent the same idempotency key meanwhile. This task is then not added, so nothing else
+        // would release a lock that this call has taken.
         if let Some(earlier) = self.recall(&prepared) {
             self.release(&request);
             return entry_id(task, &prepared, earlier);
         }
         let Some(taken) = taken else { return Err(duplicate(task, &lock.name)) };
 
-        // A lock has two possible keys. The message names the one that was taken, so that the worker releases it.
+        // The message names the key that was taken, so that the worker releases it.
         prepared.message = taken.lock.put_into(&prepared.message).into_owned();
         let added = self.add(&prepared);
         if added.is_err() && !is_unknown(&added) {
@@ -119,12 +121,12 @@ impl UniqueDispatch<'_> {
         let fingerprint = prepared.fingerprint?;
         let keys = self.session.keys;
         let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
-        // The task has two keys: its own, and the one that older releases use.
+        // An idempotency key has two keys in Redis: the current one, and the one that older releases use.
         let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
 
         let end = Instant::now() + self.quarters(2);
-        // It is sent like a dispatch of one placeholder task. So it is repeated while its outcome is unknown, and waits
-        // until the replicas have the earlier task.
+        // The lookup needs what `PartSender` does for a dispatch: repeat the call while its outcome is unknown, and wait
+        // until the replicas have the earlier task. So it is sent as a dispatch of one placeholder task.
         let placeholder = [()];
         let per_command = 1;
         let is_repeatable = |(): ()| true;

@@ -99,6 +99,7 @@ impl<'a> PartSender<'a> {
                 read_reply(sent, replies.next().unwrap_or_else(|| Err(malformed())))
             }));
 
+            // After a failure that is not just one task's, fail the tasks of the next part and all that are not yet read.
             let mut errors = results[first_of_part..].iter().filter_map(|result| result.as_ref().err());
             if let Some(error) = errors.find_map(|error| error_for_remaining(task, error)) {
                 let remaining = next.len() + parts.tasks.count();
@@ -131,6 +132,7 @@ impl<'a> PartSender<'a> {
             request.add(&command(chunk));
         }
 
+        // Turns one reply for each command into one for each task.
         let split_replies = |replies: Vec<Reply>| {
             let by_command = replies.into_iter().zip(tasks.chunks(per_command));
             by_command.flat_map(|(reply, chunk)| split_reply(reply, chunk.len())).collect()
@@ -139,6 +141,7 @@ impl<'a> PartSender<'a> {
             return self.connection.send_durably(&request, self.replicas, split_replies);
         }
 
+        // The closure runs once the request is written, before the replies are read.
         let replies = self.connection.send_and(&request, || {
             if let Some(meanwhile) = &mut self.meanwhile {
                 meanwhile();
@@ -162,11 +165,13 @@ impl<'a> PartSender<'a> {
         let mut backoff = BACKOFF;
         let mut pause = Duration::ZERO;
         loop {
+            // The tasks to send again, and their places in `replies`. The first repeat follows without a pause.
             let (unknown_replies, unknown_tasks): (Vec<_>, Vec<T>) = replies
                 .iter_mut()
                 .zip(tasks)
                 .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
                 .unzip();
+            // `pause_before` sleeps. It returns false if the deadline would pass, or the connection is stopping.
             if unknown_tasks.is_empty() || !self.connection.pause_before(pause, deadline) {
                 return replies;
             }

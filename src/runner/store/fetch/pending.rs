@@ -4,6 +4,9 @@
 //! A *suspect* is an entry whose task was running at several crashes, and may be their cause. One consumer at a time does
 //! the *search* through all pending entries for idle ones.
 //!
+//! An instance *knows* a task if it has a handler for it. The entry of an unknown task waits under a placeholder consumer
+//! that is named after the task. Any entry can be claimed once it has been idle for the *reclaim delay*.
+//!
 //! The server's count of deliveries tells how often a task has started. A first delivery is counted by the fetch, and a later
 //! one only when its task starts, so that a crash is not charged to tasks that merely waited.
 
@@ -101,10 +104,11 @@ pub(crate) struct ClaimedEntry {
 #[derive(Clone, Copy)]
 pub(crate) struct Claimant<'a> {
     pub(crate) consumer: &'a str,
+    /// How long ago it started, which tells the script whether it has lived through an outage.
     pub(crate) running_for: Duration,
     /// The longest time between two of its claims.
     pub(crate) longest_pause: Duration,
-    /// The last attempt at which any of its tasks runs.
+    /// The last attempt at which any of its tasks runs. An old entry with this many deliveries counts as `has_waited`.
     pub(crate) last_attempt: u32,
 }
 
@@ -114,7 +118,7 @@ pub(crate) struct ClaimRoom {
     pub(crate) entries: u32,
     /// It takes one entry more than `entries`, if that has been idle for the reclaim delay.
     pub(crate) takes_extra: bool,
-    /// One of the entries may be a suspect that waits for its turn.
+    /// One of the entries may be a suspect that was handed back, so that it does not run beside another suspect.
     pub(crate) takes_suspect: bool,
 }
 
@@ -125,7 +129,7 @@ pub(crate) struct Claim {
     pub(crate) deleted: Vec<String>,
     /// Whether more entries were handed back that this instance could run.
     pub(crate) has_more: bool,
-    /// When to look again, unless that is up to the consumer that searches.
+    /// How long until the next claim. `None` if that is up to the consumer that does the search.
     pub(crate) pause: Option<Duration>,
 }
 
@@ -156,8 +160,9 @@ impl PendingStore<'_> {
         let mut count = 0;
         let mut compared_bytes = 0;
         for HeartbeatRequest { entry, is_in_doubt, has_started, could_expire } in entries.take(MAX_IDS) {
-            // For an entry in doubt, the script compares the stored fields with ours, by digest. A large entry with one of
-            // our random ids is exempt: reading it blocks the server, and such ids hardly ever repeat.
+            // After a failover, the id of an entry in doubt may name another task, so the script compares the stored fields
+            // with ours, by digest. A large entry whose id has a random part is exempt: reading it blocks the server, and such
+            // ids hardly ever repeat.
             let compares = is_in_doubt && (entry.size() <= MAX_COMPARED || !entry.has_random_id());
             if compares {
                 compared_bytes += entry.size();
@@ -166,7 +171,7 @@ impl PendingStore<'_> {
                 break;
             }
 
-            // An empty argument skips that comparison.
+            // For an entry in doubt, the script also checks the count of deliveries. An empty argument skips either check.
             let deliveries = if is_in_doubt { entry.deliveries.to_string() } else { String::new() };
             let digest = if compares { digest(entry) } else { String::new() };
             let start = match (has_started, could_expire) {
@@ -194,21 +199,24 @@ impl PendingStore<'_> {
     ) -> Result<Claim, CallError> {
         let Session { store, keys, .. } = self.session;
         let reclaim_delay = store.options.reclaim_delay;
-        // The consumers whose entries this instance can take without waiting for them to be idle. The script expects
-        // that of the returned entries last.
-        let holders = Vec::from_iter(known_tasks.map(|name| keys.waiting_for(name)).chain([keys.returned()]));
-        let suspects = if room.takes_suspect { keys.suspects() } else { String::new() };
+        // This instance takes the entries of these placeholder consumers without waiting for them to be idle: one for each
+        // task that it knows, and last, as the script expects, the one for returned entries.
+        let placeholders =
+            Vec::from_iter(known_tasks.map(|name| keys.waiting_for(name)).chain([keys.returned()]));
+        // Empty if it takes no suspect.
+        let suspects_consumer = if room.takes_suspect { keys.suspects() } else { String::new() };
         // What the names of all consumers that hold entries of unknown tasks begin with.
         let unknown_prefix = keys.waiting_for("");
-        // The search stays with this consumer for this long. A longer gap between any two claims counts as an outage.
+        // The search stays with this consumer for this long. If no instance has claimed for longer (the key `last_look` has
+        // the time), that counts as an outage. For a grace period, the outage then does not count as idle time.
         let search_lease = 2 * claimant.longest_pause;
         let outage_grace = reclaim_delay.min(OUTAGE_GRACE);
 
         let mut eval = RECLAIM.eval(&[&keys.stream, &keys.search(), &keys.last_look()]);
         eval.arg(&keys.group).arg(claimant.consumer).arg(millis(reclaim_delay)).arg(room.entries);
         eval.arg(millis(search_lease)).arg(millis(UNKNOWN_TASK_WAIT)).arg(claimant.last_attempt);
-        eval.arg(unknown_prefix).arg(holders.join("\n")).arg(room.takes_extra);
-        eval.arg(keys.returned_channel()).arg(suspects);
+        eval.arg(unknown_prefix).arg(placeholders.join("\n")).arg(room.takes_extra);
+        eval.arg(keys.returned_channel()).arg(suspects_consumer);
         eval.arg(millis(outage_grace)).arg(millis(claimant.running_for));
 
         let (claimed, deleted, has_more, pause_ms): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
@@ -287,21 +295,24 @@ impl PendingStore<'_> {
         entries: &[ReturnedEntry],
     ) -> Result<Vec<String>, CallError> {
         let keys = self.session.keys;
-        // The entries move to a consumer whose name says who may claim them at once. Their new idle time decides when
-        // anybody else does: at the reclaim delay.
+        // The entries move to a consumer whose name says who may claim them at once. Anybody else claims them when their
+        // idle time reaches the reclaim delay, so setting a higher `idle` brings that forward.
         let (next_consumer, idle) = match to {
             NextInstance::AnyAfterDelay => (consumer.to_owned(), Duration::ZERO),
             NextInstance::TakesSuspect(pause) => {
                 (keys.suspects(), self.session.store.options.reclaim_delay.saturating_sub(*pause))
             }
+            // This idle time is a multiple of the reclaim delay.
             NextInstance::AnyAtOnce => (keys.returned(), self.session.store.returned_idle()),
-            // Go instances claim entries that have been idle for the reclaim delay.
+            // Instances of the Go implementation claim it at once with this idle time, and may know the task. Ours that do
+            // not know it wait for `UNKNOWN_TASK_WAIT` more.
             NextInstance::KnowsTask(task) => {
                 (keys.waiting_for(task), self.session.store.options.reclaim_delay)
             }
         };
 
-        // Placing entries before all others is slow on some servers, so the script then limits its work per call.
+        // Some servers keep pending entries sorted by idle time, and are slow to insert one that is idler than all others.
+        // The script then handles fewer entries per call.
         let become_oldest = matches!(to, NextInstance::AnyAtOnce);
 
         let mut deleted = Vec::new();

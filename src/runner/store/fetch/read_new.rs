@@ -51,7 +51,7 @@ pub(crate) fn read_new(
     }
 }
 
-/// Reads all queues of the request with one XREADGROUP.
+/// Reads all queues of the request with one XREADGROUP, and returns a list of entries for each.
 fn read_plainly(
     connection: &mut BoundedConnection,
     request: &ReadRequest<'_>,
@@ -60,13 +60,14 @@ fn read_plainly(
     let keys = &request.queues[0].keys;
     let read = Request::one(&keys.stream, &xreadgroup(request)).pack_lists_at(PLAIN_ENTRY_DEPTH);
 
-    // A stop interrupts a call that blocks, but waits for one that does not: the server can carry out an interrupted
-    // command after later ones from another connection, such as those that return entries.
+    // A stop interrupts a read that blocks. It waits for one that does not, since the server might still execute an abandoned
+    // read after the stop has handed this consumer's entries back, and so leave it with new ones.
     let reply = match request.block {
         Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read)?,
         None => connection.request(&read)?,
     };
 
+    // Each stream's name and entries, or `None` if the reply is malformed.
     let streams = match reply {
         // RESP3 has a map of streams, and RESP2 a list of pairs.
         Value::Map(streams) => Some(streams),
@@ -124,7 +125,8 @@ fn read_by_script(
     split_into_entries(reply).ok_or_else(malformed)
 }
 
-/// Parses the script's reply: the strings of all entries, and then each entry's number of fields.
+/// Parses the script's reply. Its first element is one packed string with the ids, field names and values of all entries.
+/// Each entry's number of fields follows.
 fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
     let mut values = list(reply)?.into_iter();
     let mut strings = bytes(values.next()?)?;

@@ -32,7 +32,7 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) expires: bool,
     /// An earlier delivery may have started it, and crashed before that was charged.
     pub(crate) may_be_uncharged: bool,
-    /// A later task with its coalescing key replaces it, although it has run.
+    /// It keeps crashing, so a later task with its coalescing key replaces it, although it has run.
     pub(crate) may_be_replaced: bool,
     /// False for a payload that this instance will refuse. The task then takes its turn, but uses up no rate.
     pub(crate) is_charged: bool,
@@ -93,19 +93,21 @@ impl LimitStore<'_> {
         eval.arg(entry.has_run()).arg(request.may_be_uncharged).arg(request.may_be_replaced);
         eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
 
-        // The remaining arguments are for holding the task back: how many of the entry's values it keeps (a name and a value
-        // for each of its own fields), and the fields that follow those. This delivery then uses no attempt, and a task
-        // that has never run can still expire.
+        // The remaining arguments matter only if the task is held back. The script then stores the entry's own fields,
+        // followed by two new ones: `counts` (attempts and crashes), and `retry`, which preserves the task's id.
+        // This delivery uses no attempt, and `is_unstarted` lets a task that has never run still expire.
         let is_unstarted = request.expires && !entry.has_run();
         let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
-        eval.arg(2 * entry.task_fields().len());
+        // A name and a value for each field.
+        let values_to_copy = 2 * entry.task_fields().len();
+        eval.arg(values_to_copy);
         if let Some(counts) = counts.to_field() {
             eval.arg(COUNTS_FIELD).arg(counts);
         }
         eval.arg(RETRY_FIELD).arg(retried.to_field());
 
-        let (outcome, timer): (String, Option<u64>) = self.call(&eval, "check a task against")?;
+        let (outcome, timer_micros): (String, Option<u64>) = self.call(&eval, "check a task against")?;
         let admission = match &*outcome {
             "run" => Admission::Run,
             "cancelled" => Admission::Cancelled,
@@ -113,7 +115,7 @@ impl LimitStore<'_> {
             "duplicate" => Admission::Duplicate,
             _ => Admission::Gone,
         };
-        Ok(StartReply { admission, timer: timer.map(Duration::from_micros) })
+        Ok(StartReply { admission, timer: timer_micros.map(Duration::from_micros) })
     }
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
@@ -153,6 +155,7 @@ impl LimitStore<'_> {
         let mut admitted = 0;
         let mut held_at_first = None;
         loop {
+            // How many tasks were held back before and after this step, or nil if a worker still declares the limits.
             let counts: Option<(u64, u64)> = self.call(&eval, "admit all tasks under")?;
             let Some((held_before, held_after)) = counts else {
                 return Err(Error::options(format!(
@@ -174,13 +177,16 @@ impl LimitStore<'_> {
     }
 
     /// Does one step of releasing the permits of tasks that no longer exist. Returns whether there is more to do.
+    ///
+    /// Go and older releases end tasks without releasing their permits. If Redis has lost some of the limits' records, the
+    /// script instead *resets* the limits, and moves the held-back tasks to the stream.
     pub(crate) fn repair_permits(&mut self, cursor: &mut RepairCursor) -> Result<bool, Error> {
         let keys = self.session.keys;
         let mut eval = keys.eval_limits(REPAIR, &[&keys.retries()]);
         // After a failure the search starts again, since what it has seen may be outdated.
         eval.arg(&keys.group).arg(std::mem::take(&mut cursor.0));
         let reply: Value = self.call(&eval, "check the permits of")?;
-        // The reply is a number after a reset, a cursor if the search goes on, and nil at its end.
+        // The reply is the number of moved tasks after a reset, a cursor if the search goes on, and nil at its end.
         if let Value::Int(moved) = reply {
             log::warn!(
                 "Redis has lost some records of the limits of queue {:?}, so its limits were reset; {moved} held-back tasks \

@@ -1,6 +1,7 @@
 //! Dispatching tasks that have limits.
 //!
-//! A task's *lanes* are the limits that it must pass, each with the task's key under it.
+//! A task's *lanes* are the limits that it must pass, each with the task's key under it. A *coalescing* task replaces the one
+//! that waits with the same key. A `fingerprint` is the digest of an idempotency key, which Redis keeps for `window_ms`.
 
 use redis::Cmd;
 

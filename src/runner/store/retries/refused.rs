@@ -33,7 +33,8 @@ pub(crate) struct StoredRetry(Vec<u8>);
 pub(crate) struct RefusedCursor(u64);
 
 impl RetryStore<'_> {
-    /// Does one step of a search, which begins again after its end.
+    /// Reads the next part of the set of retries, and returns the refused tasks in it, without removing them. It advances
+    /// `cursor`, which wraps around to the start.
     pub(crate) fn find_refused(&mut self, cursor: &mut RefusedCursor) -> Result<Vec<RefusedTask>, CallError> {
         // The next rank, and for each candidate its member, its error and its entry.
         type StepReply = (u64, Vec<(Vec<u8>, Vec<u8>, Value)>);
@@ -66,6 +67,7 @@ impl RetryStore<'_> {
             eval.arg(member);
         }
 
+        // The entries are new, so this is their first delivery, and none has waited for an instance that knows its task.
         let ids: Vec<String> = self.session.query(&keys.stream, &eval)?;
         Ok(ids
             .into_iter()

@@ -26,8 +26,9 @@ impl EndingStore<'_> {
     /// Acknowledges entries. The same round trip deletes them unless the queue keeps them, and releases `locks` unless this
     /// is a cluster.
     ///
-    /// The tasks in `ended` are also removed from the stream's index, which finds an entry by its task's id, and from the
-    /// set of cancelled tasks, where they may be without this instance knowing.
+    /// `ended` has the same entries as `ids`, except those that belong to another group. Their tasks are also removed from
+    /// the stream's index, which finds an entry by its task's id, and from the set of cancelled tasks, where they may be
+    /// without this instance knowing.
     ///
     /// Fails only if the acknowledgement does. The results of the deletion and the releases are in the return value.
     pub(crate) fn acknowledge<'a>(
@@ -48,7 +49,8 @@ impl EndingStore<'_> {
         let release_count = commands.len();
         commands.push(with_ids(cmd("XACK").arg(&keys.stream).arg(&keys.group), ids.clone()));
 
-        // A trim deletes many entries faster than XDEL does. XDEL still follows, unless the trim deletes the rest itself.
+        // A trim is a script, planned only for many entries, that drops whole blocks of them faster than XDEL does. It can
+        // leave some behind, so XDEL still follows, unless the script deletes those itself (`deletes_rest`).
         let mut trim = if deletes { self.session.store.trimmer.plan(keys, ids.clone()) } else { None };
         if let Some(trim) = &mut trim {
             commands.push(trim.command.take());
@@ -59,9 +61,10 @@ impl EndingStore<'_> {
         }
 
         commands.extend(unindex_command(keys, ended.clone()));
+        // The set of cancelled tasks rarely exists, so it is cleaned up in a second round trip, and only if it does.
         commands.push(cmd("EXISTS").arg(&cancelled_key).take());
 
-        // The replies are in the order of the commands.
+        // The replies are in this order: releases, XACK, any trim, any XDEL, any ZREM (ignored), EXISTS.
         let mut replies = self.session.connection.send_all(&keys.stream, &commands);
         let has_cancelled_tasks = matches!(replies.pop(), Some(Ok(Value::Int(1))));
         let unlocked = bulk_confirmations(replies.drain(..release_count), &locks);
@@ -70,6 +73,7 @@ impl EndingStore<'_> {
         let acknowledged = next_reply();
         let trimmed = trim.is_some().then(&mut next_reply);
 
+        // The trimmer plans the next trim by how this one went, even if the acknowledgement has failed.
         if let (Some(trim), Some(reply)) = (&trim, &trimmed) {
             self.session.store.trimmer.record(trim, reply);
         }
@@ -79,8 +83,8 @@ impl EndingStore<'_> {
         let deleted = if sends_xdel {
             Some(next_reply())
         } else if trimmed.as_ref().is_some_and(is_refused) {
-            // XDEL may work where the trim's script does not. The caller's `on_one_server` keeps it from reaching a new
-            // primary, where the same ids may belong to other entries.
+            // XDEL may work where the trim's script does not. The caller has pinned the connection to one server, so this
+            // cannot reach a new primary, where the same ids may belong to other entries.
             Some(self.session.send(&keys.stream, &xdel()))
         } else {
             trimmed

@@ -1,4 +1,7 @@
 //! Cancelling a task by its id, wherever it is.
+//!
+//! A delayed task is a JSON *member* of one of several sorted sets, until it is due and moves to the queue's stream. The
+//! id of a running task is added to the set of cancelled tasks and published, and the instance that runs it ends it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +67,9 @@ impl CancellationStore<'_> {
         self.cancel_queued(id)
     }
 
-    /// Searches the queue in steps. The script replies with the outcome, or with a cursor, which has a space.
+    /// Cancels a task that is in the stream, is held back by a limit, or waits for a retry.
+    ///
+    /// Each call of the script searches one step. It replies with the outcome, or with a cursor `<place> <position>`.
     fn cancel_queued(&mut self, id: &str) -> Result<Cancellation, CallError> {
         let Session { store, keys, .. } = self.session;
         let mut cursor = String::new();
@@ -92,7 +97,8 @@ impl CancellationStore<'_> {
         let was_there = session.cancellations().find_and_cancel_entry(entry.as_bytes());
         let was_there = was_there.map_err(|error| Error::call("cancel a delayed task", error))?;
 
-        // Only a task whose end is recorded ends in a script, which may leave a lock to release or messages to forward.
+        // An awaited task is one whose end is recorded, for example as a result. Only such a task has ended in a script,
+        // which may have left a lock to release, or messages for other queues.
         if was_there
             && is_awaited(&served, entry.as_bytes())
             && let Err(error) = session.endings().clean_up_for_client()
@@ -124,7 +130,8 @@ impl CancellationStore<'_> {
     /// Searches a set of delayed tasks for an id, and cancels that task. Returns whether it was there.
     fn cancel_delayed(&mut self, set: DelayedSet, id: &str) -> Result<bool, CallError> {
         let key = self.session.keys.delayed_set(set);
-        // A member is JSON that begins with the task's id. One set is shared by all queues of the group.
+        // A member is JSON that begins with the task's id. One of the sets is shared by all queues of the group, so a match
+        // can be another queue's task.
         let pattern = format!(r#"{{"id":"{id}"*"#);
         match scan_for(&mut self.session, &key, &pattern, 1)?.pop() {
             Some(member) if !is_for_other_queue(self.session.store, &member) => {
@@ -148,7 +155,8 @@ pub(crate) fn scan_for(
     pattern: &str,
     enough: usize,
 ) -> Result<Vec<Vec<u8>>, CallError> {
-    // The server copies each member before it matches it. The largest of a sample tells how many fit in `SCANNED_BYTES`.
+    // The server copies each member before it matches it, so large members need a smaller COUNT. The largest member of a
+    // first, small scan tells how many fit in `SCANNED_BYTES`.
     let (_, sample): (String, Vec<Value>) =
         session.query(key, cmd("ZSCAN").arg(key).arg(0).arg("COUNT").arg(8))?;
     let largest = sample.into_iter().filter_map(bytes).map(|member| member.len()).max().unwrap_or(0);

@@ -12,14 +12,17 @@ const YEAR_MS: u64 = 365 * 86_400_000;
 
 /// The command that runs a script which includes `end.lua`. The caller appends the script's own arguments.
 ///
-/// Those and the `extra_keys` come after what makes up the script's table `queue`: the keys in the stream's slot, a
-/// seed for ids, the group, whether acknowledged entries are deleted, a JSON object with the ms for which each task's
-/// result is kept (empty if none is), and the [retention of finished tasks](finished_retention).
+/// Ending a task can touch most of a queue's keys, so all these scripts begin alike, with what makes up their table `queue`:
+///
+/// - Keys: the stream, and the other keys in its slot. The `extra_keys` follow.
+/// - Arguments: a seed for the ids of new entries, the group, whether acknowledged entries are deleted, a JSON object with
+///   the ms for which results are kept by task name (or nothing), and the [retention of finished tasks](finished_retention).
 pub(in crate::runner::store) fn eval_ending(store: &QueueStore, script: Script, extra_keys: &[&str]) -> Cmd {
     eval_ending_by(store, |keys| script.eval(keys), extra_keys)
 }
 
-/// Like [`eval_ending`], but `eval` starts the command from its keys, so it can add a fence.
+/// Like [`eval_ending`], but the caller's `eval` turns the list of keys into the start of the command. That lets it add a
+/// fence: a check in the script that the caller is still the leader.
 pub(in crate::runner::store) fn eval_ending_by(
     store: &QueueStore,
     eval: impl FnOnce(&[&str]) -> Cmd,
@@ -55,6 +58,7 @@ pub(in crate::runner::store) fn eval_ending_by(
 
 /// Whether the end of this delayed task has to be recorded, for example as a result, in its batch or as a finished task.
 pub(in crate::runner::store) fn is_awaited(store: &QueueStore, member: &[u8]) -> bool {
+    // The queue keeps every finished task.
     if store.options.finished.is_some() {
         return true;
     }

@@ -5,6 +5,9 @@
 //!
 //! A task's *effects* are what is written with its acknowledgement, such as its result and its follow-up tasks. Its *tag*
 //! names its batch, and says for how long its result is kept.
+//!
+//! A *unique* task holds a lock until it ends. A task with rate or concurrency limits has a *permit* from each. Its start
+//! is *charged* when it is counted against its rate limits.
 
 use std::slice;
 use std::time::Duration;
@@ -57,11 +60,13 @@ pub(crate) struct LastRun<'a> {
 
 /// What [`EndingStore::end_runs`] leaves to its caller.
 pub(crate) struct RunsEnded {
-    /// The locks that the caller has to release.
+    /// The locks of unique tasks that are still held, and that the caller has to release. Only a cluster has any.
     pub(crate) unreleased: Vec<UniqueLock>,
-    /// Whether a record, the outbox or the list of locks was written.
+    /// The script has left work for the queue's background upkeep: results or other records to delete once they expire,
+    /// messages to forward to other queues, or locks to release.
     pub(crate) needs_upkeep: bool,
-    /// The time until the limits' next timer, if a start was charged.
+    /// How long until the caller should run the limits' timers, which admit the tasks that wait for a rate limit. `None`
+    /// if this call has charged no start, or no timer is set.
     pub(crate) timer: Option<Duration>,
 }
 
@@ -70,6 +75,7 @@ pub(crate) fn endings_per_call<'a>(
     store: &QueueStore,
     tasks: impl Iterator<Item = (&'a Entry, Ending, &'a Effects)>,
 ) -> usize {
+    // The running totals. The task that takes `work` or `bytes` past its maximum is left for the next call.
     let mut count = 0;
     let mut work = 0;
     let mut bytes = 0;
@@ -77,7 +83,7 @@ pub(crate) fn endings_per_call<'a>(
 
     for (entry, ending, effects) in tasks {
         let batch = entry.tag().batch;
-        // A permit shows that limits have admitted the task. It has an only lane if that was just one limit.
+        // Only a task with limits has a permit, and `only_lane` is `Some` if it has exactly one limit.
         let has_several_limits = entry.permit().is_some() && entry.only_lane().is_none();
         let is_slow = batch != previous_batch || has_several_limits;
         previous_batch = batch;
@@ -99,8 +105,10 @@ pub(crate) fn endings_per_call<'a>(
 }
 
 impl EndingStore<'_> {
-    /// Ends tasks with one script. It is safe to repeat. With `needs_memory`, a server that is out of memory refuses the
-    /// whole call.
+    /// Acknowledges tasks, writes their effects and releases their locks, with one script. It is safe to repeat.
+    ///
+    /// Set `needs_memory` for tasks whose effects take more memory than their entries free. A server at `maxmemory` then
+    /// refuses the whole call, or it could grow without bound. Other tasks end even on a full server.
     pub(crate) fn end_runs(
         &mut self,
         mut tasks: Vec<EndRequest<'_>>,
@@ -127,7 +135,8 @@ impl EndingStore<'_> {
         // A task with a dead letter is the only task of its call.
         let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
 
-        // The set of the coalescing keys that have dead letters comes first, and then the locks.
+        // Tasks with the same coalescing key replace each other. `dead_keys` is a sorted set in which the script notes the
+        // dead letters and later successes of such keys, so that a requeue can tell that a dead letter is outdated.
         let dead_keys = keys.dead_keys();
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
@@ -142,7 +151,8 @@ impl EndingStore<'_> {
     }
 
     /// Releases the locks of the tasks that have effects, so that whatever follows from a task finds its lock free. It
-    /// stops trying after the first failure. Returns the locks that it has not released.
+    /// stops trying after the first failure. Returns the locks that it has not released, including those of the tasks without
+    /// effects, which can wait until the script has run.
     fn release_locks_ahead(&mut self, tasks: &[EndRequest<'_>]) -> Vec<UniqueLock> {
         let mut unreleased = Vec::new();
         let mut has_failed = false;
@@ -170,8 +180,8 @@ impl EndRequest<'_> {
     fn pack(&self, store: &QueueStore, previous_consumer: Option<&str>, values: &mut Packer) {
         let Self { entry, consumer, .. } = *self;
         let new_consumer = (previous_consumer != Some(consumer)).then_some(consumer);
-        // A lane is one key under one limit. If just one has admitted the task, the script may be able to pass the task's
-        // place in it straight to the next in line (`hand_over.lua`).
+        // A lane is one key under one limit, such as one customer's concurrency. If the task has just one, the script may
+        // be able to pass its permit straight to the next task that waits in that lane (`hand_over.lua`).
         let only_lane = entry.only_lane();
 
         values.text(&*entry.id).text_or_false(new_consumer).number(entry.deliveries);
@@ -197,6 +207,7 @@ impl EndRequest<'_> {
             return;
         }
 
+        // `detail` is the task's return value or error. It is sent only if it is to be kept.
         let result = if tag.result_ms > 0 { &effects.detail } else { "" };
         values.list(if has_follow_ups { 4 } else { 3 });
         values.text(ending.as_str()).text(tag.to_string()).text(result);

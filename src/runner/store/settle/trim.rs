@@ -52,7 +52,7 @@ impl Trimmer {
 
         // Deleting the rest in the script pays only if the trim drops most entries, and the last trim predicts that.
         let deletes_rest = self.was_effective.load(Ordering::Relaxed);
-        // The script needs the ids only for that, each between two spaces.
+        // To delete the rest, the script needs all ids, as " id id id ". Otherwise the first and the last suffice.
         let id_list = if deletes_rest {
             String::from_iter(ids.iter().flat_map(|(_, id)| [" ", id]).chain([" "]))
         } else {

@@ -66,8 +66,8 @@ pub(crate) struct BatchStore<'a> {
 }
 
 impl BatchStore<'_> {
-    /// Applies a change, and waits until this many `replicas` have it. Returns `Some(false)` if the batch had already
-    /// finished, and `None` if there is no such batch.
+    /// Applies a change to batch `id`, and waits until this many `replicas` have it. Returns `Some(true)` if it was applied,
+    /// `Some(false)` if the batch had already finished, and `None` if there is no such batch.
     pub(crate) fn change(
         &mut self,
         replicas: u32,
@@ -89,20 +89,20 @@ impl BatchStore<'_> {
             .send_to_replicas(&eval, replicas)
             .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))?;
 
+        // The script replies "done", "finished", "missing", or "cancelled" if it has sealed a batch that was cancelled.
         let has_sealed_cancelled_batch = text(&reply) == Some("cancelled");
         if has_sealed_cancelled_batch {
             // The members that were added since it was cancelled have to end too, in whichever queue.
             self.change(replicas, id, &BatchChange::Cancel)?;
             return Ok(Some(true));
         }
-        // The script has left the cancellation for the other queues in this queue's outbox, which the clean-up forwards.
+        // The script cannot write to other queues, so it has left them messages in this queue's outbox. Forward those.
         if !other_queues.is_empty()
             && let Err(error) = self.session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
 
-        // The remaining outcome is "finished".
         Ok(match text(&reply) {
             None | Some("missing") => None,
             Some(outcome) => Some(outcome == "done"),

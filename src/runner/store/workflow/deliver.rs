@@ -2,6 +2,9 @@
 //!
 //! A message is a follow-up task, a *count* of a batch's members that have ended, or news of a cancellation.
 //! The target ignores a message that it has received before, so a delivery is safe to repeat.
+//!
+//! An *outbox* holds what a script of the source queue could not write itself. A *unique* task has to take a lock before it
+//! is enqueued. A queue's runners *register* its options in Redis, such as which tasks' results are kept.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -35,17 +38,19 @@ impl OutboxStore<'_> {
         let source = self.session.store;
         let from = &*source.name;
         let to = &messages[0].queue;
-        let Ok(unregistered) = source.sibling(&Queue::named(to)) else {
+        // The target queue with default options, which serves until its registered ones are known.
+        let Ok(with_defaults) = source.sibling(&Queue::named(to)) else {
             // A batch's id contains its queue's name. Clients check the names, so another program has written this one.
             log::warn!("a task in queue {from:?} named the invalid batch {:?}", messages[0].batch);
             return Ok(Delivery::Done);
         };
 
-        // Only the target's runners know which of its tasks have results. A count does not depend on that.
+        // Delivering a task or a cancellation can end a task, whose result may have to be kept. Only the registered options
+        // tell that. A count does not depend on them.
         let needs_options = !messages.iter().all(OutboxMessage::is_count);
         if needs_options && !targets.contains_key(to) {
             let limit = self.session.call_limit();
-            let mut session = self.session.for_queue(&unregistered);
+            let mut session = self.session.for_queue(&with_defaults);
             if from != to && messages.iter().any(OutboxMessage::is_task) {
                 // Register the queue before it gets tasks, so that a cancellation finds it even if no runner serves it.
                 session.registry().register(limit).ok();
@@ -53,7 +58,7 @@ impl OutboxStore<'_> {
             targets.insert(to.clone(), session.registry().with_registered_options()?);
         }
 
-        let target = self.session.for_queue(targets.get(to).unwrap_or(&unregistered));
+        let target = self.session.for_queue(targets.get(to).unwrap_or(&with_defaults));
         let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
         Inbox { session: target, source }.receive(messages).map_err(|error| Error::call(action(), error))
     }
@@ -99,12 +104,13 @@ impl Inbox<'_> {
         let limit = self.session.call_limit();
         let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
         let mut taken = self.session.locks().take(&request, limit)?;
-        if taken.is_none() && !first.batch.is_empty() {
-            // Its batch may replace a cancelled one, whose tasks are still being ended.
+        let is_batch_member = !first.batch.is_empty();
+        if taken.is_none() && is_batch_member {
+            // Its batch may replace a cancelled one, whose tasks are still being ended and will soon release their locks.
             if self.has_cancelled_just_before(first)? {
                 return Ok(Delivery::WaitsForLock);
             }
-            // The holder may have ended in a script that could only list its lock for a later release.
+            // The holder may have ended already, with the release of its lock still to come. Do those releases and retry.
             self.session.locks().release_ended(limit).ok();
             taken = self.session.locks().take(&request, limit)?;
         }

@@ -127,6 +127,7 @@ impl OutboxStore<'_> {
         let end = Instant::now() + limit;
         // After a failover, the new primary may use the same numbers for other messages. So messages are read and deleted
         // on one server, and a position from another server is void.
+        // The generation changes when the connection may lead to another primary. The closure may then run again.
         on_one_server(self.session.connection, &store.keys.stream, |connection, generation| {
             if forwarder.generation != generation {
                 forwarder.generation = generation;
@@ -180,6 +181,7 @@ impl OutboxStore<'_> {
                 ));
             }
 
+            // `forward` only reports a target's failure, and carries on. Here the first such failure ends the drain.
             let first_error = OnceCell::new();
             let keep_first = |error| {
                 first_error.get_or_init(|| error);
@@ -200,13 +202,15 @@ impl OutboxStore<'_> {
     ) -> Result<bool, Error> {
         forwarder.start_over_if_due(Instant::now());
 
+        // The numbers of the messages that were delivered since the last read. The next read deletes them.
         let mut delivered = Vec::new();
         let mut is_late = false;
         loop {
             // This comes even after the time is up, since it deletes the messages that were delivered.
             let messages = self.read_next(forwarder, &mem::take(&mut delivered))?;
             if messages.is_empty() {
-                // This pass can get no further, so it need not catch up with the previous one.
+                // The outbox ends here, or somebody else has the lease. This pass can get no further, so `start_over_if_due`
+                // must not wait for it to reach `previous_end`.
                 forwarder.previous_end = 0;
                 return Ok(false);
             }
@@ -214,12 +218,13 @@ impl OutboxStore<'_> {
                 return Ok(true);
             }
 
-            for run in messages.chunk_by(OutboxMessage::can_share_call) {
-                let was_delivered = self.deliver_or_skip(run, &mut forwarder.pass, &report)?;
+            // A chunk is a series of messages with the same target, or a single task that needs a lock.
+            for chunk in messages.chunk_by(OutboxMessage::can_share_call) {
+                let was_delivered = self.deliver_or_skip(chunk, &mut forwarder.pass, &report)?;
                 if was_delivered {
-                    delivered.extend(run.iter().map(|message| message.number));
+                    delivered.extend(chunk.iter().map(|message| message.number));
                 }
-                forwarder.pass.position = run[run.len() - 1].number;
+                forwarder.pass.position = chunk[chunk.len() - 1].number;
 
                 is_late = Instant::now() >= end;
                 if is_late {

@@ -39,7 +39,7 @@ pub(crate) struct RunStore<'a> {
 impl RunStore<'_> {
     /// Updates a task's run record. Returns false, and stores nothing, if this delivery no longer holds the entry.
     pub(crate) fn save(&mut self, entry: &Entry, consumer: &str, update: RunUpdate) -> Result<bool, Error> {
-        // The script replaces one line of the record, or none for 0.
+        // The script replaces this line of the record with `value`, or none for 0. `what` is only for the error message.
         let (line, what, value) = match update {
             RunUpdate::Start => (0, "start", String::new()),
             RunUpdate::Progress(Progress { done, total }) => (1, "progress", format!("{done} {total}")),
