@@ -74,6 +74,7 @@ struct Pinned {
 ///
 /// `body` gets the current generation. Once that has ended, its commands fail without being sent. If `body` then fails,
 /// it runs again in the new generation, up to [`MAX_GENERATIONS`] times in all. Returns its last result.
+/// `holder` is the connection, or a value that owns it and that `body` needs too.
 pub(crate) fn on_one_server<C: AsMut<BoundedConnection>, T, E>(
     holder: &mut C,
     key: &str,
@@ -91,6 +92,7 @@ pub(crate) fn on_one_server<C: AsMut<BoundedConnection>, T, E>(
             has_refused: false,
         });
         let result = body(holder, generation);
+        // Unpin the connection, and learn whether a command was held back because the generation had ended.
         let has_refused = holder.as_mut().pinned.take().is_some_and(|pinned| pinned.has_refused);
         tries += 1;
         if result.is_ok() || !has_refused || tries == MAX_GENERATIONS {
@@ -242,7 +244,8 @@ impl BoundedConnection {
         self.call(&stop, self.call_limit, &request)
     }
 
-    /// Sends a request, and does something else while the server works. The call limit does not count that time.
+    /// Sends a request, runs `meanwhile` while the server works, and returns a reply for each command. The call limit does
+    /// not count the time of `meanwhile`, which is not run if no connection can be borrowed.
     pub(in crate::runner::store) fn send_and(
         &mut self,
         request: &Request,
@@ -255,7 +258,8 @@ impl BoundedConnection {
             meanwhile();
 
             let waker = connection.waker();
-            // If the task runner was stopped meanwhile, no time is left.
+            // A new deadline, with the time that was left before `meanwhile`. `stop` can interrupt it through the waker, and
+            // gives none if the task runner was stopped meanwhile. Then no time is left.
             let deadline =
                 stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
             connection.finish(request, sent, &deadline)
@@ -310,9 +314,11 @@ impl BoundedConnection {
         let end = self.deadline.min(Instant::now() + limit);
         let replies = self.pool.lend(self.borrow_limit, stop, end).and_then(|mut loan| {
             let left = end.saturating_duration_since(Instant::now());
+            // A stop interrupts the call through the connection's waker. There is no deadline if it has already come.
             let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
 
-            // Within `on_one_server`, the connection's guard refuses to send once the pinned generation has ended.
+            // Within `on_one_server`, the connection's guard refuses to send once the pinned generation has ended. On a
+            // cluster that applies only to requests in the pinned slot. For any other request, this clears the guard.
             let pinned =
                 self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
             loan.connection.guard.only_in =
@@ -322,6 +328,7 @@ impl BoundedConnection {
                 pinned.has_refused |= loan.connection.guard.has_refused;
             }
 
+            // Tell the pool whether the server could be reached, and give the connection back.
             loan.note_outage(&replies);
             loan.keep(&self.stop);
             Ok(replies)

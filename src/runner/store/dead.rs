@@ -58,7 +58,7 @@ impl DeadLetterStore<'_> {
         Ok(counts)
     }
 
-    /// Deletes dead letters. Returns how many.
+    /// Deletes the dead letters that the filter selects. Returns how many. An error says how many were deleted before it.
     pub(crate) fn delete(&mut self, filter: &DeadLetterFilter) -> Result<u64, Error> {
         let mut selection = Selection::begin(&mut self.session, filter, Order::OldestFirst)?;
         let key = &self.session.keys.dead_letters;

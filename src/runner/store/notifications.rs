@@ -132,8 +132,10 @@ impl Subscriber {
         mut handle: impl FnMut(Notification) -> bool,
     ) {
         let mut backoff = BACKOFF;
+        // When the current subscription began. `None` while there is none.
         let mut subscribed_at = None;
 
+        // `stop` interrupts the wait through the waker, and gives no deadline once it is set.
         while let Some(deadline) = stop.deadline(interval, &self.subscription.waker()) {
             let mut pause = Duration::ZERO;
             let notification = match self.subscription.next(&self.channels, &deadline) {
@@ -147,7 +149,8 @@ impl Subscriber {
                 }
                 Ok(PubSubEvent::Nothing) => Notification::Nothing,
                 Err(error) => {
-                    // A server that drops each subscription at once has not recovered.
+                    // Only a subscription that has lasted resets the backoff: a server that drops each one at once has
+                    // not recovered.
                     if subscribed_at.is_some_and(|at| at.elapsed() >= LONGEST_PAUSE) {
                         backoff.reset();
                     }

@@ -1,7 +1,9 @@
 //! The statistics of a queue. This file reads them, and the folder has the group's timings, history and capacity.
 //!
 //! The *backlog* is the entries that the group has not acknowledged. A *measurement* is the run times that the leader has
-//! collected from the instances in one go.
+//! collected from the instances in one go. An instance *hands back* an entry that it has fetched and will not finish, as
+//! when it stops. The entry stays pending in Redis, but waits for another instance. The *outbox* has the messages that wait
+//! to be forwarded to their queues. The *registry* lists the group's queues, with their options.
 
 pub(super) mod backlog;
 pub(super) mod capacity;
@@ -68,7 +70,8 @@ impl StatsStore<'_> {
         self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
     }
 
-    /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each.
+    /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each. Fails if any
+    /// command does, except that a lasting refusal to read the pause gives nil.
     fn send_reads(&mut self, reads: &[KeyReads]) -> Result<Vec<Vec<Value>>, Error> {
         let keys = self.session.keys;
         let keys_per_trip = if keys.is_cluster { 1 } else { reads.len() };
@@ -98,6 +101,7 @@ impl StatsStore<'_> {
     fn complete_backlog(&mut self, reply: Value) -> Result<Backlog, Error> {
         let keys = self.session.keys;
         let mut backlog = parse_backlog(reply).ok_or_else(|| not_measured(keys, malformed()))?;
+        // Set only if the oldest entry that was never delivered may belong to a coalescing key.
         let Some(arguments) = &backlog.lane_and_delivered else { return Ok(backlog) };
 
         let lanes = keys.limit_lanes();
@@ -106,6 +110,7 @@ impl StatsStore<'_> {
             Err(error) if is_denied(&error) => None,
             Err(error) => return Err(not_measured(keys, error)),
         };
+        // Each age becomes at least the key's wait, if that is known.
         for age in [&mut backlog.oldest, &mut backlog.longest_wait, &mut backlog.oldest_new] {
             *age = waited.max(*age);
         }
@@ -128,7 +133,7 @@ struct KeyReads {
 struct StatsReplies {
     /// The backlog, and perhaps the queue's own average run time in µs.
     stream: Vec<Value>,
-    /// The number of retries, the hash of limits, and the length of the outbox.
+    /// What waits outside the stream: the number of retries, the hash of limits, and the length of the outbox.
     waiting: Vec<Value>,
     /// Their number, and the time of the last.
     dead_letters: Vec<Value>,
@@ -157,13 +162,15 @@ impl StatsReplies {
     }
 }
 
-/// The commands that read a queue's statistics.
+/// The commands that read a queue's statistics: one [`KeyReads`] for each field of [`StatsReplies`], in that order, and one
+/// for each delayed set.
 fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     let keys = &store.keys;
     let about = |key: &str, commands| KeyReads { key: key.to_owned(), commands };
     let read = |command: &str, key: &str| cmd(command).arg(key).take();
 
-    // The caller may only know the queue's name, and have default options. So the registered ones must agree.
+    // The backlog is counted differently if acknowledged entries are deleted. The caller may only know the queue's name, and
+    // have default options. So that is assumed only if the registered options, if any, say so too.
     let delete_on_ack =
         store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
     let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
@@ -200,25 +207,35 @@ fn parse(
     replies: StatsReplies,
     leader: Option<Leader>,
 ) -> Option<Stats> {
-    let StatsReplies { stream, waiting, dead_letters, instances, metrics, pause, delayed_sets } = replies;
+    let StatsReplies { stream, waiting: outside_stream, dead_letters, instances, metrics, pause, delayed_sets } = replies;
     let time = |ms: &Value| from_unix_ms(unsigned(ms)?);
 
-    let [failing, limits, outbox] = <[Value; 3]>::try_from(waiting).ok()?;
+    let [failing, limits, outbox] = <[Value; 3]>::try_from(outside_stream).ok()?;
     let limits = parse_limits(limits)?;
     let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
     let dead_count = unsigned(dead_letters.first()?)?;
     let instances = InstanceCount::of(store, &parse_instances(instances)?);
 
-    // The group's average covers the last measurement and all runs since.
+    // The average run time is the queue's own if that was read. Otherwise it is the group's, over the last measurement and
+    // all runs since.
     let [timings, last_measurement] = <[Value; 2]>::try_from(metrics).ok()?;
     let timings = parse_timings(&store.keys, timings)?;
     let all_runs = timings.values().fold(parse_measurement(last_measurement)?, TaskTiming::add);
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
     let average = own_average.unwrap_or_else(|| all_runs.average());
 
-    // An entry that is handed back is marked with a fixed idle time. The rest is how long ago that was.
-    let since_return = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
+    // An entry waits unless an instance has fetched it and has not handed it back.
+    let waiting = backlog.length.saturating_sub(backlog.fetched);
+
+    // Handing an entry back sets its idle time to `store.returned_idle()`, so the excess is how long ago that was.
+    let since_handed_back = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
+    // It cannot have waited for longer than its age, `longest_wait`. `None` if no entry was handed back.
+    let handed_back_wait = since_handed_back.min(backlog.longest_wait);
+    let never_delivered_wait = backlog.oldest_new;
+    // The longest time for which an entry has been without an instance. `None` sorts lowest, so `max` ignores a missing
+    // wait.
+    let unattended = handed_back_wait.max(never_delivered_wait);
 
     Some(Stats {
         queue: store.name.to_string(),
@@ -228,10 +245,9 @@ fn parse(
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,
         pending: backlog.pending,
-        waiting: backlog.length.saturating_sub(backlog.fetched),
+        waiting,
         longest_wait: backlog.longest_wait,
-        // Like `longest_wait`, but a task that was handed back only counts from then on.
-        unattended: since_return.min(backlog.longest_wait).max(backlog.oldest_new),
+        unattended,
         running: backlog.running(),
         unhandled: backlog.unhandled,
         failing: unsigned(&failing)?,

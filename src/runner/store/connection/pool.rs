@@ -98,16 +98,20 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
-        // A client's caller does not try again by itself, so it always gets an attempt of its own.
+        // During an outage, a runner's call fails here with the shared error. A client's caller does not try again by
+        // itself, so it always gets an attempt of its own.
         if matches!(borrower, Borrower::Runner) {
             self.lock().permit_attempt()?;
         }
 
-        // A command that is sent at the last moment would time out with an unknown outcome.
+        // Wait for only 3/4 of the time: a command that is sent at the last moment would time out with an unknown outcome.
         let now = Instant::now();
         let last_start = now + end.saturating_duration_since(now) / 4 * 3;
+        // Why an additional connection last failed to open. It is the error if no other becomes free in time.
         let mut refusal = None;
         while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, last_start) {
+            // Count the loan under the lock, and then release that, since opening can block. Dropping `permit` undoes the
+            // count.
             let idle = state.idle.pop().map(|(connection, _)| connection);
             let is_additional = state.is_any_lent();
             state.lent[borrower as usize] += 1;
@@ -115,8 +119,9 @@ impl ConnectionPool {
             let permit = LoanPermit { pool: self, borrower };
             match self.open(idle, is_additional, stop, end) {
                 Ok(connection) => return Ok(Loan { connection, permit }),
+                // There is no other connection to wait for, or no time to wait.
                 Err(error) if !is_additional || Instant::now() >= end => return Err(error),
-                // The server may be at `maxclients`, while the open connections work.
+                // The server may be at `maxclients`, while the open connections work. So wait in line again for one of them.
                 Err(error) => {
                     let failed_at = Instant::now();
                     self.lock().refused_at = Some(failed_at);
@@ -163,6 +168,7 @@ impl ConnectionPool {
         let mut connection = idle.map_or_else(|| self.endpoint.connection(&USAGE), Ok).map_err(|error| {
             CallError::not_sent("the system refused a descriptor for a connection").with_source(error)
         })?;
+        // All connections of the pool report to one record of when they may have reached another server.
         connection.guard.changes.get_or_insert_with(|| Arc::clone(&self.changes));
         if is_additional && !connection.is_open() {
             let deadline = stop.deadline(end.saturating_duration_since(Instant::now()), &connection.waker());

@@ -2,6 +2,8 @@
 //!
 //! One script does it if it can. On a cluster, or for an entry with too many fields, it takes two steps: this instance
 //! copies the entry, and then ends it in the queue. The *lock* is the one that a unique task holds until it ends.
+//! To *end* an entry is to acknowledge it and to record its outcome, for its result and its batch. A task's *tag* says for
+//! how long its result is kept, and which batch it belongs to.
 
 use redis::{Value, cmd};
 
@@ -79,8 +81,10 @@ impl DeadLetterStore<'_> {
                 id: &entry.id,
                 consumer,
                 deliveries: entry.deliveries,
+                // The script adds the attempts before this entry, which it reads from the entry's fields.
                 attempts: i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()),
                 error: &dead_letter.error,
+                // Without a batch of another group, and with the handler's own retention of the result if it has one.
                 tag: &entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string(),
                 lock: dead_letter.lock.as_ref(),
             };
@@ -89,6 +93,7 @@ impl DeadLetterStore<'_> {
                     dead_letter.lock = None;
                     return Ok(Some(id));
                 }
+                // The lock is now the next holder's, or was released when the task ended.
                 Moved::NotPending => {
                     dead_letter.lock = None;
                     return Ok(None);
@@ -120,6 +125,7 @@ impl DeadLetterStore<'_> {
     /// Moves an entry on the server, without sending its content.
     fn move_by_script(&mut self, request: &ScriptMove<'_>) -> Result<Moved, CallError> {
         let Session { store, keys, .. } = self.session;
+        // The letters, their index by task id, the set that remembers their coalescing keys, and the lock if there is one.
         let mut extra_keys = vec![keys.dead_letters.clone(), keys.dead_index(), keys.dead_keys()];
         extra_keys.extend(request.lock.map(|lock| unique_lock(&lock.name)));
         let mut eval =
@@ -169,6 +175,7 @@ impl DeadLetterStore<'_> {
             }
         }
 
+        // The second step. The lock was dealt with above, and there is no run to record or to count against a rate limit.
         let request = EndRequest {
             entry,
             consumer,
@@ -179,7 +186,7 @@ impl DeadLetterStore<'_> {
             run: None,
             letter: dead_letter.copied_to.as_deref(),
         };
-        // The task has to end even on a server that is out of memory.
+        // The task has to end even on a server that is out of memory, so the call must not be refused for that.
         let needs_memory = false;
         self.session.endings().end_runs(vec![request], needs_memory)?;
         Ok(dead_letter.copied_to.take())
@@ -214,13 +221,14 @@ impl DeadLetterStore<'_> {
         let mut add = cmd("XADD");
         add.arg(&keys.dead_letters).arg("*");
 
-        // Its batch counts it as dead now, and must not count it again after a requeue.
-        let headers = entry.headers_without_batch();
+        // Its batch counts it as dead now, and must not count it again after a requeue. So the letter's headers name no
+        // batch. `None` if the task is in no batch, and then they are copied as they are.
+        let new_headers = entry.headers_without_batch();
         for (field, value) in entry.task_fields() {
-            let replaced = headers.as_deref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes());
+            let replaced = new_headers.as_deref().filter(|_| field == Entry::HEADERS_FIELD.as_bytes());
             add.arg(field).arg(replaced.unwrap_or(value));
         }
-        // Last, so that they replace fields of the same name.
+        // These come last, since readers take the last field of a name and the task may have one of its own.
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
         add.arg("group").arg(&keys.group).arg("error").arg(error);
 

@@ -29,6 +29,7 @@ impl DeadLetterStore<'_> {
     ) -> Result<(), CallError> {
         // The claim is a short lock on the letter, so that two clients do not both add its task.
         let claim = self.session.keys.requeue_claim(&letter.id);
+        // `UNLOCK` deletes the claim only if it has this value, so it is safe to send even if `SET` has failed.
         let value = rand::random::<u64>();
         // Long enough for this call and five in `copy_and_delete`, even if each takes its whole timeout.
         let lasts_ms = millis(6 * self.session.call_limit());
@@ -67,14 +68,16 @@ impl DeadLetterStore<'_> {
         let mut fields = own_fields(letter);
         let message_with_lock: String;
         if let Some(NeededLock { stored, keys, lasts }) = needed_lock(letter, keys) {
-            // If the task is not added, the lock stays until it expires, or until the next attempt, which recognises its value.
+            // If a later step fails, the lock stays until it expires. The next attempt can still take it, since its value is
+            // the same.
             let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
-            let limit = self.session.call_limit();
-            let Some(taken) = self.session.locks().take(&request, limit)? else {
+            let timeout = self.session.call_limit();
+            let Some(taken) = self.session.locks().take(&request, timeout)? else {
                 done.duplicates.push(letter.id.to_string());
                 return Ok(());
             };
-            // A lock has two possible keys. The task's message must name the one that was taken, to release it.
+            // A lock has two possible keys. The task's message, in `FIELD`, must name the one that was taken, so that the
+            // worker releases the right one.
             if let Some((_, message)) = fields.iter_mut().find(|(field, _)| *field == FIELD.as_bytes()) {
                 message_with_lock = taken.lock.put_into(&lossy(message)).into_owned();
                 *message = message_with_lock.as_bytes();
@@ -82,7 +85,8 @@ impl DeadLetterStore<'_> {
         }
 
         if let Some(member) = delayed(letter) {
-            // It has never reached the stream. It returns to its delayed set, and is due at once.
+            // It was given up as a delayed task, and never reached the stream. It returns to its set, where score 0 is due
+            // at once.
             let set = delayed_set(member, keys);
             self.session.send(&set, cmd("ZADD").arg(&set).arg(0).arg(member))?;
         } else if !self.add_to_stream(filter, letter, &fields)? {
@@ -108,11 +112,13 @@ impl DeadLetterStore<'_> {
             eval.arg(id_seed()).arg(filter.skips_superseded()).arg(&*letter.id).arg(task_id(letter));
             eval
         } else {
-            // Too many fields for a script, so nothing checks whether it is superseded. The retry field keeps the task's id.
+            // Too many fields for a script, so nothing checks whether it is superseded.
             cmd("XADD").arg(&keys.stream).arg("*").take()
         };
+        // Both commands end with the entry's fields. The retry field keeps the task's id, and resets its attempts.
         add.arg(fields).arg(RETRY_FIELD).arg(retry_field(letter, keys));
 
+        // The script returns 0 for a superseded letter, and `XADD` never does.
         let is_superseded = self.session.send(&keys.stream, &add)? == Value::Int(0);
         Ok(!is_superseded)
     }

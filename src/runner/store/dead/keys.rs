@@ -39,6 +39,7 @@ impl DeadLetterStore<'_> {
         // Most queues have none, and a cluster refuses a script with a missing key while its slot migrates.
         let has_keys = self.session.query(dead_keys, cmd("EXISTS").arg(dead_keys))?;
         if has_keys {
+            // The leader runs the same script behind its fence. A client is no leader, so it asks for no check.
             let mut eval = FORGET_LETTERS.eval_behind(FenceCheck::None, &[&keys.stream, dead_keys]);
             self.session.send(&keys.stream, eval.arg(ids))?;
         }
@@ -62,7 +63,8 @@ impl DeadLetterStore<'_> {
         let keys = self.session.keys;
         let dead_keys = keys.dead_keys();
 
-        // `~` sorts after all that can follow an id, so the range is from behind the letter `last` to the end of the letters.
+        // The members are `letter <id> ...`, and `~` sorts after all that can follow. So the range starts behind the member
+        // of the letter `last`, and ends behind the last member that begins with `letter`.
         let mut range = cmd("ZRANGE");
         range.arg(&dead_keys).arg([b"(letter ", &last[..], b" ~"].concat()).arg("(letter ~");
         range.arg("BYLEX").arg("LIMIT").arg(0).arg(MAX_IDS);

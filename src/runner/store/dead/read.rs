@@ -90,6 +90,9 @@ pub(super) struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     /// Selects from the letters that there are now. A task that becomes a dead letter again meanwhile is not among them.
+    ///
+    /// It reads only the server's time and the newest id, and plans the ranges of ids. Fails if the filter has an invalid
+    /// id.
     pub(super) fn begin(
         session: &mut Session<'_>,
         filter: &'a DeadLetterFilter,
@@ -109,12 +112,14 @@ impl<'a> Selection<'a> {
         let died = filter.newer_than.map_or(0, before)..=filter.older_than.map_or(u64::MAX, before);
 
         // An id begins with a time, so `newer_than` gives the lowest id. `older_than` gives no highest one, since a
-        // migrated letter is older than its id; `is_selected` checks it.
+        // letter that was migrated from a legacy queue got a new id and is older than that; `is_selected` checks it.
         let oldest = died.start().to_string();
         let ranges = match (&filter.ids, newest, order) {
+            // Each requested id is a range of its own.
             (Some(ids), ..) => ids.iter().map(|id| (id.clone(), id.clone())).collect(),
             (None, Some(newest), Order::OldestFirst) => [(oldest, newest)].into(),
             (None, Some(newest), Order::NewestFirst) => [(newest, oldest)].into(),
+            // There are no dead letters.
             (None, None, _) => VecDeque::new(),
         };
         Ok(Self {
@@ -129,7 +134,7 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// The next part, which can be empty. `None` at the end.
+    /// Reads the next part, and returns those of its letters that the filter selects, which may be none. `None` at the end.
     pub(super) fn next(&mut self, session: &mut Session<'_>) -> Result<Option<Vec<Entry>>, Error> {
         let Some((from, to)) = self.ranges.front_mut() else { return Ok(None) };
         let read = LetterRead {

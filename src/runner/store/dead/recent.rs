@@ -61,7 +61,8 @@ impl DeadLetterStore<'_> {
         Ok(names)
     }
 
-    /// The names among the newest letters of the last hour, and if there are many letters, among its oldest too.
+    /// An entry for each task name among this group's letters of the last hour, without its outage. If [`NEWEST_READS`]
+    /// reads do not reach the start of the hour, it reads the oldest letters once, and skips those in between.
     fn names_of_new_letters(&mut self) -> Result<Vec<NewDeadLetters>, Error> {
         let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
         let mut names = Vec::new();
@@ -71,12 +72,14 @@ impl DeadLetterStore<'_> {
         for _ in 0..NEWEST_READS {
             let Some(letters) = newest.next(&mut self.session)? else { return Ok(names) };
             self.add_to_names(&letters, &mut names)?;
+            // From now on, the server can leave out most letters of these names.
             newest.known_names = task_names(&names);
         }
 
         let mut oldest = Selection::begin(&mut self.session, &own, Order::OldestFirst)?;
         oldest.skips_payloads = true;
         let mut letters = oldest.next(&mut self.session)?.unwrap_or_default();
+        // `add_to_names` takes the newest first.
         letters.reverse();
         self.add_to_names(&letters, &mut names)?;
         Ok(names)
@@ -98,6 +101,7 @@ impl DeadLetterStore<'_> {
             } else if names.len() < MAX_NAMES && !superseded.iter().any(|id| **id == *letter.id) {
                 names.push(NewDeadLetters {
                     latest: DeadLetter::new(letter),
+                    // Set if the task was the final task of a batch.
                     batch: letter.finished_batch(),
                     since,
                     outage: None,
@@ -154,6 +158,7 @@ impl OutageSearch<'_> {
                     began = at;
                     read_from = hour_before;
                 }
+                // The hour before `began` has no letter with this error, so the outage began there.
                 Found::Nothing => {
                     // The task had no letters from its last unrelated one until the outage, or else for the whole hour.
                     let earlier = self.unrelated.into_iter().filter(|at| *at < began);
@@ -165,7 +170,8 @@ impl OutageSearch<'_> {
         }
     }
 
-    /// Finds the task's oldest letter of this period that has the outage's error. A migrated letter can be older than its id.
+    /// Finds the task's oldest letter of this period that has the outage's error. It adds the times of the task's letters
+    /// with other errors to `unrelated`.
     fn find_oldest(&mut self, period: &Range<SystemTime>) -> Result<Found, Error> {
         let keys = self.session.keys;
         let mut from = unix_ms(period.start).to_string();
@@ -191,6 +197,8 @@ impl OutageSearch<'_> {
                 if pattern != self.pattern {
                     self.unrelated.push(at);
                 } else if period.contains(&at) {
+                    // Its id alone would not prove that: a letter that was migrated from a legacy queue is older than its
+                    // id.
                     return Ok(Found::Letter(at));
                 }
             }
@@ -198,6 +206,7 @@ impl OutageSearch<'_> {
             let Some(last) = batch.letters.last().filter(|_| batch.has_more) else {
                 return Ok(Found::Nothing);
             };
+            // `(` excludes the letter that was just read.
             from = format!("({}", last.id);
         }
         Ok(Found::Unknown)

@@ -66,7 +66,8 @@ impl DeadLetterStore<'_> {
         letters: Vec<Entry>,
         done: &mut Requeued,
     ) -> Result<(), Error> {
-        // Noted first, so that a result that the new run stores meanwhile is told apart and kept.
+        // Read the results before the requeue. Only those that are unchanged afterwards are deleted, so a result that the
+        // new run stores meanwhile is kept.
         let failures = self.note_failures(&letters)?;
         let earlier_duplicates = done.duplicates.len();
         let earlier_superseded = done.superseded.len();
@@ -128,10 +129,12 @@ impl DeadLetterStore<'_> {
     }
 }
 
-/// The call of `requeue.lua`. It takes seven arguments for each letter, of which the last three describe its lock.
+/// The call of `requeue.lua`. It takes seven arguments for each letter: its id, its task's id, the number of its
+/// task's own values, where or how the task returns, and three for its unique lock, which are empty if it has none.
 fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]) -> Cmd {
     let locks = Vec::from_iter(letters.iter().map(|letter| needed_lock(letter, keys)));
     let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
+    // The script takes seven fixed keys, and then the two possible keys of each lock.
     let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed(), keys.dead_keys()];
     let all_keys =
         [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&others).chain(lock_keys);
@@ -142,7 +145,8 @@ fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]
         // The script copies this many names and values from the start of the letter.
         let own_values = 2 * own_fields(letter).len();
         eval.arg(&*letter.id).arg(task_id(letter)).arg(own_values);
-        // A task that has never reached the stream returns to its delayed set.
+        // A task that has never reached the stream returns to its delayed set. Any other gets a new field `retry`, which
+        // keeps its id and resets its attempts.
         match delayed(letter) {
             Some(member) => eval.arg(delayed_set(member, keys)),
             None => eval.arg(retry_field(letter, keys)),

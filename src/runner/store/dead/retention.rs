@@ -1,7 +1,8 @@
 //! Deleting the dead letters that exceed the retention limits.
 //!
-//! The retention can *spare* the letters of format 1, which promised to keep them. Those are neither deleted nor counted
-//! towards the limit.
+//! The retention can *spare* the letters of format 1, an older storage format whose releases promised to keep them. Those
+//! are neither deleted nor counted towards the limit. Only the leader prunes: its *fence* refuses the call once its term
+//! has ended.
 
 use redis::Value;
 

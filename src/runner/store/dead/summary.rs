@@ -30,6 +30,7 @@ impl DeadLetterStore<'_> {
 
         summary.is_complete = false;
         loop {
+            // `length` is that of the stream at the last read of new letters.
             let has_counted_deleted = summary.counted() > summary.length;
             if has_counted_deleted {
                 self.recount_letters(summary)?;

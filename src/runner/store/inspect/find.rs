@@ -71,7 +71,7 @@ impl InspectedQueue<'_> {
         Ok(TaskLookup::NotFound)
     }
 
-    /// In the order in which tasks move, so that one that moves meanwhile is found in the next place.
+    /// The places to search, in the order in which tasks move, so that one that moves meanwhile is found in the next place.
     fn places(&self) -> Vec<Place> {
         let keys = self.session.keys;
         let place = |kind, keys| Place { kind, keys, cursor: Some(Vec::new()) };
@@ -93,7 +93,7 @@ impl InspectedQueue<'_> {
         places
     }
 
-    /// Does one step of the search in a place.
+    /// Does one step of the search in a place. Returns the task if it was found, and the cursor for the next step.
     fn search(&mut self, place: &Place, cursor: &[u8], id: &str) -> Result<ReadStep, Error> {
         let Session { store, keys, .. } = self.session;
         let mut eval = FIND.eval(&Vec::from_iter(place.keys.iter().map(String::as_str)));

@@ -1,4 +1,6 @@
 //! A group's queues and instances.
+//!
+//! The *registry* lists the queues that runners have served. "This queue" is the one that the inspector was created for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +63,7 @@ impl InspectionStore<'_> {
     }
 
     /// Reads the registered queues and this one. Go and older releases do not register theirs, so the default queue is
-    /// included too, if it can be read.
+    /// included too, if it can be read. Any other queue that cannot be read is there with its error.
     pub(crate) fn queue_snapshots(&mut self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
         let registry = self.session.registry().read()?;
         let names = self.names_in(&registry);
@@ -81,7 +83,8 @@ impl InspectionStore<'_> {
         Ok(queues)
     }
 
-    /// The live instances, sorted by host, with the tasks that they run.
+    /// The live instances, sorted by host, with the tasks that they run. If a queue's running tasks cannot be read, that
+    /// is logged and they are missing.
     pub(crate) fn instance_infos(&mut self) -> Result<Vec<InstanceInfo>, Error> {
         let Session { store, keys, .. } = self.session;
         let leader = store.leader()?;

@@ -19,6 +19,7 @@ impl InspectedQueue<'_> {
         let instances = self.session.instances().read()?;
         let stats = self.session.stats().read(None)?;
 
+        // The outbox is counted beforehand, and drained below.
         let mut moved = stats.outbox;
         for set in NEWER_SETS {
             moved += self.session.delayed().enqueue_all_due(set)?;
@@ -34,7 +35,8 @@ impl InspectedQueue<'_> {
             return Ok(moved);
         }
 
-        // An older leader moves the shared set's tasks to its own main queue, so that must be this queue and no other.
+        // Move the delayed tasks that are not due yet to the group's shared set, the only one that older leaders read. They
+        // enqueue all its tasks in the queue that they were set up with, so that must be this queue and no other.
         if self.has_shared_set() && !self.has_other_main {
             for set in NEWER_SETS {
                 moved += self.session.delayed().share(set)?;
@@ -51,7 +53,8 @@ impl InspectedQueue<'_> {
             while self.session.retries().move_due(Duration::ZERO)?.is_some() {}
             moved += stats.failing.saturating_sub(self.session.stats().read(None)?.failing);
         }
-        // Admit the tasks that limits hold back. This comes last, since the other steps can add to them.
+        // Admit the tasks that limits hold back, and ignore the progress.
+        // This comes last, since the other steps can add to them.
         if self.session.limits().exist()? {
             moved += self.session.limits().admit_all(&mut |_| {})?;
         }

@@ -9,7 +9,8 @@
 //! - The **retries** have one with the tasks' ids, under the same scores. Short delays are not indexed. A search scans
 //!   the retries where the two sets differ in number.
 //!
-//! Whoever ends a task removes its member. The leader sweeps up after other versions.
+//! Whoever ends a task removes its member. Other versions do not, so the leader *sweeps*: in one *pass*, it checks
+//! every member of every index, a batch at a time. Its *fence* lets a script write only during its term.
 
 use redis::{Value, cmd};
 

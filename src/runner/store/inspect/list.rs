@@ -37,6 +37,7 @@ struct ListPosition {
 impl InspectedQueue<'_> {
     /// Reads one page. It can have fewer tasks than the query asks for, even if there are more.
     pub(crate) fn list(&mut self, query: &TaskQuery) -> Result<TaskPage, Error> {
+        // A state can have several keys, such as the delayed sets. They are listed one after another.
         let keys = self.keys_of(query.state);
         let mut position = match &query.cursor {
             Some(text) => self.decode_position(query.state, text)?,
@@ -62,7 +63,8 @@ impl InspectedQueue<'_> {
         Ok(TaskPage { tasks, next: has_more.then(|| self.encode_position(query.state, &position)) })
     }
 
-    /// Reads one step of a key, and keeps the tasks that the query selects: at most `room`.
+    /// Reads one step of a key, and keeps the tasks that the query selects: at most `room`. The step's cursor is such that
+    /// the next one misses no selected task.
     fn read_selected(
         &mut self,
         query: &TaskQuery,
@@ -71,6 +73,7 @@ impl InspectedQueue<'_> {
         room: usize,
     ) -> Result<ReadStep, Error> {
         let is_selected = |task: &TaskInfo| query.task.is_none() || task.task == query.task;
+        // A filter by task name may reject most tasks, so more are read than there is room for.
         let mut count = if query.task.is_some() { FILTERED_STEP } else { room };
         loop {
             let mut step = self.read_tasks(query.state, key, cursor, count)?;
@@ -159,7 +162,7 @@ impl InspectionStore<'_> {
         self.first_rows(&set, limit, failing_info)
     }
 
-    /// Reads rows until `select` has accepted `limit` of them.
+    /// Reads the set's rows from its start, until `select` has accepted `limit` of them or the set ends.
     fn first_rows<T>(
         &mut self,
         set: &SetListing<'_>,

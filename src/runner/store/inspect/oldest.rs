@@ -1,6 +1,9 @@
 //! Finding the oldest task of each name among those that have failed or could not start. Every search is bounded.
 //!
 //! Each finding is added to the queue's details as a [`Wait`]: a task name, an example task, and why it waits.
+//!
+//! The *failing* tasks are those in the sorted set of retries. Either their handler has failed, or they were *refused*: they
+//! could not start, as with an unreadable payload. An instance *hands back* a task that it has fetched and will not finish.
 
 use std::time::SystemTime;
 
@@ -27,14 +30,16 @@ const MAX_UNHANDLED_NAMES: usize = 100;
 const MAX_HANDED_BACK: u64 = 200;
 
 impl InspectionStore<'_> {
-    /// Adds the oldest task of each name that could not start, and a retry of each name that is failing.
+    /// Adds the oldest task of each name that could not start, and as an example one retry of each name whose handler keeps
+    /// failing. It reads at most [`MAX_STEPS`] steps of the retries.
     pub(super) fn add_failing(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         // The next cursor, and for each task its name, its id, its error, and whether its handler has started.
         type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
         let key = self.session.keys.retries();
         let mut cursor = Vec::new();
         for _ in 0..MAX_STEPS {
-            // The names that keep failing and still lack an example.
+            // The names that keep failing and still lack an example. The script goes on decoding tasks until it has one of
+            // each.
             let wanted =
                 Vec::from_iter(details.failing_names().filter(|name| details.retry_of(name).is_none()));
             let mut eval = OLDEST_FAILING.eval(&[&key]);
@@ -69,10 +74,12 @@ impl InspectionStore<'_> {
         // The name of such a consumer is this prefix, and then the task's name.
         let prefix = self.session.keys.waiting_for("");
         let consumers = consumers.iter().flatten().map(|(consumer, _)| consumer);
-        let named = consumers.filter_map(|it| Some((it, lossy(it.strip_prefix(prefix.as_bytes())?))));
+        let named = consumers
+            .filter_map(|consumer| Some((consumer, lossy(consumer.strip_prefix(prefix.as_bytes())?))));
         for (consumer, task) in named.take(MAX_UNHANDLED_NAMES) {
             let mut first = cmd("XPENDING");
             first.arg(stream).arg(group).arg("-").arg("+").arg(1).arg(consumer);
+            // The consumer's oldest entry: its id, its consumer, its idle time and its deliveries.
             let rows: Vec<(String, Vec<u8>, u64, u64)> =
                 self.session.query(stream, &first).map_err(failed)?;
             let Some((id, ..)) = rows.into_iter().next() else { continue };

@@ -2,6 +2,9 @@
 //!
 //! Tasks that instances hold are not deleted. A *follow-up* is a task that another task's end dispatches. It waits in the
 //! *outbox* of that other task's queue until it is forwarded, so a purge empties the outboxes first.
+//!
+//! An instance *prefetches* tasks before it has a worker for them. When their queue is paused, it *hands them back*, and
+//! they wait again. A stream is *shared* if other consumer groups read it too.
 
 use std::time::Duration;
 
@@ -56,6 +59,8 @@ impl Purged {
 
 impl InspectedQueue<'_> {
     /// Deletes the tasks in these states, and passes the number so far to `progress` after each step.
+    ///
+    /// Running tasks are never deleted. An error can leave the purge half done, and it can be repeated.
     pub(crate) fn purge(
         &mut self,
         states: &[TaskState],
@@ -67,9 +72,10 @@ impl InspectedQueue<'_> {
             self.check_group_has_read()?;
         }
 
+        // Once it is forwarded, a follow-up waits in the stream or is held back by a limit.
         let purges_follow_ups = purges_waiting || states.contains(&TaskState::Limited);
         let missed_outboxes = if purges_follow_ups { self.drain_outboxes()? } else { Vec::new() };
-        // Only a purge of the waiting tasks cares about a pause.
+        // Only a purge of the waiting tasks cares about a pause: see the second pass below.
         let is_paused = purges_waiting && self.session.consumer_group().is_paused().unwrap_or(false);
 
         let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
@@ -83,10 +89,12 @@ impl InspectedQueue<'_> {
         }
 
         if states.contains(&TaskState::Dead) {
-            // Forget the coalescing keys of the deleted letters. If this fails, the leader does it later.
+            // A separate set remembers each letter's coalescing key. Remove those of the deleted letters. If this fails, the
+            // leader does it later.
             self.session.dead_letters().forget_missing_letters().ok();
         }
-        // With the time of this purge, forgetting the group can later delete the tasks that dead instances still hold.
+        // Store the time of this purge. A task that is still held and has had no heartbeat since then is with a dead
+        // instance, and the command `forget` may delete it.
         if purges_waiting && let Err(error) = self.note_purge() {
             log::warn!("{error}; forget may refuse to delete the tasks that dead instances hold");
         }
@@ -224,7 +232,8 @@ impl InspectedQueue<'_> {
     fn delete_shared_delayed(&mut self, cursor: &[u8]) -> Result<PurgeStep, CallError> {
         let Session { store, keys, .. } = self.session;
         let mut eval = PURGE_SHARED.eval(&[&keys.delayed]);
-        // If the group has another main queue, the script keeps the tasks that name no queue.
+        // Go's tasks name no queue, and go to the main queue of the leader that moves them. If that may be another queue,
+        // the script keeps them.
         eval.arg(cursor).arg(self.has_other_main).arg(&*store.name);
         let (next_cursor, deleted): (Value, Vec<Vec<u8>>) = self.session.query(&keys.delayed, &eval)?;
 

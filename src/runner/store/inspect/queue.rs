@@ -74,14 +74,16 @@ impl InspectionStore<'_> {
     ) -> Result<Vec<String>, Error> {
         let own = self.session.store;
         let live_main_queues = registry.main_queues();
+        // Whether the shared set's tasks are likely to go to this queue.
         let has_evidence = if !live_main_queues.is_empty() {
             live_main_queues.contains(&&*store.name)
         } else if !registry.past_main_queues().is_empty() {
             // No runner is live. `delayed_keys` then includes the shared set only for a past main queue.
             true
         } else {
-            // No main queue was ever registered, so guess. A client whose stream was chosen by a prefix is set up like the
-            // group's older instances. Otherwise they have the group's default queue.
+            // No main queue was ever registered, so guess that of the older instances. If this client has named its stream
+            // with a prefix, as they do, it is the client's own queue, provided that is registered. Otherwise it is the
+            // group's default queue, which `is_own` tests for.
             let is_likely = if own.options.has_prefix() {
                 store.name == own.name && registry.get(&store.name).is_some()
             } else {

@@ -1,6 +1,7 @@
 //! Decoding the tasks that the scripts return.
 //!
 //! A *lane* is the state of one limit, or of one key of a limit per key. A task is held back in a lane that has no room.
+//! A *member* is a delayed task as its sorted set stores it. The scripts cut long values, so a message may lack its end.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -96,6 +97,7 @@ impl InspectedQueue<'_> {
     }
 
     /// A task that a limit holds back. Under a limit of one at a time, it waits for the task that the lane admitted last.
+    /// `None` if the row lacks the lane's three values.
     fn describe_limited(&self, row: Row) -> Option<TaskInfo> {
         let lane = &row.detail;
         let [limit, latest_task, postponed_until] = array(row.extra)?;
@@ -107,6 +109,7 @@ impl InspectedQueue<'_> {
         Some(TaskInfo {
             state: TaskState::Limited,
             limit,
+            // The name of a lane contains its key.
             limit_key: LaneList::key_of(lane).filter(|_| is_per_key),
             waits_for: text(&latest_task).filter(|_| is_one_at_a_time).map(str::to_owned),
             due: unsigned(&postponed_until).map(|micros| UNIX_EPOCH + Duration::from_micros(micros)),
@@ -114,6 +117,7 @@ impl InspectedQueue<'_> {
         })
     }
 
+    /// A dead letter, as its task: with the task's id, and the attempts, error and time of its last failure.
     fn describe_dead(&self, entry: &Entry) -> TaskInfo {
         let letter = DeadLetter::new(entry);
         TaskInfo {
@@ -155,7 +159,8 @@ impl InspectedQueue<'_> {
         let message = entry.message().and_then(|message| TaskMessage::parse(message).ok());
         // The expiry is a deadline for the first start, so it no longer applies after that.
         let can_expire = entry.deliveries == 0 && !entry.has_run() && state != TaskState::Dead;
-        // A task that waits with a delivery counted has crashed in it, which its own counts do not include yet.
+        // A waiting task with a counted delivery was on an instance that died. Its stored crashes do not include that one
+        // yet.
         let has_just_crashed = state == TaskState::Waiting && entry.deliveries > 0;
 
         let mut task = TaskInfo {
@@ -187,6 +192,7 @@ impl InspectedQueue<'_> {
             crashes: entry.counts().crashes.saturating_add(has_just_crashed.into()),
             crashed_on: Vec::new(),
         };
+        // A delayed task, or the dead letter of one that never reached the stream, has a member instead of a message.
         if matches!(state, TaskState::Delayed | TaskState::Dead)
             && let Some(member) = delayed(entry)
         {
@@ -198,6 +204,7 @@ impl InspectedQueue<'_> {
 
 /// Fills a task in from its member of a delayed set, if that can be read.
 fn describe_delayed(task: &mut TaskInfo, member: &[u8]) {
+    // A member that was cut is no valid JSON until its payload is dropped.
     let parsable = without_cut_payload(member);
     let Ok(message) = DelayedMessage::parse(&parsable) else { return };
 
@@ -211,7 +218,7 @@ fn describe_delayed(task: &mut TaskInfo, member: &[u8]) {
     task.idempotency_key = message.idempotency_key;
     task.expires_at = message.expires_at.and_then(from_unix_ms);
 
-    // One header is ours, and names the batch.
+    // The tag is an internal header that names the task's batch, and users must not see it.
     task.headers = message.headers;
     task.batch = task.headers.remove(Tag::HEADER).and_then(|tag| Some(Tag::parse(&tag).batch?.to_owned()));
 }

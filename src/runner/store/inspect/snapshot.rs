@@ -2,7 +2,10 @@
 //!
 //! A *suspect* is a pending task that was held by several instances when they crashed. The *culprit* is the suspect that
 //! the crashes single out. A *line* is the tasks that wait for one key of a limit. A batch is *sealed* once it takes no
-//! more members.
+//! more members. The *outbox* has the messages that wait to be forwarded to their queues.
+//!
+//! A *run* is one execution of a task's handler. A *streak* is a period in which most attempts of the tasks with one name
+//! have failed or expired. A task is *unhandled* while it waits for an instance that has a handler for its name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,7 +64,7 @@ impl InspectionStore<'_> {
             // A user who may not read a part does without it.
             let Some(error) = read.err().filter(|error| !is_denied(error)) else { continue };
 
-            // A server that does not answer would cost the call limit again.
+            // If the server does not answer, each further part would wait for a whole timeout too.
             let is_unanswered = error.kind() != ErrorKind::Permanent;
             failure = Some(error);
             if is_unanswered {
@@ -74,10 +77,11 @@ impl InspectionStore<'_> {
         Ok(QueueSnapshot { stats, longest_limited_wait, details, error: failure })
     }
 
-    /// Reads the sorted sets, the schedules and the batches.
+    /// Reads the size and the first due time of each sorted set in which tasks wait, and samples of the schedules and of the
+    /// idle batches.
     fn read_sets(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
-        // The server's time, the first four keys, a sample of the unfinished batches, and the names of some schedules
-        // (`None` if the user may not sample those).
+        // The server's time in Unix ms; a `SetReply` for each of the first four keys below; the ids and expiries of some
+        // unfinished batches; and the names of some schedules (`None` if the user may not sample those).
         type ProbeReply = (u64, [SetReply; 4], Vec<(String, u64)>, Option<Vec<String>>);
         let Session { store, keys, .. } = self.session;
         let eval = PROBE.eval(&[
@@ -100,7 +104,8 @@ impl InspectionStore<'_> {
         details.own_delayed = waiting_set(own, 1.0);
         details.workflow_delayed = waiting_set(workflow, 1.0);
 
-        // Go and some older releases do not see these tasks, so check whether only they are left. They record no stream.
+        // Go and some older releases never run the tasks that are counted here, so check whether only such instances are
+        // left. Only the record of a recent instance names its stream.
         let delayed = details.own_delayed.count + details.workflow_delayed.count;
         if stats.limited + stats.failing + stats.outbox + delayed > 0 {
             let instances = self.session.instances().read()?;
@@ -142,7 +147,9 @@ impl InspectionStore<'_> {
         Ok(())
     }
 
-    /// Reads the history, the runs in progress, and the lines of tasks that limits hold back behind them.
+    /// Reads the queue's history, and fills in the details from it: the last hour's throughput, the runs that have been in
+    /// progress for a second or more, and for each task name its streaks and when its last run ended. It also adds a sample
+    /// of the lines, and when each of those runs last saved its progress.
     fn read_runs(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
         let stored = self.session.history().read()?;
         details.history = Some(stored.over(HistorySpan::Hour));
@@ -150,13 +157,15 @@ impl InspectionStore<'_> {
         details.streaks = stored.streaks();
         details.last_runs = stored.last_runs(&details.streaks);
         if stats.limited > 0 {
-            let running = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
-            details.lines = self.session.limits().read_lines(&running)?;
+            // A long run can hold the permit that a line waits for, so the sample is told to include such lines.
+            let running_ids = Vec::from_iter(details.runs.iter().map(|run| run.report.id.as_str()));
+            details.lines = self.session.limits().read_lines(&running_ids)?;
         }
         self.session.runs().add_progress_times(&mut details.runs)
     }
 
-    /// Reads the tasks that stand for each kind of failure.
+    /// Adds example tasks for each kind of trouble that the statistics show. It needs the streaks and last runs that
+    /// [`read_runs`](Self::read_runs) has added.
     fn read_examples(
         &mut self,
         registry: &Registry,
@@ -169,16 +178,18 @@ impl InspectionStore<'_> {
         if stats.pending > 0 {
             self.add_suspects(registry, details)?;
         }
+        // Dead letters matter only while the latest one is recent.
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
             details.dead_letters = self.session.dead_letters().list_new(&details.streaks)?;
         }
         if stats.unhandled > 0 {
             self.add_unhandled(details)?;
         }
-        // A coalescing task that could not start is noted in its limit.
+        // A coalescing task that instances refuse to start has been admitted by its limit, whose record notes the refusal.
         if stats.limits.iter().any(|limit| limit.admitted > 0) {
             self.session.coalescing().add_refusals(details)?;
         }
+        // The remaining pending entries were handed back by an instance, as when it stopped, and wait for another.
         let handed_back = stats.pending.saturating_sub(stats.running + stats.unhandled);
         if handed_back > 0 {
             self.add_handed_back(registry, handed_back, details)?;
@@ -189,6 +200,8 @@ impl InspectionStore<'_> {
     /// Adds the tasks whose instances have crashed several times, and which of them is to blame, if that is clear.
     fn add_suspects(&mut self, registry: &Registry, details: &mut QueueDetails) -> Result<(), Error> {
         let suspects = self.session.pending().list_suspects()?;
+        // These have at least `CRASHES` deliveries, but the last may still be running. Only one more proves that many
+        // crashes.
         if suspects.iter().all(|(_, deliveries)| *deliveries <= CRASHES) {
             return Ok(());
         }
@@ -207,7 +220,9 @@ impl InspectionStore<'_> {
         });
         details.suspects = found.collect();
 
-        details.culprit = self.find_culprit(&details.suspects, suspects.len() == 1)?;
+        let is_only_one = suspects.len() == 1;
+        details.culprit = self.find_culprit(&details.suspects, is_only_one)?;
+        // The diagnosis names only the first suspects, so only they need the hosts on which they have crashed.
         for (task, _) in details.suspects.iter_mut().take(NAMED_SUSPECTS) {
             self.session.runs().add_crashed_hosts(task)?;
         }
@@ -226,7 +241,7 @@ impl InspectionStore<'_> {
             let crashes =
                 u32::try_from(deliveries - u64::from(task.state == TaskState::Running)).unwrap_or(u32::MAX);
             let record = self.session.runs().read_crashes(&task.id)?;
-            // `shared` is the number of the last crash before which it met another suspect.
+            // Crashes are numbered from 1, and `shared` is the last one before which it ran beside another suspect.
             let has_crashed_alone = crashes > record.shared;
             if record.is_conclusive(crashes) || (is_only_one && has_crashed_alone) {
                 return Ok(Some(position));

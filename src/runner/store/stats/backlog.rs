@@ -1,4 +1,7 @@
 //! The entries of a stream that a group has not acknowledged, and how long they have waited.
+//!
+//! An instance *hands back* an entry that it has fetched and will not finish. It stays pending, and waits for another
+//! instance.
 
 use std::time::Duration;
 
@@ -29,7 +32,7 @@ pub(crate) struct Backlog {
     pub(super) longest_wait: Option<Duration>,
     /// The age of the oldest entry that was never delivered.
     pub(super) oldest_new: Option<Duration>,
-    /// The idle time of the first entry that was handed back.
+    /// The idle time of the first entry that was handed back. It starts at a large fixed value, not at zero.
     pub(super) returned_idle: Option<Duration>,
     /// The pending entries that wait for an instance that knows their task.
     pub(super) unhandled: u64,
@@ -52,6 +55,7 @@ impl Backlog {
     /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
     /// workers. The ages of the waiting and running tasks do.
     pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
+        // Without a consumer group the queue is new, and a short wait for its first instance is no delay.
         let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START).unwrap_or_default();
         let ahead = self.length.saturating_sub(self.unhandled);
         predicted_wait(average, ahead, instances.queue_workers).max(waited).max(instances.stalled)
@@ -62,7 +66,8 @@ pub(super) fn backlog_command(keys: &QueueKeys, delete_on_ack: bool) -> Cmd {
     BACKLOG.eval_with(&[&keys.stream], &backlog_arguments(keys, delete_on_ack))
 }
 
-/// The arguments that the function in `backlog.lua` takes.
+/// The arguments that the function in `backlog.lua` takes. The last two are the consumer that holds the entries which were
+/// handed back, and the prefix of the consumers that hold unhandled ones.
 pub(super) fn backlog_arguments(keys: &QueueKeys, delete_on_ack: bool) -> [String; 5] {
     let is_deleted = u8::from(delete_on_ack).to_string();
     [keys.group.clone(), is_deleted, COUNTED_BYTES.to_string(), keys.returned(), keys.waiting_for("")]

@@ -85,6 +85,7 @@ impl HistoryStore<'_> {
             Err(error) if error.kind() == ErrorKind::Permanent => return Ok(()),
             history => history?.long_runs(),
         };
+        // Hosts report only the runs that have lasted a second, so a younger run gets no start time.
         let started: HashMap<_, _> =
             runs.iter().map(|run| ((&run.host, &run.report.id), run.started)).collect();
         for task in tasks {
@@ -97,6 +98,9 @@ impl HistoryStore<'_> {
 
     /// Records how many tasks are waiting or limited. If the queue is known to `delete_on_ack`, it also deletes the entries
     /// that a killed worker has only acknowledged. Returns the time until the server's next minute.
+    ///
+    /// `delete_on_ack` is `None` if the queue's options are unknown. `fence` lets the call write only during the leader's
+    /// term.
     pub(crate) fn sample_depth(
         &mut self,
         fence: &ChoreFence<'_>,

@@ -98,6 +98,7 @@ impl StoredHistory {
         // A different start time marks a stale slot of the ring buffer.
         let counts = stored.and_then(|value| value.strip_prefix(&format!("{start} ")));
 
+        // What is left is `<succeeded> <failed> [<depth>]`.
         let count = |index| counts?.split(' ').nth(index)?.parse().ok();
         HistoryPoint {
             start: UNIX_EPOCH + Duration::from_secs(start),
@@ -119,7 +120,9 @@ impl StoredHistory {
         let runs = reports.into_iter().map(|report| LongRun {
             host: host.to_owned(),
             started: from_unix_ms(reported_ms.saturating_sub(report.age_ms)).unwrap_or(UNIX_EPOCH),
+            // This is not in the history. The caller can add it.
             progressed_at: None,
+            // The task's earlier runs, to compare this one with. Without a success they say nothing about its usual time.
             usual: self.runs_of(&report.task, ALL_STEPS).filter(|runs| runs.succeeded > 0),
             report,
         });
@@ -138,7 +141,8 @@ impl StoredHistory {
         }
     }
 
-    /// Older releases record no streaks, so the latest steps without a success stand in, each as of its end.
+    /// Derives a streak from the steps with failures that follow the task's last step with a success, since older releases
+    /// record no streaks. A failure counts as happening at the end of its step. `None` if there is no such step.
     fn streak_from_steps(&self, task: &str, last_success: Option<SystemTime>) -> Option<Streak> {
         let since_success = self.run_steps(task).take_while(|step| step.succeeded == 0);
         let steps = Vec::from_iter(since_success.filter(|step| step.failed > 0));

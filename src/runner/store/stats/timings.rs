@@ -3,6 +3,9 @@
 //! Reports add to the fields `<task>_sum` and `<task>_count` of the hash `metrics`. The leader *collects* them by renaming
 //! the hash to a key named after its token, and lists that token in the set `taken`. Once it has used a collection, it
 //! deletes it and stores the total in the key `last`. A collection that a leader leaves behind goes to the next.
+//!
+//! A *token* identifies a leader's term, and the *fence* lets a script write only during that term. `beside` names a key in
+//! the same cluster slot as another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,6 +78,8 @@ pub(crate) struct TimingStore<'a> {
 
 impl TimingStore<'_> {
     /// Adds a report, unless this reporter's `number` has arrived before. Returns the amounts that the server has refused.
+    ///
+    /// Each reporter numbers its reports, so that one which is repeated after a lost reply counts only once.
     pub(crate) fn report(
         &mut self,
         reporter: &str,
@@ -91,6 +96,7 @@ impl TimingStore<'_> {
         eval.arg(number).arg(millis(REMEMBERED_FOR)).arg(serde_json::json!(amounts).to_string());
 
         let action = || format!("report timings to {metrics:?}");
+        // For each amount that the server could not add: its position in `amounts`, and the server's error.
         let refused: Vec<(usize, String)> =
             self.session.query(metrics, &eval).map_err(|error| Error::call(action(), error))?;
 
@@ -102,7 +108,8 @@ impl TimingStore<'_> {
         Ok(RefusedTimes { positions: refused.iter().map(|(position, _)| *position).collect(), error })
     }
 
-    /// Collects the timings since the last time under this `number`, and returns all that were collected and not deleted.
+    /// Collects the timings that were reported since the last collection, and gives the new one this `number`. Returns all
+    /// collections that are not deleted yet: this leader's, and up to [`MAX_INHERITED`] of earlier leaders.
     pub(crate) fn collect(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -174,6 +181,7 @@ impl TimingStore<'_> {
         let mut eval = fence.eval(DELETE_TIMINGS, &Vec::from_iter(script_keys.iter().map(String::as_str)));
         eval.arg(sum.sum_ms).arg(sum.count);
         for collection in collections {
+            // The script checks the number, so that a call which arrives late cannot delete a newer collection.
             eval.arg(&collection.token).arg(collection.number);
         }
 
