@@ -207,7 +207,15 @@ fn parse(
     replies: StatsReplies,
     leader: Option<Leader>,
 ) -> Option<Stats> {
-    let StatsReplies { stream, waiting: outside_stream, dead_letters, instances, metrics, pause, delayed_sets } = replies;
+    let StatsReplies {
+        stream,
+        waiting: outside_stream,
+        dead_letters,
+        instances,
+        metrics,
+        pause,
+        delayed_sets,
+    } = replies;
     let time = |ms: &Value| from_unix_ms(unsigned(ms)?);
 
     let [failing, limits, outbox] = <[Value; 3]>::try_from(outside_stream).ok()?;
