@@ -258,8 +258,8 @@ impl BoundedConnection {
             meanwhile();
 
             let waker = connection.waker();
-            // A new deadline, with the time that was left before `meanwhile`. `stop` can interrupt it through the waker, and
-            // gives none if the task runner was stopped meanwhile. Then no time is left.
+            // The replies get the time that was left before `meanwhile`. If the task runner has stopped since, `stop` returns
+            // `None`, and a deadline that has already passed ends the call.
             let deadline =
                 stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
             connection.finish(request, sent, &deadline)

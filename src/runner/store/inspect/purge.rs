@@ -212,13 +212,15 @@ impl InspectedQueue<'_> {
             // On a shared stream, the script keeps the letters that name no group, since they may be another's.
             PURGE_DEAD.eval(&[key, &keys.dead_index()]).arg(&keys.group).arg(cursor).arg(is_shared).take()
         } else {
+            // A purged task ends like a cancelled one, so the script gets all keys of the queue. These come after them.
             let extra_keys: &[&str] = match state {
                 TaskState::Delayed => &[key],
                 TaskState::Failing => &[key, &keys.retries_index()],
                 _ => &[],
             };
-            // The group skips its entries instead of deleting them if its runners keep acknowledged ones, or if other
-            // groups read the stream and it is unknown what its runners do.
+            // Waiting tasks can also be purged by moving the group's position past their entries, which then stay in the
+            // stream. That suits a queue that keeps acknowledged entries. It is also the safe choice for a shared stream
+            // if no runner has registered the queue's options.
             let keeps_entries = !store.options.delete_on_ack || (is_shared && !self.has_registered_options);
             eval_ending(store, PURGE, extra_keys).arg(state.as_str()).arg(cursor).arg(keeps_entries).take()
         };

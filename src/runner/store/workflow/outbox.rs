@@ -23,7 +23,7 @@ use crate::runner::store::{QueueStore, Script, Session, script};
 
 const READ_OUTBOX: Script = script!("workflow/read_outbox");
 
-/// How long a target is skipped after it has failed.
+/// How long a target is skipped after it has failed. A drain gives up if the outbox does not shrink for as long.
 const SKIP_FOR: Duration = Duration::from_secs(4);
 /// How often a follow-up that waits for its lock tries again.
 const TRY_LOCK_EVERY: Duration = Duration::from_millis(250);

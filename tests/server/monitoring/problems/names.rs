@@ -58,7 +58,7 @@ impl Shop {
     /// The command of the problem about this task's dead letters.
     fn command_for_letters_of(&self, task: &str) -> String {
         let mut problems = self.diagnosis().into_iter().filter(|it| it.kind == ProblemKind::DeadLetters);
-        let problem = problems.find(|it| it.summary.contains(task)).expect("a problem");
+        let problem = problems.find(|it| it.cause.contains(task)).expect("a problem");
         problem.command.expect("a command")
     }
 
