@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
 use taskrunner::election::{Elector, Fence, Reason, RedisStore, Shards};
@@ -100,6 +100,19 @@ fn role(server: &Server) -> String {
 #[track_caller]
 fn wait_for_role(server: &Server, expected: &str) {
     eventually(CAP, || (role(server) == expected).then_some(()).ok_or("the other role"));
+}
+
+/// Makes a cluster's replica take over from its primary. Redis abandons a request after 5 s, as when the primary has not
+/// yet heard of this replica, so it is then repeated.
+fn fail_over(primary: &Server, replica: &Server) {
+    let mut ask_at = Instant::now();
+    wait_until(|| {
+        if ask_at <= Instant::now() && role(replica) == "slave" {
+            replica.command(&["CLUSTER", "FAILOVER"]);
+            ask_at += Duration::from_secs(6);
+        }
+        role(primary) == "slave"
+    });
 }
 
 fn our_connections(server: &Server) -> usize {
@@ -264,8 +277,7 @@ fn a_cluster_failover_fails_no_call_of_ours_and_a_fenced_write_names_it() {
     let mut connection = connect(&cluster.node(cluster.master_of(cluster.slot(&key))).url());
     // The replicas of the primary N are N + 3 and N + 6.
     for primary in 0..3 {
-        assert_eq!(cluster.node(primary + 3).command(&["CLUSTER", "FAILOVER"]).text(), "OK");
-        wait_for_role(cluster.node(primary), "slave");
+        fail_over(cluster.node(primary), cluster.node(primary + 3));
         app.runs_task(primary as u32 + 1);
         app.still_has_its_first_term();
     }
