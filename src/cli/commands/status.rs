@@ -76,7 +76,9 @@ fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec
     let remaining_ms = lease.remaining.map(millis);
     let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
     match &lease.leader {
-        None if crontab.is_some() => fields.push(("holder", "one for each job; see below".to_owned())),
+        None if crontab.is_some_and(|it| !it.machines.is_empty()) => {
+            fields.push(("holder", "one for each job; see below".to_owned()));
+        }
         None => {
             fields.push(("holder", "nobody".to_owned()));
             fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
@@ -118,7 +120,7 @@ fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec
     }
     if status.kind == Some(GroupKind::Shards) {
         fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));
-    } else if !status.exists {
+    } else if !status.exists && crontab.is_none() {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
     let mut lines = aligned(fields);
@@ -128,7 +130,9 @@ fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec
 
 /// `None` for any other group, or if the jobs cannot be read.
 fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
-    if status.kind != Some(GroupKind::Shards) || read_crontab(&store, &status.lease.key).is_none() {
+    // A crontab whose machines have all stopped cleanly has no status of its own.
+    let may_be_crontab = status.kind == Some(GroupKind::Shards) || !status.exists;
+    if !may_be_crontab || read_crontab(&store, &status.lease.key).is_none() {
         return None;
     }
     let monitor = Monitor::new(store);

@@ -73,6 +73,21 @@ fn a_request_to_something_that_is_not_a_job_is_refused() {
 }
 
 #[test]
+fn status_lists_the_jobs_of_a_stopped_crontab_until_it_is_forgotten() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let mut machine = job.lead(&[]);
+    machine.signal(Signal::TERM);
+    machine.wait();
+
+    let text = job.fleet.exits(&["status", "--group", "shop"], 0);
+    assert_has(&text, &["holder     nobody", "\nbackup "]);
+    assert!(!text.contains("no such group"), "{text}");
+
+    job.fleet.exits(&["forget", "--group", "shop"], 0);
+    assert_has(&job.fleet.exits(&["status", "--group", "shop"], 0), &["no such group"]);
+}
+
+#[test]
 fn resign_and_status_know_who_holds_the_jobs_of_a_crontab() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let mut machine = job.lead(&["--ttl", "4s"]);
