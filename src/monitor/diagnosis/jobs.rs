@@ -72,6 +72,8 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     }
     let (run, first) = (*failed.first()?, *failed.last()?);
     let end = |run: &RunRecord| run.ended_at.unwrap_or(run.started_at);
+    // An abandoned run has left no error.
+    let errors = failed.iter().map(|run| run.detail_with_last_line()).filter(|error| !error.is_empty());
     let streak = Streak {
         failed: failed.len() as u64,
         succeeded: 0,
@@ -79,7 +81,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         since: status.last_success.filter(|_| runs.last() == Some(&first)).unwrap_or(end(first)),
         last_failure: end(run),
         last_success: status.last_success,
-        error: commonest_error(&Vec::from_iter(failed.iter().map(|run| run.detail_with_last_line()))),
+        error: commonest_error(&Vec::from_iter(errors)),
     };
     let verb = match run.outcome {
         RunOutcome::TimedOut => "timed out",
@@ -87,7 +89,8 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         RunOutcome::Interrupted => "was interrupted again",
         _ => "failed",
     };
-    let summary = format!("Job {} {verb} on {}", group.name(), instance_name(&run.instance));
+    let machine = instance_name(&run.instance);
+    let summary = format!("Job {} {verb} on {machine}", group.name());
     let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
     if is_handled(status, &failed, check) {
         problem.severity = Severity::Warning;
@@ -100,12 +103,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let retry_at =
         status.next_due.filter(|at| *at > status.now && last.has_failed() && last.due > status.last_due);
     let retry_at = retry_at.filter(|_| !status.job.is_embedded());
-    problem.cause += match last.outcome {
-        RunOutcome::Running => " It is running again.",
-        RunOutcome::Abandoned => " That instance crashed or lost Redis, and nobody is running the job now.",
-        _ if status.last_success.is_none() => " It has never succeeded.",
-        _ => "",
-    };
+    problem.cause += &aftermath(status, run, last);
     if let Some(at) = retry_at {
         problem.cause += &format!(" It is retried in {}.", span(status.now, at));
     }
@@ -114,7 +112,10 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         _ if !is_scheduled && last.outcome == RunOutcome::Abandoned => {
             "Find out why that instance stopped, and start it again unless cron or a supervisor does"
         }
-        true => "Read its output on that machine, and fix the cause",
+        _ if run.outcome == RunOutcome::Abandoned => {
+            &format!("Find out why {machine} stopped, and fix the cause")
+        }
+        true => &format!("Read its output on {machine}, and fix the cause"),
         false => "Read its output, and fix the cause",
     };
     let sooner = if retry_at.is_some() { "; taskrunner job run then retries it at once" } else { "" };
@@ -122,6 +123,24 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let recovery = if is_scheduled { "The next success" } else { "A run that lasts or succeeds" };
     let advice = format!("{remedy}{sooner}. {recovery} clears this. See its last runs:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// The sentences that follow a count of failures: how the job stands since its latest `failed` run. That may be its `last` one.
+fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> String {
+    if last.outcome == RunOutcome::Abandoned {
+        return " That instance crashed or lost Redis, and nobody is running the job now.".to_owned();
+    }
+
+    let mut text = String::new();
+    if failed.outcome == RunOutcome::Abandoned {
+        text += " That instance crashed or lost Redis.";
+    }
+    if last.outcome == RunOutcome::Running {
+        text += &format!(" It is running again on {}.", instance_name(&last.instance));
+    } else if status.last_success.is_none() {
+        text += " It has never succeeded.";
+    }
+    text
 }
 
 /// The runs that were interrupted since the last success, if there are many. A job that steps down or loses its lease in every

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
-use crate::election::RunOutcome::{self, Failed, Running, Succeeded};
+use crate::election::RunOutcome::{self, Abandoned, Failed, Running, Succeeded};
 use crate::election::{
     GroupKind, Reason, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
 };
 use crate::jobs::planner::RunEnding;
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::{FailedTerms, Roster};
+use crate::runner::Problem;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const FAILED: [&str; 1] = ["critical job_failed: history"];
@@ -48,6 +49,11 @@ fn scheduled(starts: &[(RunOutcome, u64)]) -> GroupSnapshot {
     group.status.last_due = Some(ago(due + 3600));
     group.status.next_due = Some(ago(0));
     group
+}
+
+fn first_problem(group: GroupSnapshot) -> Problem {
+    let snapshot = Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
+    snapshot.problems().remove(0)
 }
 
 fn standby() -> Standby {
@@ -214,15 +220,30 @@ fn a_service_whose_runs_keep_ending_early_is_a_warning_unless_a_deploy_or_an_ope
 
 #[test]
 fn the_problem_of_a_service_does_not_count_the_time_in_which_it_worked() {
-    let since = |group| {
-        let snapshot = Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
-        snapshot.problems()[0].since
-    };
-    let mut died = command(&[(RunOutcome::Abandoned, 36_000)]);
+    let since = |group| first_problem(group).since;
+    let mut died = command(&[(Abandoned, 36_000)]);
     died.status.last_run.as_mut().expect("it has run").ended_at = None;
     died.status.job.renewed_at = Some(ago(20));
     assert_eq!(since(died), Some(ago(20)));
     assert_eq!(since(command(&[(Failed, 36_000)])), Some(ago(0)));
+}
+
+#[test]
+fn a_job_that_keeps_losing_its_machine_says_so_and_where_it_runs_now() {
+    let mut job = scheduled(&[(Abandoned, 30), (Abandoned, 20), (Running, 10)]);
+    job.status.last_run.as_mut().expect("it runs").instance = "web-2/id".to_owned();
+
+    let Problem { cause, advice, .. } = first_problem(job);
+    assert!(cause.ends_with("crashed or lost Redis. It is running again on web-2."), "{cause}");
+    assert!(advice.starts_with("Find out why web-1 stopped"), "{advice}");
+}
+
+#[test]
+fn runs_that_left_no_error_do_not_hide_the_error_of_another() {
+    let mut job = scheduled(&[(Abandoned, 40), (Abandoned, 30), (Abandoned, 20), (Failed, 10)]);
+    job.status.last_run.as_mut().expect("it has run").detail = "not started again".to_owned();
+
+    assert_eq!(first_problem(job).error.as_deref(), Some("not started again"));
 }
 
 #[test]
