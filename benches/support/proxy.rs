@@ -11,6 +11,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::report::median;
 use crate::server::{Admin, Server};
 
+/// The most that the proxy adds to a round trip by itself. More than that comes from a busy spell of the machine.
+const MAX_OVERHEAD: Duration = Duration::from_micros(300);
+
 /// Accepts connections until it is dropped. A connection's threads end when either side closes it.
 pub(crate) struct Proxy {
     pub(crate) port: u16,
@@ -45,7 +48,7 @@ pub(crate) fn calibrate(server: &Server, round_trip: Duration) -> io::Result<Dur
         fastest_ms = fastest_ms.min(round_trip_ms(proxy.port)?);
     }
     let overhead = Duration::from_secs_f64(fastest_ms / 1e3).saturating_sub(round_trip);
-    Ok(round_trip.saturating_sub(overhead) / 2)
+    Ok(round_trip.saturating_sub(overhead.min(MAX_OVERHEAD)) / 2)
 }
 
 /// The median time of a `PING`.
