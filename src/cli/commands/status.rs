@@ -137,10 +137,12 @@ fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
     }
     let monitor = Monitor::new(store);
     let read = monitor.snapshot_of(status.label()).and_then(|it| CrontabView::read(monitor.store(), &it));
-    read.inspect_err(|error| report(&error.to_string())).ok()?
+    let crontab = read.inspect_err(|error| report(&error.to_string())).ok()?;
+    // Its jobs may have been forgotten one by one.
+    crontab.filter(|crontab| status.exists || !crontab.jobs.is_empty())
 }
 
-/// The jobs, and then the machines, each after an empty line.
+/// The jobs, and then any machines, each after an empty line.
 fn crontab_tables(crontab: &CrontabView) -> Vec<String> {
     let jobs = crontab.jobs.iter().map(|job| {
         [
@@ -157,8 +159,10 @@ fn crontab_tables(crontab: &CrontabView) -> Vec<String> {
     });
     let mut lines = vec![String::new()];
     lines.extend(table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs));
-    lines.push(String::new());
-    lines.extend(table(["MACHINE", "STATE", "JOBS"], machines));
+    if !crontab.machines.is_empty() {
+        lines.push(String::new());
+        lines.extend(table(["MACHINE", "STATE", "JOBS"], machines));
+    }
     lines
 }
 

@@ -73,7 +73,7 @@ fn a_request_to_something_that_is_not_a_job_is_refused() {
 }
 
 #[test]
-fn status_lists_the_jobs_of_a_stopped_crontab_until_it_is_forgotten() {
+fn status_lists_the_jobs_of_a_stopped_crontab_until_they_are_forgotten() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let mut machine = job.lead(&[]);
     machine.signal(Signal::TERM);
@@ -81,9 +81,9 @@ fn status_lists_the_jobs_of_a_stopped_crontab_until_it_is_forgotten() {
 
     let text = job.fleet.exits(&["status", "--group", "shop"], 0);
     assert_has(&text, &["holder     nobody", "\nbackup "]);
-    assert!(!text.contains("no such group"), "{text}");
+    assert!(!text.contains("no such group") && !text.contains("JOBS"), "{text}");
 
-    job.fleet.exits(&["forget", "--group", "shop"], 0);
+    job.fleet.exits(&["forget", "--group", job.group], 0);
     assert_has(&job.fleet.exits(&["status", "--group", "shop"], 0), &["no such group"]);
 }
 
