@@ -189,7 +189,8 @@ impl Planner {
         }
 
         let due = Some(run.due);
-        let detail = format!("not started again, because {MAX_ABANDONED} runs lost their machine or Redis");
+        let detail =
+            format!("{}, because {MAX_ABANDONED} runs lost their machine or Redis", RunRecord::GIVEN_UP);
         Some(FinishedRun {
             ending: None,
             message: Some(format!("{} failed: {detail}", run_name(due))),

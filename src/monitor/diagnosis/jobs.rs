@@ -72,8 +72,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     }
     let (run, first) = (*failed.first()?, *failed.last()?);
     let end = |run: &RunRecord| run.ended_at.unwrap_or(run.started_at);
-    // An abandoned run has left no error.
-    let errors = failed.iter().map(|run| run.detail_with_last_line()).filter(|error| !error.is_empty());
+    // The abandoned runs that lead to this have left no error, so their commonest would be empty.
+    let is_given_up = run.detail.starts_with(RunRecord::GIVEN_UP);
+    let errors = Vec::from_iter(failed.iter().map(|run| run.detail_with_last_line()));
     let streak = Streak {
         failed: failed.len() as u64,
         succeeded: 0,
@@ -81,7 +82,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         since: status.last_success.filter(|_| runs.last() == Some(&first)).unwrap_or(end(first)),
         last_failure: end(run),
         last_success: status.last_success,
-        error: commonest_error(&Vec::from_iter(errors)),
+        error: if is_given_up { run.detail.clone() } else { commonest_error(&errors) },
     };
     let verb = match run.outcome {
         RunOutcome::TimedOut => "timed out",
@@ -112,8 +113,8 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         _ if !is_scheduled && last.outcome == RunOutcome::Abandoned => {
             "Find out why that instance stopped, and start it again unless cron or a supervisor does"
         }
-        _ if run.outcome == RunOutcome::Abandoned => {
-            &format!("Find out why {machine} stopped, and fix the cause")
+        _ if run.outcome == RunOutcome::Abandoned || is_given_up => {
+            "Find out why the instances that ran it stopped, and fix the cause"
         }
         true => &format!("Read its output on {machine}, and fix the cause"),
         false => "Read its output, and fix the cause",

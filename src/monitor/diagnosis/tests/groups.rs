@@ -235,15 +235,17 @@ fn a_job_that_keeps_losing_its_machine_says_so_and_where_it_runs_now() {
 
     let Problem { cause, advice, .. } = first_problem(job);
     assert!(cause.ends_with("crashed or lost Redis. It is running again on web-2."), "{cause}");
-    assert!(advice.starts_with("Find out why web-1 stopped"), "{advice}");
+    assert!(advice.starts_with("Find out why the instances"), "{advice}");
 }
 
 #[test]
-fn runs_that_left_no_error_do_not_hide_the_error_of_another() {
+fn a_job_that_is_given_up_for_losing_its_machines_does_not_blame_the_last_one() {
     let mut job = scheduled(&[(Abandoned, 40), (Abandoned, 30), (Abandoned, 20), (Failed, 10)]);
-    job.status.last_run.as_mut().expect("it has run").detail = "not started again".to_owned();
+    job.status.last_run.as_mut().expect("it has run").detail = RunRecord::GIVEN_UP.to_owned();
 
-    assert_eq!(first_problem(job).error.as_deref(), Some("not started again"));
+    let Problem { error, advice, .. } = first_problem(job);
+    assert_eq!(error.as_deref(), Some(RunRecord::GIVEN_UP));
+    assert!(advice.starts_with("Find out why the instances"), "{advice}");
 }
 
 #[test]
