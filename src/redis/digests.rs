@@ -201,7 +201,9 @@ pub(super) fn refuses_digest(reply: &Value) -> bool {
 fn may_be_about_digests(result: &Result<Value, CallError>) -> bool {
     match result {
         Ok(Value::ServerError(error)) => {
-            let is_within_script = wording(error).contains("@user_script");
+            // Redis 6.2 begins with that word if the script returns an error that it has caught.
+            let is_within_script =
+                [error.code(), &wording(error)].iter().any(|text| text.contains("@user_script"));
             !is_within_script && !matches!(error.code(), "OOM" | "WRONGTYPE")
         }
         Ok(_) => false,

@@ -125,7 +125,10 @@ fn after_any_other_failure_the_call_is_not_repeated_and_the_next_one_has_the_scr
 #[test]
 fn an_error_of_the_script_or_a_full_server_keeps_digests_on() {
     let of_redis_6 = &b"-ERR Error running script (call to f_1): @user_script:1: no access\r\n"[..];
-    for failure in [&b"-OOM command not allowed\r\n"[..], b"-WRONGTYPE not a stream\r\n", of_redis_6] {
+    let caught_on_redis_6 = b"-@user_script: 1: -OOM command not allowed\r\n";
+    for failure in
+        [of_redis_6, caught_on_redis_6, b"-OOM command not allowed\r\n", b"-WRONGTYPE not a stream\r\n"]
+    {
         let mut call = Dialogue::new();
         call.fails(&[("EVAL", failure), UNKNOWN_DIGEST]);
         call.fails(&[("EVALSHA", failure)]);
