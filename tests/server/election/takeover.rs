@@ -90,7 +90,18 @@ fn a_wake_that_is_lost_costs_no_more_than_the_rest_of_the_lease() {
     side_by_side([false, true], |for_good| {
         let server = Server::start();
         let mut admin = server.admin();
-        admin.command(&["ACL", "SETUSER", "ear", "on", ">pass", "~*", "allchannels", "+@all"]);
+        // Redis 6.2 keeps the subscriptions of a user that loses `allchannels`, so this one has a pattern.
+        admin.command(&[
+            "ACL",
+            "SETUSER",
+            "ear",
+            "on",
+            ">pass",
+            "~*",
+            "resetchannels",
+            "&taskrunner:*",
+            "+@all",
+        ]);
         let url = server.url().replace("redis://", "redis://ear:pass@");
 
         let group = unique_group("lost-notification");

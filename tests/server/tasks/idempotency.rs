@@ -126,8 +126,7 @@ fn the_receipt_of_a_repeat_cancels_the_first_delayed_task() -> TaskResult {
 #[test]
 fn the_documented_acl_of_a_producer_is_enough() -> TaskResult {
     let server = Server::start();
-    let rules =
-        "-@all ~taskrunner:* ~g:queue* &taskrunner:* +eval +xadd +set +del +time +zadd +zrem +publish";
+    let rules = "resetchannels -@all ~taskrunner:* ~g:queue* &taskrunner:* +eval +xadd +set +del +time +zadd +zrem +publish";
     set_user(&server, "app", &Vec::from_iter(rules.split(' ')));
     let client = client_at(&format!("redis://app:app@127.0.0.1:{}", server.port()));
     for task in &kinds()[..2] {
