@@ -66,7 +66,7 @@ fn main() -> Result<ExitCode> {
     // With the lowest ratios one by one, where a round trip dominates both sides, and in bulk.
     let modes = [
         ("idempotency key", Mode::Idempotent(HOUR), [0.9, 2.0]),
-        // Not 1.0, since a replacement's commands alone take Redis longer than BullMQ's whole script.
+        // Not 1.0, since a replacement's commands alone, without any logic, only tie with BullMQ.
         ("coalescing", Mode::Coalesce, [0.5, 0.7]),
         ("debouncing", Mode::Debounce, [1.0, 1.0]),
     ];
