@@ -360,8 +360,8 @@ fn a_named_queue_the_group_default_and_a_foreign_key_have_nothing_to_migrate() {
 fn an_acl_that_hides_the_old_stream_is_no_error() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 1);
-    // With the optional commands, only the old stream can cause a denial.
-    let ((builder, runs), (failed, errors)) = (runner(&shop.user("+evalsha +xtrim")), unbounded());
+    // Redis 6.2 cannot be asked whether INFO is allowed, so the election would cause a denial, too.
+    let ((builder, runs), (failed, errors)) = (runner(&shop.user("+evalsha +info")), unbounded());
     let runner = builder.on_error(move |error| _ = failed.send(error.clone())).start().expect("it starts");
     wait_for_chores(&runner, &runs);
     assert_eq!(runner.client().legacy_queue().expect("no error"), None);
