@@ -78,8 +78,8 @@ pub(super) fn is_followed(master: &Server, count: usize) -> bool {
 /// Whether at least `count` replicas acknowledge all writes so far within a second.
 pub(crate) fn acknowledge(master: &Server, count: usize) -> bool {
     let mut admin = master.admin();
-    // WAIT is about the last command of its connection.
-    admin.command(&["PING"]);
+    // Since Redis 7.2, WAIT covers only what its own connection has sent to the replicas. A message changes no data.
+    admin.command(&["PUBLISH", "acknowledge", ""]);
     let acknowledged = admin.command(&["WAIT", &count.to_string(), "1000"]);
     matches!(acknowledged, Reply::Int(replicas) if replicas >= count as i64)
 }

@@ -461,7 +461,10 @@ fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
         found => Err(found),
     });
     let reports = bench.told(ErrorKind::Transient);
-    assert!(reports.iter().all(|text| text.starts_with("Redis is out of memory")), "{reports:?}");
+    // Redis 8.8 also refuses subscriptions.
+    let is_expected =
+        |text: &String| text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM");
+    assert!(reports.iter().all(is_expected), "{reports:?}");
     runner.stop(CAP).expect("it stops");
 }
 

@@ -508,7 +508,10 @@ fn without_memory_failed_tasks_are_kept_and_tried_again_like_any() {
     assert_eq!([(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2, 3]);
     bench.is_emptied();
     let reports = bench.told(ErrorKind::Transient);
-    assert!(reports.iter().all(|text| text.starts_with("Redis is out of memory")), "{reports:?}");
+    // Redis 8.8 also refuses subscriptions.
+    let is_expected =
+        |text: &String| text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM");
+    assert!(reports.iter().all(is_expected), "{reports:?}");
 }
 
 #[test]
