@@ -72,7 +72,6 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     }
     let (run, first) = (*failed.first()?, *failed.last()?);
     let end = |run: &RunRecord| run.ended_at.unwrap_or(run.started_at);
-    // The abandoned runs that lead to this have left no error, so their commonest would be empty.
     let is_given_up = run.detail.starts_with(RunRecord::GIVEN_UP);
     let errors = Vec::from_iter(failed.iter().map(|run| run.detail_with_last_line()));
     let streak = Streak {
@@ -82,6 +81,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         since: status.last_success.filter(|_| runs.last() == Some(&first)).unwrap_or(end(first)),
         last_failure: end(run),
         last_success: status.last_success,
+        // Most runs of a job that is given up were abandoned, and those have no error.
         error: if is_given_up { run.detail.clone() } else { commonest_error(&errors) },
     };
     let verb = match run.outcome {
@@ -126,7 +126,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
-/// The sentences that follow a count of failures: how the job stands since its latest `failed` run. That may be its `last` one.
+/// The sentences that end the cause. `failed` is the newest run that has failed, and `last` the newest of all.
 fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> String {
     if last.outcome == RunOutcome::Abandoned {
         return " That instance crashed or lost Redis, and nobody is running the job now.".to_owned();
