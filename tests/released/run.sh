@@ -20,6 +20,8 @@ commit=$(tests/released/commit.sh "$release")
 exceptions=tests/released/exceptions.txt
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
+# This test runs by itself. Its proxy lets one script pass at a time, and beside other tests that takes too long.
+solitary=tasks::endings::refusals::no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
 
 # Prints this release's exceptions of one kind, `skip` or `fails`.
 entries() {
@@ -63,7 +65,16 @@ link_package() {
 
 run() {
     cargo test --manifest-path "$package/Cargo.toml" --target-dir "$target" --test "$1-$commit" -- \
-        --include-ignored "${@:2}" "${filters[@]}"
+        --include-ignored "${@:2}"
+}
+
+# Takes a program and its arguments, runs it, and adds the tests that fail to the results.
+note_failures() {
+    if run "$@" | tee "$results/last"; then return; fi
+    [[ $(tail -n 2 "$results/last") = 'test result: FAILED'* ]] || fail "tests/$1 of $release has crashed or hung"
+    cat "$results/last" >>"$results/$1"
+    # Only the last list counts, since a test can print the output of another test program.
+    tac "$results/last" | sed -n "1,/^failures:$/s/^    /$1::/p" >>"$results/failed"
 }
 
 # Prints the listed tests that have failed without their expected text.
@@ -96,13 +107,11 @@ trap 'rm -rf "$results"' EXIT
 touch "$results/failed"
 
 for program in local server; do
-    run "$program" --list | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
+    run "$program" --list "${filters[@]}" | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
         fail "tests/$program of $release does not compile; restore what it uses, or skip a private test in $exceptions"
-    if run "$program" | tee "$results/$program"; then continue; fi
-    [[ $(tail -n 2 "$results/$program") = 'test result: FAILED'* ]] || fail "tests/$program of $release has crashed or hung"
-    # Only the last list counts, since a test can print the output of another test program.
-    tac "$results/$program" | sed -n "1,/^failures:$/s/^    /$program::/p" >>"$results/failed"
+    note_failures "$program" --skip "$solitary" "${filters[@]}"
 done
+if grep -qxF "server::$solitary" "$results/all"; then note_failures server "$solitary"; fi
 [ -s "$results/all" ] || fail "no test matches: ${filters[*]}"
 
 listed fails >"$results/expected"

@@ -1,14 +1,17 @@
 //! A command that the ACL refuses in a script that ends tasks only delays them.
 //!
-//! A proxy stops each such script on its way, and tries it on copies of the data: once in full, and once without each
-//! command, followed by a repeat if that failed. All must leave the same data.
+//! A proxy stops each such script on its way, and keeps a sample of each kind of call with a copy of its data. Afterwards
+//! each sample is tried once in full, and once without each command, followed by a repeat if that failed. All must leave
+//! the same data.
+//!
+//! The trials take a hundred times as long as a call, so they wait until no task does.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fs, iter, thread};
+use std::{fs, iter, mem, thread};
 
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Client, Error, Monitor, Task, TaskState};
@@ -23,6 +26,11 @@ use crate::support::{CAP, Server, rounds, wait_until};
 
 const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
     xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
+
+/// The databases: of the tasks, of the trial in progress, and of the first sample. Each sample has its own.
+const LIVE: usize = 0;
+const TRIAL: usize = 1;
+const FIRST_SAMPLE: usize = 2;
 
 /// Replaces the keys of one database by those of another that match a pattern. No copy expires during the test.
 const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1])
@@ -60,7 +68,7 @@ const CONTENT: &str = r#"local lines, released = {}, {}
 
 #[test]
 fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused() {
-    let server = Server::start();
+    let server = Server::with(&["--databases", "1024"]);
     // The scripts are recognized by their text.
     server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     COMMANDS
@@ -81,8 +89,8 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     let trials = Trials {
         connection: connection.expect("it connects"),
         scripts,
-        tried: BTreeSet::new(),
-        faults: Vec::new(),
+        kinds: BTreeSet::new(),
+        samples: Vec::new(),
     };
     let (trials, listener) =
         (Arc::new(Mutex::new(trials)), TcpListener::bind("127.0.0.1:0").expect("a port"));
@@ -93,11 +101,11 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
             let trials = Arc::downgrade(&trials);
             thread::spawn(move || {
                 forward(client, TcpStream::connect(target)?, |command| {
-                    // Trials can take seconds, for which the commands of the election must not wait.
+                    // The commands of the election must not wait for other scripts.
                     if let Some(trials) =
                         trials.upgrade().filter(|_| command.get(1).is_some_and(|it| ends_tasks(it)))
                     {
-                        trials.lock().expect("no panic with it").try_script(command);
+                        trials.lock().expect("no panic with it").sample(command);
                     }
                 })
             });
@@ -117,7 +125,9 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
 
     let (tried, faults) = {
         let trials = &mut *trials.lock().expect("no panic with it");
-        (std::mem::take(&mut trials.tried), std::mem::take(&mut trials.faults))
+        let samples = mem::take(&mut trials.samples);
+        let faults = Vec::from_iter(samples.iter().flat_map(|sample| trials.faults_of(sample)));
+        (BTreeSet::from_iter(samples.into_iter().map(|sample| sample.script)), faults)
     };
     drop(trials);
     // Each connection lets the proxy check whether it is still needed.
@@ -125,7 +135,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
         thread::sleep(Duration::from_millis(1));
     }
     assert!(faults.is_empty(), "{faults:#?}");
-    assert_eq!(BTreeSet::from_iter(tried.into_iter().map(|(name, _)| name)), names);
+    assert_eq!(tried, names);
 }
 
 /// Replaces a task by the shortcut for busy keys, and then by sealing a batch: in the stream, and in a line.
@@ -151,7 +161,7 @@ fn retire_after_a_death(server: &Server, url: &str) -> Result<(), Error> {
 
     client.inspector().purge("queue", TaskState::QUEUED, drop)?;
     let monitor = Monitor::new(RedisStore::open(url).expect("a good URL"));
-    // The trials can outlast the monitor's call limit, so its result says nothing.
+    // On a busy machine the proxy can outlast the monitor's call limit, so its result says nothing.
     wait_until(|| {
         monitor.forget("retired").ok();
         server.command(&["XLEN", stream]).int() == 0
@@ -167,51 +177,81 @@ struct Trials {
     connection: redis::Connection,
     /// The name and the text of each script that can end tasks.
     scripts: Vec<(String, String)>,
-    /// Each script, with the kinds of keys that it has changed.
-    tried: BTreeSet<(String, BTreeSet<String>)>,
-    faults: Vec<String>,
+    /// The script of each sample, with the kinds of keys that it changes.
+    kinds: BTreeSet<(String, BTreeSet<String>)>,
+    samples: Vec<Sample>,
+}
+
+/// A call of a script that ends tasks.
+struct Sample {
+    script: String,
+    command: Vec<Vec<u8>>,
+    group: String,
+    /// It has the data that the call found.
+    database: usize,
 }
 
 impl Trials {
-    fn try_script(&mut self, command: &[Vec<u8>]) {
+    /// Keeps this call, unless another of its script has changed the same kinds of keys.
+    fn sample(&mut self, command: &[Vec<u8>]) {
         let is_it =
             |(_, text): &&(String, String)| command.get(1).is_some_and(|sent| sent == text.as_bytes());
-        let Some((name, text)) = self.scripts.iter().find(is_it).cloned() else { return };
+        let Some((script, _)) = self.scripts.iter().find(is_it).cloned() else { return };
         let keys = Vec::from_iter(command[3..].iter().map(|key| String::from_utf8_lossy(key)));
         let group = keys.iter().find_map(|key| Some(key.split_once(":records:")?.1)).expect("a queue's key");
-        self.eval(COPY, &["0", "1", &format!("*{group}*"), "*taskrunner:leader:*"]);
-        let (before, expected) = (self.content_after(&[], command), self.content_after(&["all"], command));
-        let kind = |line: &String| match line.split([' ', '-']).next().unwrap_or_default() {
-            key if key.contains(":sent:") => "sent".to_owned(),
-            key => key.replace(group, ""),
-        };
-        let is_changed = |line: &&String| !before.contains(line) || !expected.contains(line);
-        let changed = BTreeSet::from_iter(before.iter().chain(&expected).filter(is_changed).map(kind));
-        if changed.is_empty() || !self.tried.insert((name.clone(), changed)) {
-            return;
-        }
-        for refused in
-            COMMANDS.split(' ').filter(|command| text.contains(&format!("'{}'", command.to_uppercase())))
-        {
-            let found = self.content_after(&[refused, "all"], command);
-            // A task can become due during the trials, and that changes the right result.
-            if found != expected && found != self.content_after(&["all"], command) {
-                self.faults
-                    .push(format!("{name} without {refused} leaves {found:#?} instead of {expected:#?}"));
-            }
+        let database = FIRST_SAMPLE + self.samples.len();
+        self.copy(LIVE, database, &[&format!("*{group}*"), "*taskrunner:leader:*"]);
+
+        let sample = Sample { script, command: command.to_vec(), group: group.to_owned(), database };
+        let changed = self.changed_kinds(&sample);
+        if !changed.is_empty() && self.kinds.insert((sample.script.clone(), changed)) {
+            self.samples.push(sample);
         }
     }
 
-    /// Runs the script on a fresh copy, as each of these users in turn until it succeeds.
-    fn content_after(&mut self, users: &[&str], command: &[Vec<u8>]) -> Vec<String> {
-        self.eval(COPY, &["1", "2", "*"]);
+    /// The kinds of keys that a sample changes.
+    fn changed_kinds(&mut self, sample: &Sample) -> BTreeSet<String> {
+        let (before, after) = (self.content_after(&[], sample), self.content_after(&["all"], sample));
+        let kind = |line: &String| match line.split([' ', '-']).next().unwrap_or_default() {
+            key if key.contains(":sent:") => "sent".to_owned(),
+            key => key.replace(&sample.group, ""),
+        };
+        let is_changed = |line: &&String| !before.contains(line) || !after.contains(line);
+        before.iter().chain(&after).filter(is_changed).map(kind).collect()
+    }
+
+    /// Tries a sample without each of its commands, and describes each result that is wrong.
+    fn faults_of(&mut self, sample: &Sample) -> Vec<String> {
+        let Sample { script, command, .. } = sample;
+        let text = String::from_utf8_lossy(&command[1]);
+        let is_used = |command: &&str| text.contains(&format!("'{}'", command.to_uppercase()));
+        let expected = self.content_after(&["all"], sample);
+
+        let mut faults = Vec::new();
+        for refused in COMMANDS.split(' ').filter(is_used) {
+            let found = self.content_after(&[refused, "all"], sample);
+            // A task can become due during the trials, and that changes the right result.
+            if found != expected && found != self.content_after(&["all"], sample) {
+                faults.push(format!("{script} without {refused} leaves {found:#?} instead of {expected:#?}"));
+            }
+        }
+        faults
+    }
+
+    /// Runs a sample on a fresh copy of its data, as each of these users in turn until it succeeds.
+    fn content_after(&mut self, users: &[&str], Sample { command, database, .. }: &Sample) -> Vec<String> {
+        self.copy(*database, TRIAL, &["*"]);
         let mut send = |command: &mut redis::Cmd| command.query::<redis::Value>(&mut self.connection).is_ok();
-        assert!(send(redis::cmd("SELECT").arg(2)));
+        assert!(send(redis::cmd("SELECT").arg(TRIAL)));
         users.iter().any(|user| {
             send(redis::cmd("AUTH").arg(user).arg(user)) && send(redis::cmd("EVAL").arg(&command[1..]))
         });
         assert!(send(redis::cmd("AUTH").arg("all").arg("all")));
         self.eval(CONTENT, &[])
+    }
+
+    fn copy(&mut self, from: usize, to: usize, patterns: &[&str]) {
+        self.eval(COPY, &[&[&*from.to_string(), &to.to_string()], patterns].concat());
     }
 
     fn eval(&mut self, script: &str, arguments: &[&str]) -> Vec<String> {
