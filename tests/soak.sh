@@ -138,8 +138,6 @@ run() {
             if [[ $server = */redis-6.2.6 ]]; then
                 # It lets scripts write in spite of min-replicas-to-write, so it cannot produce these tests' fault.
                 skip+=(--skip too_few_replicas_to_write --skip recovery::a_fault_that_ --skip check::each_setting_that_)
-                # Its XCLAIM also claims a deleted entry, so a heartbeat cannot notice that a running task has lost its entry.
-                skip+=(--skip a_running_task_whose_entry_was_deleted --skip the_log_counts_deleted_entries)
             fi
             SOAK_FULL=0 REDIS_SERVER=$server cargo test --quiet --no-fail-fast --lib --test server -- \
                 --include-ignored "${skip[@]}" "${only[@]}" || status=1

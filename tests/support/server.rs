@@ -167,6 +167,10 @@ impl Server {
         self.admin().command(args)
     }
 
+    pub(crate) fn is_redis_6(&self) -> bool {
+        self.command(&["INFO", "server"]).text().contains("redis_version:6.")
+    }
+
     /// Waits until the server has executed a command `count` more times.
     #[track_caller]
     pub(crate) fn executes(&self, command: &str, count: u64) {

@@ -172,7 +172,7 @@ fn fenced_writes_to_the_old_primary_name_the_failover_and_keep_the_term() {
         assert_eq!(old.command(&["GET", "n"]).text(), "kept");
     }
     // Redis 6.2 ignores this setting in scripts.
-    if !old.command(&["INFO", "server"]).text().contains("redis_version:6.") {
+    if !old.is_redis_6() {
         old.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
         names_failover(&fences[1], &mut connection, "n");
     }

@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
+use taskrunner::runner::{Context, ErrorKind, Retry, Task, TaskResult, TaskRunner};
 
 use super::{Bench, CALL_LIMIT, RECLAIM, STREAM, field, leave_all, noting};
-use crate::support::{BULK_CAP, CAP, Proxy, eventually, rounds};
+use crate::support::{BULK_CAP, CAP, Gate, Proxy, eventually, rounds};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
@@ -75,6 +75,53 @@ fn what_was_trimmed_away_while_somebody_had_it_is_told_and_pending_no_more() {
     assert_eq!(bench.told(ErrorKind::Lost).len(), 1);
 }
 
+/// Adds a task that asks for a heartbeat every 50 ms.
+fn add_with_quick_heartbeats(bench: &Bench, task: &str, payload: &str) -> String {
+    bench.add(
+        "payload",
+        &format!(r#"{{"task_name":"{task}","payload":{payload},"reservation_timeout":50000000}}"#),
+    )
+}
+
+/// Deletes the entry of a running task, and waits until a heartbeat has met that.
+fn delete_before_a_heartbeat(bench: &Bench, id: &str) {
+    bench.server.command(&["XDEL", STREAM, id]);
+    if bench.server.is_redis_6() {
+        // It keeps a deleted entry pending, so the heartbeats go on.
+        bench.server.executes("xclaim", 2);
+    } else {
+        bench.tells(ErrorKind::Lost, "was deleted from the stream");
+    }
+}
+
+#[test]
+fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported() {
+    // A runner sends a small entry back for its retry. The server has to copy a large one.
+    for size in [1, 10_000] {
+        let (bench, gate) = (Bench::new("deleted"), Gate::new());
+        let (held, (retried, retries)) = (gate.clone(), crossbeam_channel::unbounded());
+        let fail_once = move |context: &Context, _: String| -> TaskResult {
+            if context.attempt() > 1 {
+                return Ok(retried.send(())?);
+            }
+            held.pass()?;
+            Err(Retry::after(Duration::ZERO, "no luck").into())
+        };
+        let runner = bench.builder().task("fail", fail_once).start().expect("it starts");
+        let id = add_with_quick_heartbeats(&bench, "fail", &format!("{:?}", "x".repeat(size)));
+
+        gate.hold(|| delete_before_a_heartbeat(&bench, &id));
+
+        if size == 1 && bench.server.is_redis_6() {
+            retries.recv_timeout(CAP).expect("it is retried");
+        } else {
+            assert!(bench.tells(ErrorKind::Lost, "was deleted from the stream").contains(&id));
+        }
+        bench.is_emptied();
+        runner.stop(CAP).expect("it stops");
+    }
+}
+
 #[test]
 fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
     let bench = Bench::new("deleted");
@@ -85,12 +132,10 @@ fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
     };
     let (note, noted) = noting::<u32>();
     let runner = bench.builder().task("long", long).task("note", note).start().expect("it starts");
-    // It asks for a heartbeat every 50 ms, which notices the deletion.
-    let id = bench.add("payload", r#"{"task_name":"long","reservation_timeout":50000000}"#);
+    let id = add_with_quick_heartbeats(&bench, "long", "null");
     let cancelled = contexts.recv_timeout(CAP).expect("it runs");
 
-    bench.server.command(&["XDEL", STREAM, &id]);
-    bench.tells(ErrorKind::Lost, "was deleted from the stream");
+    delete_before_a_heartbeat(&bench, &id);
 
     // After a reconnect, the runner checks all its entries before it fetches another.
     bench.server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);

@@ -9,7 +9,7 @@ use taskrunner::runner::{Completion, Retry, Task, TaskWithResult};
 use super::*;
 use crate::support::server::free_port;
 use crate::support::warnings::warnings;
-use crate::support::{Gate, Proxy, in_own_process};
+use crate::support::{Proxy, in_own_process};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -60,15 +60,13 @@ fn the_log_counts_deleted_entries_and_the_panics_of_a_callback() {
             sender.send(error.kind()).ok();
             panic!("a bug");
         };
-        let gate = Gate::new();
-        let held = gate.clone();
+        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
         bench.pour(5);
-        let builder =
-            bench.reclaiming().on_error(on_error).task("note", move |_: &Context, _: u32| held.pass());
-        let runner = builder.start().expect("it starts");
-
-        wait_until(|| bench.left() == (5, 5));
+        leave_all(&bench);
         bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+
+        let (note, _) = noting::<u32>();
+        let runner = bench.reclaiming().on_error(on_error).task("note", note).start().expect("it starts");
         for _ in 0..5 {
             while errors.recv_timeout(CAP).expect("an error") != ErrorKind::Lost {}
         }
