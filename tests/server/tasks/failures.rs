@@ -460,11 +460,7 @@ fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
         Ok((1, true)) => Ok(()),
         found => Err(found),
     });
-    let reports = bench.told(ErrorKind::Transient);
-    // Redis 8.8 also refuses subscriptions.
-    let is_expected =
-        |text: &String| text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM");
-    assert!(reports.iter().all(is_expected), "{reports:?}");
+    bench.assert_only_memory_was_short();
     runner.stop(CAP).expect("it stops");
 }
 

@@ -129,6 +129,16 @@ impl Bench {
         })
     }
 
+    /// Asserts that each transient error so far is about a full server. Redis 8.8 then also refuses subscriptions.
+    #[track_caller]
+    pub(crate) fn assert_only_memory_was_short(&self) {
+        let reports = self.told(ErrorKind::Transient);
+        let is_expected = |text: &String| {
+            text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM")
+        };
+        assert!(reports.iter().all(is_expected), "{reports:?}");
+    }
+
     /// Waits for `count` more errors of this kind.
     #[track_caller]
     pub(crate) fn tells_again(&self, kind: ErrorKind, count: usize) {

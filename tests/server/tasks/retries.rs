@@ -507,11 +507,7 @@ fn without_memory_failed_tasks_are_kept_and_tried_again_like_any() {
     let _runner = bench.builder().task(task, work).start();
     assert_eq!([(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2, 3]);
     bench.is_emptied();
-    let reports = bench.told(ErrorKind::Transient);
-    // Redis 8.8 also refuses subscriptions.
-    let is_expected =
-        |text: &String| text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM");
-    assert!(reports.iter().all(is_expected), "{reports:?}");
+    bench.assert_only_memory_was_short();
 }
 
 #[test]
