@@ -16,6 +16,7 @@ use sha1::{Digest as _, Sha1};
 
 use super::deadline::Deadline;
 use super::error::CallError;
+use super::error_code::{ErrorCode, is_within_script};
 use super::server_error::{is_unknown_command, wording};
 use super::stream::Stream;
 use crate::base::{locked, log};
@@ -201,10 +202,8 @@ pub(super) fn refuses_digest(reply: &Value) -> bool {
 fn may_be_about_digests(result: &Result<Value, CallError>) -> bool {
     match result {
         Ok(Value::ServerError(error)) => {
-            // Redis 6.2 begins with that word if the script returns an error that it has caught.
-            let is_within_script =
-                [error.code(), &wording(error)].iter().any(|text| text.contains("@user_script"));
-            !is_within_script && !matches!(error.code(), "OOM" | "WRONGTYPE")
+            !is_within_script(error)
+                && !matches!(ErrorCode::of(error), ErrorCode::OutOfMemory | ErrorCode::WrongType)
         }
         Ok(_) => false,
         Err(_) => true,

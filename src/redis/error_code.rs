@@ -119,6 +119,13 @@ impl ErrorCode {
     }
 }
 
+/// Whether an error names its place in a script, which the server has therefore begun to run. Redis 6.2 puts the place
+/// first if the script returns an error that it has caught.
+pub(super) fn is_within_script(error: &ServerError) -> bool {
+    let details = without_names(error.details().unwrap_or_default());
+    [error.code(), &details].iter().any(|text| text.contains("@user_script"))
+}
+
 /// An error's text without the names that it repeats: of a user, keys, groups, channels and arguments. Only the name of a
 /// command stays. Anybody can choose the others, so phrases must be searched for in this text alone.
 pub(super) fn without_names(details: &str) -> String {
