@@ -241,10 +241,12 @@ fn a_job_that_keeps_losing_its_machine_says_so_and_where_it_runs_now() {
 #[test]
 fn a_job_that_is_given_up_for_losing_its_machines_does_not_blame_the_last_one() {
     let mut job = scheduled(&[(Abandoned, 40), (Abandoned, 30), (Abandoned, 20), (Failed, 10)]);
-    job.status.last_run.as_mut().expect("it has run").detail = RunRecord::GIVEN_UP.to_owned();
+    // As release 0.1.2 stores it.
+    let detail = "not started again, because 5 runs lost their machine or Redis";
+    job.status.last_run.as_mut().expect("it has run").detail = detail.to_owned();
 
     let Problem { error, advice, .. } = first_problem(job);
-    assert_eq!(error.as_deref(), Some(RunRecord::GIVEN_UP));
+    assert_eq!(error.as_deref(), Some(detail));
     assert!(advice.starts_with("Find out why the instances"), "{advice}");
 }
 
