@@ -65,9 +65,9 @@ impl HeldTask<'_> {
         self.message.ok()?.lock()
     }
 
-    /// How long its result is kept, in ms, or 0 if it is not.
+    /// How long its result is kept, in ms, or 0 if it is not. A task that is only declared here can end here too.
     pub(super) fn result_ms(&self) -> u64 {
-        self.handler.map_or(0, |handler| handler.task.result_ms())
+        self.queue.store.options.results.get(self.name()).copied().unwrap_or(0)
     }
 
     /// Whether a retry would wait in the set of retries. Otherwise the failed entry stays pending until it is reclaimed.

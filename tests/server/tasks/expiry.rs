@@ -47,6 +47,19 @@ fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
 }
 
 #[test]
+fn a_task_gets_its_result_if_it_expires_on_an_instance_that_only_declares_it() -> TaskResult {
+    let bench = Bench::new("expiry");
+    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
+    // Its producer does not know that it has a result.
+    let sent = Task::<u32>::new("code").prepare(&client).expires_at(UNIX_EPOCH + HOUR).send(&1)?;
+
+    let _runner = bench.builder().declare(&task).task("note", noting::<u32>().0).start()?;
+
+    assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
+    Ok(())
+}
+
+#[test]
 fn a_task_that_a_worker_has_held_back_still_expires() -> TaskResult {
     let (bench, gate) = (Bench::new("expiry"), Gate::new());
     let (client, held) = (bench.client().connect()?, gate.clone());
