@@ -91,7 +91,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         _ => "failed",
     };
     let machine = instance_name(&run.instance);
-    let summary = format!("Job {} {verb} on {machine}", group.name());
+    // The instance that gives a job up has not run it.
+    let ending = if is_given_up { "was given up".to_owned() } else { format!("{verb} on {machine}") };
+    let summary = format!("Job {} {ending}", group.name());
     let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
     if is_handled(status, &failed, check) {
         problem.severity = Severity::Warning;

@@ -245,7 +245,8 @@ fn a_job_that_is_given_up_for_losing_its_machines_does_not_blame_the_last_one() 
     let detail = "not started again, because 5 runs lost their machine or Redis";
     job.status.last_run.as_mut().expect("it has run").detail = detail.to_owned();
 
-    let Problem { error, advice, .. } = first_problem(job);
+    let Problem { summary, error, advice, .. } = first_problem(job);
+    assert!(summary.ends_with(" was given up"), "{summary}");
     assert_eq!(error.as_deref(), Some(detail));
     assert!(advice.starts_with("Find out why the instances"), "{advice}");
 }
