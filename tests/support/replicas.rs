@@ -1,7 +1,8 @@
 //! A master and its replicas. Each replicates through a proxy of its own, so that it can be cut off. There is no
 //! automatic failover: tests promote replicas themselves.
 
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::{CAP, Proxy, Reply, Server, eventually};
 
@@ -77,11 +78,31 @@ pub(super) fn is_followed(master: &Server, count: usize) -> bool {
 
 /// Whether at least `count` replicas acknowledge all writes so far within a second.
 pub(crate) fn acknowledge(master: &Server, count: usize) -> bool {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let written = offsets(master, "master_repl_offset:")[0];
+
     let mut admin = master.admin();
     // Since Redis 7.2, WAIT covers only what its own connection has sent to the replicas. A message changes no data.
     admin.command(&["PUBLISH", "acknowledge", ""]);
     let acknowledged = admin.command(&["WAIT", &count.to_string(), "1000"]);
-    matches!(acknowledged, Reply::Int(replicas) if replicas >= count as i64)
+    if !matches!(acknowledged, Reply::Int(replicas) if replicas >= count as i64) {
+        return false;
+    }
+
+    // A cluster does not replicate messages, so there WAIT can return too early. Replicas also report once a second.
+    while offsets(master, ",offset=").iter().filter(|offset| **offset >= written).count() < count {
+        if Instant::now() > deadline {
+            return false;
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    true
+}
+
+/// The numbers that follow this text in the server's `INFO replication`.
+fn offsets(server: &Server, label: &str) -> Vec<u64> {
+    let number = |rest: &str| rest.split([',', '\r']).next()?.parse().ok();
+    replication(server).split(label).skip(1).map(|rest| number(rest).expect("an offset")).collect()
 }
 
 /// The server's `INFO replication`.
