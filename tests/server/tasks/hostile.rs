@@ -112,13 +112,16 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
 
         gate.hold(|| delete_before_a_heartbeat(&bench, &id));
 
-        if size == 1 && bench.server.is_redis_6() {
+        let is_retried = size == 1 && bench.server.is_redis_6();
+        if is_retried {
             retries.recv_timeout(CAP).expect("it is retried");
         } else {
-            assert!(bench.tells(ErrorKind::Lost, "was deleted from the stream").contains(&id));
+            bench.tells(ErrorKind::Lost, &format!("the entry {id} was deleted from the stream"));
         }
-        bench.is_emptied();
+        // After the stop, the failure is settled and everything has been reported.
         runner.stop(CAP).expect("it stops");
+        assert_eq!(bench.told(ErrorKind::Lost).len(), usize::from(!is_retried));
+        assert_eq!((retries.len(), bench.left(), bench.failing()), (0, (0, 0), 0));
     }
 }
 

@@ -368,7 +368,7 @@ fn an_acl_that_hides_the_old_stream_is_no_error() {
     runner.stop(CAP).expect("it stops");
     assert_eq!(errors.try_iter().find(|it| it.kind() == ErrorKind::Permanent).map(|it| it.to_string()), None);
     let denials: i64 = shop.run("ACL LOG").list().iter().map(|entry| entry.list()[1].int()).sum();
-    assert_eq!(denials, if shop.run("INFO server").text().contains("redis_version:6.") { 2 } else { 0 });
+    assert_eq!(denials, if shop.server.is_redis_6() { 2 } else { 0 });
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! each sample is tried once in full, and once without each command, followed by a repeat if that failed. All must leave
 //! the same data.
 //!
-//! The trials take a hundred times as long as a call, so they wait until no task does.
+//! The trials take a hundred times as long as a call, so they run after all tasks have ended.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -226,6 +226,7 @@ impl Trials {
         let text = String::from_utf8_lossy(&command[1]);
         let is_used = |command: &&str| text.contains(&format!("'{}'", command.to_uppercase()));
         let expected = self.content_after(&["all"], sample);
+        assert_ne!(expected, self.content_after(&[], sample), "{script} no longer changes anything");
 
         let mut faults = Vec::new();
         for refused in COMMANDS.split(' ').filter(is_used) {
