@@ -164,7 +164,7 @@ impl<'a> Tag<'a> {
         Self { batch: self.batch.filter(|id| !is_batch_of_other_group(id, group)), ..self }
     }
 
-    /// Applies the handler's own retention, if it has one: a producer may not know that the task has a result.
+    /// Applies the worker's own retention, if it has one: a producer may not know that the task has a result.
     pub(crate) fn with_result_ms(self, result_ms: u64) -> Self {
         if result_ms == 0 { self } else { Self { result_ms, ..self } }
     }
@@ -218,7 +218,7 @@ pub(crate) struct Effects {
     pub(crate) follow_up_work: usize,
     /// The task's result as JSON, or its error.
     pub(crate) detail: String,
-    /// For how long its handler keeps results, or 0.
+    /// For how long its worker keeps the result, or 0 to leave that to its producer.
     pub(crate) result_ms: u64,
     /// The run has used its progress or checkpoint, which have to be deleted.
     pub(crate) has_saved: bool,

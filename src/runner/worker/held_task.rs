@@ -65,8 +65,13 @@ impl HeldTask<'_> {
         self.message.ok()?.lock()
     }
 
-    /// How long its result is kept, in ms, or 0 if it is not. A task that is only declared here can end here too.
+    /// For how many ms this instance keeps the task's result, or 0 to leave that to its producer.
+    ///
+    /// A handler's time replaces the producer's. A declaration only stands in for a missing one, as in the scripts.
     pub(super) fn result_ms(&self) -> u64 {
+        if self.handler.is_none() && self.entry().tag().result_ms > 0 {
+            return 0;
+        }
         self.queue.store.options.results.get(self.name()).copied().unwrap_or(0)
     }
 

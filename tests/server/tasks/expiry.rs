@@ -60,6 +60,23 @@ fn a_task_gets_its_result_if_it_expires_on_an_instance_that_only_declares_it() -
 }
 
 #[test]
+fn an_instance_that_only_declares_a_task_keeps_its_result_for_as_long_as_the_producer_asks() -> TaskResult {
+    let bench = Bench::new("expiry");
+    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(24 * HOUR));
+    let sent = task.prepare(&client).expires_at(UNIX_EPOCH + HOUR).send(&1)?;
+
+    let declared = Task::<u32>::new("code").returning::<()>(HOUR);
+    let _runner = bench.builder().declare(&declared).task("note", noting::<u32>().0).start()?;
+
+    assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
+    // The records expire with the last of them.
+    let records = bench.server.command(&["KEYS", "*:records:*"]);
+    let lasts = bench.server.command(&["TTL", records.list()[0].text()]).int();
+    assert!(lasts > 23 * 3600, "{lasts} s");
+    Ok(())
+}
+
+#[test]
 fn a_task_that_a_worker_has_held_back_still_expires() -> TaskResult {
     let (bench, gate) = (Bench::new("expiry"), Gate::new());
     let (client, held) = (bench.client().connect()?, gate.clone());

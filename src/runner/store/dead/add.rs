@@ -84,7 +84,7 @@ impl DeadLetterStore<'_> {
                 // The script adds the attempts before this entry, which it reads from the entry's fields.
                 attempts: i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()),
                 error: &dead_letter.error,
-                // Without a batch of another group, and with the handler's own retention of the result if it has one.
+                // Without a batch of another group, and with the worker's own retention of the result if it has one.
                 tag: &entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string(),
                 lock: dead_letter.lock.as_ref(),
             };
