@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::runner::{Context, ErrorKind, Retry, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
 use super::{Bench, CALL_LIMIT, RECLAIM, STREAM, field, leave_all, noting};
 use crate::support::{BULK_CAP, CAP, Gate, Proxy, eventually, rounds};
@@ -105,7 +105,7 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
                 return Ok(retried.send(())?);
             }
             held.pass()?;
-            Err(Retry::after(Duration::ZERO, "no luck").into())
+            Err("no luck".into())
         };
         let runner = bench.builder().task("fail", fail_once).start().expect("it starts");
         let id = add_with_quick_heartbeats(&bench, "fail", &format!("{:?}", "x".repeat(size)));
@@ -121,6 +121,8 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
         // After the stop, the failure is settled and everything has been reported.
         runner.stop(CAP).expect("it stops");
         assert_eq!(bench.told(ErrorKind::Lost).len(), usize::from(!is_retried));
+        let failures = bench.told(ErrorKind::Failed);
+        assert_eq!(failures[0].contains("is not tried again"), !bench.server.is_redis_6(), "{failures:?}");
         assert_eq!((retries.len(), bench.left(), bench.failing()), (0, (0, 0), 0));
     }
 }

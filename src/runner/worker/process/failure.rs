@@ -183,6 +183,10 @@ fn report_retry(task: &HeldTask<'_>, error: Error, next: &NextTry) {
         return log::debug!("{error}");
     }
 
+    if task.fetched.batch.is_deleted(task.fetched.index) {
+        return task.report(error.and(", and is not tried again because its entry was deleted"));
+    }
+
     // A task that coalesces gives way to a newer one with the same key.
     let coalesces = task.handler.is_some_and(|handler| handler.task.limits().coalesces());
     let unless = if coalesces { " unless a later task replaces it" } else { "" };
