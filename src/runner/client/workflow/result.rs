@@ -30,8 +30,9 @@ const MAX_RESULT_BYTES: usize = 1 << 20;
 /// - Requeuing a dead letter deletes its `Failed` result, so `wait` waits for the new run.
 /// - A delayed task that is dropped as a duplicate is `Cancelled`.
 /// - If middleware returns `Ok` without a value from the handler, the value is JSON `null`.
-/// - A task from a producer without `returning`, such as one in another language, still gets a result. If it is
-///   cancelled before it runs, it gets one only if the queue's runners register or `declare` it with its result.
+/// - A task from a producer without `returning`, such as one in another language, still gets a result. If it
+///   expires or is cancelled before it runs, it gets one only if all the queue's runners register or `declare` it with its
+///   result, and one of them has announced that. A runner does so in the background, just after its start.
 pub struct TaskWithResult<P, R> {
     task: Task<P>,
     result: PhantomData<fn() -> R>,
