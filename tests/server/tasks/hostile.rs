@@ -112,6 +112,8 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
 
         gate.hold(|| delete_before_a_heartbeat(&bench, &id));
 
+        let failure = bench.tells(ErrorKind::Failed, "no luck");
+        assert_eq!(failure.contains("is not tried again"), !bench.server.is_redis_6(), "{failure}");
         let is_retried = size == 1 && bench.server.is_redis_6();
         if is_retried {
             retries.recv_timeout(CAP).expect("it is retried");
@@ -121,8 +123,6 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
         // After the stop, the failure is settled and everything has been reported.
         runner.stop(CAP).expect("it stops");
         assert_eq!(bench.told(ErrorKind::Lost).len(), usize::from(!is_retried));
-        let failures = bench.told(ErrorKind::Failed);
-        assert_eq!(failures[0].contains("is not tried again"), !bench.server.is_redis_6(), "{failures:?}");
         assert_eq!((retries.len(), bench.left(), bench.failing()), (0, (0, 0), 0));
     }
 }
