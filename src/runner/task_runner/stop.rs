@@ -166,11 +166,13 @@ impl TaskRunner {
             Ok(stopped) => errors.extend(stopped.err().map(Error::from)),
             Err(_) => errors.push(Error::new(ErrorKind::System, "stopping the elector panicked")),
         }
-        errors.extend(self.leave().err());
+        let deadline = Instant::now() + settings.call_limit;
+        errors.extend(self.leave(deadline).err());
         exiting.set();
         self.instance.store.close_connections();
         self.instance.callbacks.close();
-        let period = GracePeriod::of(THREAD_END);
+        // Our own threads end as soon as the system lets them, so they also get the time that leaving has not used.
+        let period = GracePeriod::until(deadline.max(Instant::now() + THREAD_END));
         let left = self.threads.fetchers.join(&period)
             + self.threads.keepers.join(&period)
             + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
@@ -202,9 +204,8 @@ impl TaskRunner {
     }
 
     /// Returns entries that came late, deletes the consumers, and reports for the last time.
-    fn leave(&self) -> Result<(), Error> {
+    fn leave(&self, deadline: Instant) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
-        let deadline = Instant::now() + instance.settings.call_limit;
         let connect = || self.connection(deadline);
         // Where the queues take turns, cleaning up one must not use the time for the entries of the next.
         let is_parallel = instance.has_watchers();
@@ -313,6 +314,25 @@ impl Drop for TaskRunner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::Server;
+    use crate::server::wait::CAP;
+
+    #[test]
+    #[ignore = "needs a Redis server: tests/run.sh"]
+    fn a_thread_that_the_system_holds_up_does_not_fail_the_stop() {
+        let server = Server::start();
+        let succeed = |_: &crate::runner::Context, (): ()| Ok::<_, String>(());
+        let builder = TaskRunner::builder(server.url(), "group").call_limit(CAP);
+        let runner = builder.task("note", succeed).start().expect("it starts");
+        let exiting = Arc::clone(&runner.instance.exiting);
+        let end_late = move || {
+            exiting.wait(CAP);
+            std::thread::sleep(2 * THREAD_END);
+        };
+        runner.threads.keepers.spawn("tr-late", end_late).expect("a thread");
+
+        runner.stop(CAP).expect("it stops");
+    }
 
     #[test]
     fn what_still_runs_is_counted_with_and_without_the_task_that_stops() {
