@@ -37,7 +37,7 @@ fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade     18  each of six releases and this build in one group, rolled forward and back; needs the git history
 released    14  the tests of the last two releases, on this library and command line; needs the git history
-versions     9  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
+versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
 bugs         4  bugs planted on purpose, each of which a test must notice
