@@ -163,14 +163,16 @@ fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_o
     let bench = Bench::new("unheard");
     let key = format!("{}:cancelled:{}", super::STREAM, bench.group);
     let (admin, cancelled) = (Mutex::new(bench.server.admin()), key.clone());
+    let (started, starts) = crossbeam_channel::unbounded();
     let waits = move |context: &Context, (): ()| {
+        started.send(()).ok();
         context.sleep(HOUR).ok();
         // As `cancel` does, without the notification.
         admin.lock().expect("no panic").try_command(&["ZADD", &cancelled, "1", context.id()]).map(drop)
     };
     let runner = bench.builder().task("t", waits).start().expect("it starts");
     runner.dispatch("t", &()).expect("it is dispatched");
-    wait_until(|| runner.activity().busy == 1 && bench.left() == (1, 1));
+    starts.recv_timeout(CAP).expect("it starts");
     runner.stop(CAP).expect("it stops");
     assert_eq!((bench.left(), bench.server.command(&["EXISTS", &key]).int()), ((0, 0), 0));
 }
