@@ -16,7 +16,7 @@ use crate::redis::CallError;
 use crate::runner::store::BoundedConnection;
 
 /// When a recovery is repeated. The first one misses an entry if the old primary's reply to its acknowledgement is still
-/// being processed.
+/// being processed, or if the server has not yet noticed that a blocked read was abandoned.
 const RECOVER_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// What an instance knows about its entries of one queue, besides the batches that it holds.
@@ -67,6 +67,14 @@ impl Custody {
         let is_repetition = last.interruptions == interruptions;
         let repeat_at = if is_repetition { Instant::NEVER } else { Instant::now() + RECOVER_AGAIN_AFTER };
         *last = LastRecovery { interruptions, repeat_at };
+    }
+
+    /// Makes the repetition of a recovery due now, if one is still to come.
+    pub(super) fn hasten_repetition(&self) {
+        let mut last = locked(&self.recovered);
+        if last.repeat_at != Instant::NEVER {
+            last.repeat_at = Instant::now();
+        }
     }
 
     /// Keeps a recovery from handing back an entry that should stay pending for this long.

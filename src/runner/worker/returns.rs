@@ -188,6 +188,8 @@ pub(crate) fn return_all(
     let mut outcome = return_withdrawn(instance, queue, connection);
 
     if let Some(consumer) = consumers.first() {
+        // This instance may be gone before the repetition is due.
+        queue.custody.hasten_repetition();
         let recovered = recover(instance, queue, connection);
         outcome = outcome.and(consumer_error(queue, "return entries to", consumer, recovered));
 

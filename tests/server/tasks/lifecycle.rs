@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
@@ -43,7 +44,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
     }
     let running: Vec<_> = (0..2).map(|_| of_begun.recv_timeout(CAP).expect("two run")).collect();
     let host = runner.host().to_owned();
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let stopping = scope.spawn(|| runner.stop(CAP));
         (0..2).for_each(|_| gate.hold(|| assert!(!stopping.is_finished())));
         stopping.join().expect("no panic").expect("it stops");
@@ -135,7 +136,7 @@ fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace(
     let (first, begun, go) = with_long_tasks_ahead(&bench);
     let (note, noted) = noting::<u32>();
     let ahead = bench.left().1 - 1;
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let stopping = scope.spawn(|| first.stop(2 * CAP));
         let second = bench.builder().task("note", note).start().expect("it starts");
         // All but the one that runs. For returned ones this is no second attempt.
@@ -226,6 +227,33 @@ fn a_stop_without_a_grace_while_nothing_runs_waits_for_the_threads_all_the_same(
     }
 }
 
+/// A server can still serve a blocked read just after its connection was closed.
+#[test]
+fn a_stop_hands_back_an_entry_that_is_delivered_after_its_first_look() {
+    let (bench, gate) = (Bench::new("late"), Gate::new());
+    let (held, (note, noted)) = (gate.clone(), noting::<u32>());
+    let runner =
+        bench.builder().task("held", move |_: &Context, (): ()| held.pass()).start().expect("it starts");
+    runner.dispatch("held", &()).expect("it is dispatched");
+
+    thread::scope(|scope| {
+        gate.hold(|| {
+            bench.blocked_fetcher();
+            let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+            let consumer = pending.list()[0].list()[1].text();
+            let mut commands = bench.server.monitor(CAP);
+            scope.spawn(|| runner.stop(CAP).expect("it stops"));
+            commands.find(|line| line.contains("\"XPENDING\"") && line.contains(consumer));
+
+            bench.pour(1);
+            bench.server.command(&["XREADGROUP", "GROUP", &bench.group, consumer, "STREAMS", STREAM, ">"]);
+        });
+    });
+
+    let _next = bench.builder().task("note", note).start().expect("it starts");
+    assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
+}
+
 #[test]
 fn stop_may_be_called_from_any_thread_at_once_and_from_a_task() {
     let bench = Bench::new("anywhere");
@@ -241,7 +269,7 @@ fn stop_may_be_called_from_any_thread_at_once_and_from_a_task() {
     runner.dispatch("stops", &()).expect("it is dispatched");
     // Its own task runs still.
     assert_eq!(of_stopped.recv_timeout(CAP), Ok(Err(ErrorKind::Overrun)));
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| assert_eq!(runner.stop(CAP).expect_err("the same").kind(), ErrorKind::Overrun));
         }
@@ -264,7 +292,7 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
         begun.send(()).ok();
         // It goes on for a while once the stop is there.
         context.cancelled().recv().ok();
-        std::thread::sleep(Duration::from_millis(300));
+        thread::sleep(Duration::from_millis(300));
         Ok::<(), Infallible>(())
     };
 
@@ -360,7 +388,7 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
     runner.dispatch("slow", &()).expect("it is dispatched");
     of_said.recv_timeout(CAP).expect("it runs");
 
-    let errors = std::thread::scope(|scope| {
+    let errors = thread::scope(|scope| {
         let first = scope.spawn(|| runner.stop(MINUTE));
         let said = of_said.recv_timeout(CAP).expect("it does not wait");
         assert!(said.contains("another call is stopping"), "{said}");
@@ -399,7 +427,7 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
     for _ in 0..2 {
         go.send_timeout((), CAP).expect("they run");
     }
-    let error = std::thread::scope(|scope| {
+    let error = thread::scope(|scope| {
         let stop = scope.spawn(|| runner.stop(MINUTE));
         wait_until(|| stop.is_finished());
         stop.join().expect("no panic").expect_err("nothing could be told")
