@@ -237,6 +237,8 @@ impl TaskRunner {
         Result::from_iter(instance.call_each(&steps, &|step| step())).inspect(|()| {
             self.warn_of_stranded_retries(&mut connect());
             self.report_stranded_outboxes(&mut connect());
+            instance
+                .call_each(&instance.queues, &|queue| returns::return_late(instance, queue, &mut connect()));
         })
     }
 

@@ -69,12 +69,9 @@ impl Custody {
         *last = LastRecovery { interruptions, repeat_at };
     }
 
-    /// Makes the repetition of a recovery due now, if one is still to come.
-    pub(super) fn hasten_repetition(&self) {
-        let mut last = locked(&self.recovered);
-        if last.repeat_at != Instant::NEVER {
-            last.repeat_at = Instant::now();
-        }
+    /// Makes a recovery due now.
+    pub(super) fn request_recovery(&self) {
+        locked(&self.recovered).repeat_at = Instant::now();
     }
 
     /// Keeps a recovery from handing back an entry that should stay pending for this long.

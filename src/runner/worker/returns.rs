@@ -188,8 +188,6 @@ pub(crate) fn return_all(
     let mut outcome = return_withdrawn(instance, queue, connection);
 
     if let Some(consumer) = consumers.first() {
-        // This instance may be gone before the repetition is due.
-        queue.custody.hasten_repetition();
         let recovered = recover(instance, queue, connection);
         outcome = outcome.and(consumer_error(queue, "return entries to", consumer, recovered));
 
@@ -197,6 +195,19 @@ pub(crate) fn return_all(
         outcome = outcome.and(consumer_error(queue, "leave", consumer, ended));
     }
     outcome
+}
+
+/// Repeats the recovery at the end of a stop, since the server can still serve a read that the stop has abandoned. After
+/// a failure, such an entry only waits for the reclaim delay.
+pub(crate) fn return_late(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    if queue.store.interruptions() == 0 {
+        return;
+    }
+
+    queue.custody.request_recovery();
+    if let Err(error) = recover(instance, queue, connection) {
+        log::debug!("could not look for late entries in the stream {:?}: {error}", queue.store.keys.stream);
+    }
 }
 
 /// Deletes this instance's consumers, except those that have pending entries.

@@ -10,7 +10,7 @@ use super::{Bench, RECLAIM};
 use crate::support::cluster::join;
 use crate::support::command_line::queue;
 use crate::support::warnings::warnings;
-use crate::support::{CAP, Server, eventually, in_own_process, run, wait_until};
+use crate::support::{CAP, Server, eventually, in_own_process, run};
 use std::sync::Mutex;
 
 const HOUR: Duration = Duration::from_secs(3600);
