@@ -131,7 +131,8 @@ pub(super) fn the_history_of_a_queue_is_listed(fixture: Fixture) {
             history.points.iter().map(|point| (point.succeeded.unwrap_or(0), point.failed.unwrap_or(0)));
         assert_eq!(runs.fold((0, 0), |sum, runs| (sum.0 + runs.0, sum.1 + runs.1)), (5, 6), "{history:?}");
         assert!(history.points.iter().any(|point| point.depth.is_some()), "{history:?}");
-        let recording = written_at - 3 * history.step..=written_at;
+        // A recording reaches back less than three steps, and the loader rounds each start down by less than one.
+        let recording = written_at - 4 * history.step..=written_at;
         assert!(history.points.iter().all(|point| recording.contains(&point.start)), "{history:?}");
     }
 }
