@@ -197,8 +197,8 @@ pub(crate) fn return_all(
     outcome
 }
 
-/// Repeats the recovery at the end of a stop, since the server can still serve a read that the stop has abandoned. After
-/// a failure, such an entry only waits for the reclaim delay.
+/// Repeats the recovery at the end of a stop, since the server can still serve a read that the stop has abandoned. If
+/// this call fails, such an entry only waits for the reclaim delay.
 pub(crate) fn return_late(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     if queue.store.interruptions() == 0 {
         return;

@@ -4,7 +4,7 @@
 //! each sample is tried once in full, and once without each command, followed by a repeat if that failed. All must leave
 //! the same data.
 //!
-//! The trials take a hundred times as long as a call, so they run after all tasks have ended.
+//! The trials would hold up the tasks for too long, so they run after all tasks have ended.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
