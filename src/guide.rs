@@ -1,12 +1,13 @@
-//! The user guide. Pick your use, and read its first pages in order.
+//! The user guide. Find what you want to do, and start with the page beside it.
 //!
 //! | To | Start here | Then, as you need them |
 //! |---|---|---|
 //! | elect a leader | [Leader election] | [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing] |
-//! | run commands | [Command line], [A crontab on many machines] | |
-//! | queue tasks | [Tasks], [Task lifecycle] | [Workers], [Dispatching], [Avoiding repeated work], [Periodic tasks], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
-//! | be on call | [Problems and alerts], [Dashboard] | [Redis], [Monitoring], [Failover], [Upgrading] |
-//! | look something up | [Glossary] | [Runner options], [Redis keys], [Performance], [Design] |
+//! | run commands | [Command line] | [A crontab on many machines], [Command reference] |
+//! | queue tasks | [Tasks] | [Task lifecycle], [Workers], [Dispatching], [Avoiding repeated work], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
+//! | schedule a job | [Choosing a scheduler] | [A job on a timer], [Periodic tasks] |
+//! | deploy, and be on call | [Going to production] | [Problems and alerts], [Dashboard], [Redis], [Monitoring], [Failover], [Upgrading] |
+//! | look something up | [Glossary] | [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design] |
 //!
 #![doc = include_str!("guide/links.md")]
 
@@ -24,6 +25,7 @@ pages! {
     command_line crontab dashboard design dispatching election failover fenced_writes glossary guarantees
     inspecting keys lifecycle monitoring options performance periodic problems rate_limits redis shards strict
     tasks testing unique upgrading workers workflows
+    election_reference schedulers
 }
 
 // Released paths whose pages are sections of others.

@@ -14,26 +14,31 @@
 //! The library logs through the `log` crate and installs no logger. Above `trace`, it is silent while nothing changes.
 //!
 //! - **error:** an internal thread panicked or could not be started.
-//! - **warn:** something needs attention. A recurring error is logged immediately, then once a minute with a count.
-//!   Errors of one kind count together, whatever their shard, but up to ten different errors of jobs are each logged at
-//!   once. `on_error` gets them all. An elector logs every unexpected demotion, with its cause.
-//!   - Elections: Redis errors, unexpected demotions, failed leader work, a late clean-up, a slow or panicking callback,
-//!     an unclean stop on drop, an unsent release notification, a token far ahead of the server's clock.
-//!   - Tasks: runner errors, failed tasks, new and expired dead letters, entries deleted while their task was
-//!     unfinished, a Go leader, tasks left in the old default stream.
-//!   - Configuration: disabled certificate verification, stray characters in a name, no reachable Sentinel, a server
-//!     whose role is unknown.
+//! - **warn:** something needs attention.
 //! - **info:** promotions, requested demotions, a new primary and migration progress.
 //! - **debug:** each individual error, reconnects, leader changes and changes in the number of workers.
 //! - **trace:** each operation.
 //!
-//! A message's target begins with the public module that it is about, and stays so from release to release:
-//! `taskrunner::runner` for tasks, and `taskrunner::election` for leases, jobs and the connections to Redis. A task runner
-//! holds an election, so it logs under both. The rest of a target may change.
+//! These are logged as warnings:
 //!
-//! A logger that blocks or panics does not affect an election, because the library's threads leave their messages to
-//! a separate one. Up to 4 MiB of messages can wait; further ones are dropped and counted. `stop()` gives the logger up
-//! to 250 ms to catch up.
+//! - **Elections:** Redis errors, every unexpected demotion with its cause, failed leader work, a late clean-up, a slow or
+//!   panicking callback, an unclean stop on drop, an unsent release notification, a token far ahead of the server's clock.
+//! - **Tasks:** runner errors, failed tasks, new and expired dead letters, entries deleted while their task was
+//!   unfinished, tasks left in the old default stream, a group led by the [Go TaskRunner][Coming from the Go version].
+//! - **Configuration:** disabled certificate verification, stray characters in a name, no reachable Sentinel, a server
+//!   whose role is unknown.
+//!
+//! A recurring error is logged at once, and then once a minute with a count. Errors of one kind are counted together, even
+//! across shards. Your jobs' errors are the exception: up to ten different ones are each logged at once. `on_error` gets
+//! every error.
+//!
+//! To filter the log, use these two target prefixes. They are stable, while the rest of a target may change:
+//!
+//! - `taskrunner::election` for leases, jobs and the connections to Redis.
+//! - `taskrunner::runner` for tasks. A task runner holds an election, so it logs under both.
+//!
+//! A logger that blocks or panics does not affect an election, because a separate thread calls it. Up to 4 MiB of messages
+//! can wait for that thread; further ones are dropped and counted. `stop()` gives the logger up to 250 ms to catch up.
 //!
 //! ## Versioning
 //!
@@ -47,6 +52,8 @@
 //!
 //! Three dependencies appear in the public API: `crossbeam-channel` 0.5 (`Receiver`), `redis` 1 (`Client` and
 //! `ConnectionInfo`) and `serde` 1 (the payload traits). The minimum Rust version is 1.88; patch releases do not raise it.
+//!
+//! The tests run on Linux. For macOS, the library is only type-checked.
 //!
 //! ## Build time
 //!

@@ -7,13 +7,18 @@ use signal_hook::iterator::Signals;
 use std::time::Duration;
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
-fn send_invoices(leadership: Leadership) -> WorkResult {
-    println!("job started");
-    while leadership.sleep(Duration::from_secs(2)).is_ok() {
+fn send_invoices(leadership: &Leadership) -> WorkResult {
+    loop {
         println!("sending the invoices that are due");
+        leadership.sleep(Duration::from_secs(2))?;
     }
-    println!("job stopped");
-    Ok(())
+}
+
+fn job(leadership: Leadership) -> WorkResult {
+    println!("job started");
+    let result = send_invoices(&leadership);
+    println!("job stopped"); // Clean up here, and then return the result.
+    result
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,7 +26,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let builder = Elector::builder(&url, "invoices");
-    let elector = builder.on_promote(|leadership| leadership.spawn(send_invoices)).start()?;
+    let elector = builder.on_promote(|leadership| leadership.spawn(job)).start()?;
     signals.forever().next();
     Ok(elector.stop()?)
 }

@@ -23,7 +23,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     result = send_invoices_forever(&leadership) => result,
                 };
                 flush_and_close().await;
-                Ok(result?)
+                result?;
+                Ok(leadership.check()?) // A cancelled job has not succeeded.
             })
         })
         .start()?;
