@@ -22,6 +22,7 @@ macro_rules! pages {
 }
 
 pages! {
+    command_reference production
     command_line crontab dashboard design dispatching election failover fenced_writes glossary guarantees
     inspecting keys lifecycle monitoring options performance periodic problems rate_limits redis shards strict
     tasks testing unique upgrading workers workflows

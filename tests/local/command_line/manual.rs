@@ -6,6 +6,7 @@ use crate::support::command_line::taskrunner;
 use crate::support::run;
 
 const COMMAND_LINE: &str = include_str!("../../../src/guide/command_line.md");
+const REFERENCE: &str = include_str!("../../../src/guide/command_reference.md");
 const CRONTAB: &str = include_str!("../../../src/guide/crontab.md");
 const README: &str = include_str!("../../../README.md");
 
@@ -25,7 +26,7 @@ fn bash(script: &str) -> String {
 #[test]
 fn every_documented_command_line_uses_existing_options() {
     let help = output(&mut taskrunner(&["run", "--help"]));
-    let texts = [COMMAND_LINE, CRONTAB, README, &help].map(|text| text.replace("\\\n", ""));
+    let texts = [COMMAND_LINE, REFERENCE, CRONTAB, README, &help].map(|text| text.replace("\\\n", ""));
     let spans = texts.iter().flat_map(|text| text.split(['\n', '`', '|', '#']));
     let examples: Vec<_> = spans
         .filter_map(|span| span.rsplit_once("taskrunner ")?.1.split(" -- ").next())

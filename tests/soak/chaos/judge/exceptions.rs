@@ -48,5 +48,5 @@ exceptions! {
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
     UNSTORED_RESULT = "election.md": "if its result has not reached Redis";
     LOST_RESULT = "election.md": "or if Redis loses that result";
-    RECENT_FAILURES = "problems.md": "a term that lasts a minute†, and twice as long as the failed one";
+    RECENT_FAILURES = "problems.md": "must last a minute, and twice as long as the failed one";
 }
