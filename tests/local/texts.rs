@@ -1,7 +1,11 @@
-//! The README and the guide.
+//! The READMEs, the guide and the other Markdown pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The pages outside the guide.
+const OTHER_PAGES: [&str; 6] =
+    ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "src/README.md", "tests/README.md", "benches/README.md"];
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -44,7 +48,7 @@ fn links(text: &str) -> Vec<&str> {
 #[test]
 fn each_link_leads_to_a_file_and_a_heading() {
     let mut checked = 0;
-    for page in guide_pages().chain(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(in_repository)) {
+    for page in guide_pages().chain(OTHER_PAGES.map(in_repository)) {
         let text = read(&page);
         for link in links(&text) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
