@@ -7,7 +7,7 @@
 //! | queue tasks | [Tasks] | [Task lifecycle], [Workers], [Dispatching], [Avoiding repeated work], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
 //! | schedule a job | [Choosing a scheduler] | [A job on a timer], [Periodic tasks] |
 //! | deploy, and be on call | [Going to production] | [Problems and alerts], [Dashboard], [Redis], [Monitoring], [Failover], [Upgrading] |
-//! | look something up | [Glossary] | [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design] |
+//! | look something up | [Glossary] | [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design], [Builds before 0.1.1] |
 //!
 #![doc = include_str!("guide/links.md")]
 
@@ -26,7 +26,7 @@ pages! {
     command_line crontab dashboard design dispatching election failover fenced_writes glossary guarantees
     inspecting keys lifecycle monitoring options performance periodic problems rate_limits redis shards strict
     tasks testing unique upgrading workers workflows
-    election_reference schedulers
+    early_builds election_reference schedulers
 }
 
 // Released paths whose pages are sections of others.
