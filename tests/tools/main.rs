@@ -3,5 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod fleet;
 mod harness;
 mod history;
+mod journal;
