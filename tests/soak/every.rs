@@ -11,7 +11,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use self::fleet::Fleet;
+use self::fleet::Instances;
 use crate::support::stalls::{now_us, us};
 use crate::support::{Stalls, rounds};
 
@@ -28,32 +28,32 @@ fn each_period_has_one_success_through_kills_and_deploys() {
     eprintln!("every: seed {seed}");
     let mut dice = StdRng::seed_from_u64(seed);
     let stalls = Stalls::watch();
-    let mut fleet = Fleet::start();
+    let mut instances = Instances::start();
 
-    fleet.wait_for_run();
+    instances.wait_for_run();
     let first = period_of(now_us()) + 1;
     let periods = first..first + count;
     let (mut kills, mut deploys) = (0, 0);
     while period_of(now_us()) < periods.end {
         // Some periods have no fault.
         thread::sleep(PERIOD + PERIOD / 2);
-        let leader = fleet.wait_for_run();
+        let run = instances.wait_for_run();
         // Half of the faults strike a run. The others race with the write of its result, or come between two runs.
         match (kills + deploys) / 2 % 4 {
             0 | 3 => thread::sleep(RUN.mul_f64(dice.random())),
             1 => thread::sleep(RUN + (PERIOD - RUN).mul_f64(dice.random())),
-            _ => fleet.wait_for_end_of_run(),
+            _ => instances.wait_for_success_after(run.at),
         }
         if kills == deploys {
-            fleet.kill(leader);
+            instances.kill(run.pid);
             kills += 1;
         } else {
-            fleet.deploy(leader);
+            instances.deploy(run.pid);
             deploys += 1;
         }
     }
 
-    let figures = judge::judge(&fleet.stop(), periods, &stalls);
+    let figures = judge::judge(&instances.stop(), periods, &stalls);
     eprintln!(
         "every: {count} periods of {PERIOD:?}, ttl {TTL:?}, {kills} kills and {deploys} rolling deploys\n{figures}"
     );

@@ -1,21 +1,15 @@
 //! The processes of the instances, their program, and the journal that they write. All times are Unix microseconds.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, PipeWriter, Write};
-use std::process::Stdio;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::time::Instant;
-use std::{env, process, thread};
+use std::time::{Duration, Instant};
+use std::{process, thread};
 
 use serde::{Deserialize, Serialize};
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
 use super::{PERIOD, RUN, TTL};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
 use crate::support::stalls::now_us;
-use crate::support::{CAP, Process, Server, test_command};
-
-/// Holds the server's URL.
-const VARIABLE: &str = "EVERY_INSTANCE";
+use crate::support::{CAP, Fleet, Journal, JournalWriter, Process, Server};
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Line {
@@ -40,113 +34,100 @@ pub(super) enum Event {
     Killed,
 }
 
-pub(super) struct Fleet {
-    instances: BTreeMap<u32, Process>,
+/// Three instances and their server.
+pub(super) struct Instances {
+    fleet: Fleet,
     server: Server,
-    /// The standard error of all instances. A pipe lets a kill follow a line at once.
-    pipe: PipeWriter,
-    unread: Receiver<String>,
-    journal: Vec<Line>,
+    journal: Journal<Line>,
 }
 
-impl Fleet {
+impl Instances {
     pub(super) fn start() -> Self {
-        let (output, pipe) = io::pipe().expect("a pipe");
-        let (sender, unread) = mpsc::channel();
-        thread::spawn(move || {
-            BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
-        });
-        let server = Server::start();
-        let mut fleet = Self { instances: BTreeMap::new(), server, pipe, unread, journal: Vec::new() };
+        let mut instances = Self { fleet: Fleet::new(), server: Server::start(), journal: Journal::new() };
         for _ in 0..3 {
-            fleet.add_instance();
+            instances.add();
         }
-        fleet
+        instances
     }
 
-    /// Waits until a new run begins, and returns its process.
-    pub(super) fn wait_for_run(&mut self) -> u32 {
-        let since = now_us();
-        self.wait_for("a run", |line| line.at > since && matches!(line.event, Event::Began { .. })).pid
+    /// Waits until a new run begins, and returns its first line.
+    pub(super) fn wait_for_run(&mut self) -> Line {
+        self.watch(now_us(), |event| matches!(event, Event::Began { .. }))
     }
 
-    pub(super) fn wait_for_end_of_run(&mut self) {
-        self.wait_for("a success", |line| matches!(line.event, Event::Succeeded { .. }));
+    pub(super) fn wait_for_success_after(&mut self, since: u64) {
+        self.watch(since, |event| matches!(event, Event::Succeeded { .. }));
     }
 
     /// Kills an instance with SIGKILL, and replaces it.
     pub(super) fn kill(&mut self, pid: u32) {
-        self.journal.push(Line { at: now_us(), pid, event: Event::Killed });
-        self.instances.remove(&pid).expect("the instance is running").kill();
-        self.add_instance();
+        let at = now_us();
+        self.fleet.kill(pid);
+        self.journal.write(Line { at, pid, event: Event::Killed });
+        self.add();
     }
 
     /// Stops and replaces each instance in turn, beginning with this one.
     pub(super) fn deploy(&mut self, first: u32) {
-        let mut old = Vec::from_iter(self.instances.keys().copied());
+        let mut old = self.fleet.pids();
         old.sort_by_key(|pid| *pid != first);
         for pid in old {
-            self.instances.remove(&pid).expect("the instance is running").finish();
-            self.add_instance();
+            self.fleet.stop(pid);
+            self.add();
         }
     }
 
     /// Stops all instances, and returns the journal, sorted by time.
     pub(super) fn stop(mut self) -> Vec<Line> {
-        self.instances.values_mut().for_each(Process::finish);
-        drop(self.pipe);
-        loop {
-            match self.unread.recv_timeout(CAP) {
-                Ok(text) => self.journal.push(parse(&text)),
-                Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => panic!("the journal does not end"),
-            }
-        }
-        self.journal.sort_by_key(|line| line.at);
-        self.journal
+        self.fleet.stop_all();
+        let mut lines = self.journal.take();
+        lines.sort_by_key(|line| line.at);
+        lines
     }
 
-    fn add_instance(&mut self) {
-        let mut command = test_command("every::fleet::instance");
-        command.env(VARIABLE, self.server.url()).stdin(Stdio::piped()).stdout(Stdio::null());
-        let process = Process::spawn(command.stderr(self.pipe.try_clone().expect("a pipe can be shared")));
-        let pid = process.pid();
-        self.instances.insert(pid, process);
-        self.wait_for("a new instance", |line| line.pid == pid && line.event == Event::Ready);
+    fn add(&mut self) {
+        let mut command = child_command("every::fleet::instance", (self.server.url(), self.journal.writer()));
+        // Anything that an instance prints, such as a panic, is an invalid entry and fails the test.
+        let pid = self.fleet.add(Process::spawn(command.stderr(self.journal.file())));
+        self.journal.wait_for(|line| line.pid == pid && line.event == Event::Ready);
     }
 
-    fn wait_for(&mut self, what: &str, matches: impl Fn(&Line) -> bool) -> Line {
-        let deadline = Instant::now() + CAP;
+    /// Waits for an event after `since`. It polls far more often than [`Journal::wait_for`], so that a kill can come
+    /// between the end of a run and the write of its result.
+    #[track_caller]
+    fn watch(&mut self, since: u64, matches: impl Fn(Event) -> bool) -> Line {
+        let from = Instant::now();
+        let mut checked = 0;
         loop {
-            let text = self.unread.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-            let line = parse(&text.unwrap_or_else(|error| panic!("waiting for {what}: {error}")));
-            self.journal.push(line);
-            if matches(&line) {
-                return line;
+            let lines = self.journal.entries();
+            if let Some(line) = lines[checked..].iter().find(|line| line.at > since && matches(line.event)) {
+                return *line;
             }
+            checked = lines.len();
+            assert!(from.elapsed() < CAP, "not within {CAP:?}; seen last: {:?}", lines.last());
+            thread::sleep(Duration::from_micros(20));
         }
     }
-}
-
-fn parse(text: &str) -> Line {
-    serde_json::from_str(text).unwrap_or_else(|_| panic!("an instance has printed {text:?}"))
 }
 
 /// Stops gracefully when its standard input ends.
 #[test]
 #[ignore = "the test of `every` starts it"]
 fn instance() {
-    let Ok(url) = env::var(VARIABLE) else { return };
+    let Some((url, journal)) = child_arguments::<(String, JournalWriter<Line>)>() else { return };
+    let write = move |event| journal.write(Line { at: now_us(), pid: process::id(), event });
+    let of_job = write.clone();
     let builder = Elector::builder(&url, "report").ttl(TTL).wait(TTL).grace_period(CAP);
-    let elector = builder.every(PERIOD, job).start().expect("valid options");
+    let elector =
+        builder.every(PERIOD, move |leadership| job(&leadership, &of_job)).start().expect("valid options");
     write(Event::Ready);
-    io::stdin().lines().for_each(drop);
+    wait_for_stop();
     // On a stalled machine the release can time out. The judge sees what follows from that.
     elector.stop().ok();
 }
 
 /// Half of the runs stop when their term ends, and the others just finish.
-fn job(leadership: Leadership) -> WorkResult {
+fn job(leadership: &Leadership, write: impl Fn(Event)) -> WorkResult {
     write(Event::Began { token: leadership.token() });
     if rand::random() {
         leadership.sleep(RUN).inspect_err(|_| write(Event::Interrupted))?;
@@ -155,10 +136,4 @@ fn job(leadership: Leadership) -> WorkResult {
     }
     write(Event::Succeeded { is_leading: leadership.is_valid() });
     Ok(())
-}
-
-/// Uses a single write, so that the lines of two processes do not mix.
-fn write(event: Event) {
-    let line = serde_json::json!(Line { at: now_us(), pid: process::id(), event }).to_string() + "\n";
-    io::stderr().write_all(line.as_bytes()).expect("the test reads the journal");
 }
