@@ -22,11 +22,10 @@ macro_rules! pages {
 }
 
 pages! {
-    command_reference production
-    command_line crontab dashboard design dispatching election failover fenced_writes glossary guarantees
-    inspecting keys lifecycle monitoring options performance periodic problems rate_limits redis shards strict
-    tasks testing unique upgrading workers workflows
-    early_builds election_reference schedulers
+    command_line command_reference crontab dashboard design dispatching early_builds election
+    election_reference every failover fenced_writes glossary guarantees inspecting keys lifecycle monitoring
+    options performance periodic problems production rate_limits redis schedulers shards strict tasks testing
+    unique upgrading workers workflows
 }
 
 // Released paths whose pages are sections of others.

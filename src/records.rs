@@ -4,6 +4,7 @@
 
 pub(crate) mod crontab;
 mod entries;
+mod failed_runs;
 pub(crate) mod fields;
 pub(crate) mod groups;
 pub(crate) mod job_state;
@@ -19,6 +20,7 @@ mod streak;
 pub(crate) mod value;
 
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
+pub(crate) use failed_runs::FailedRuns;
 pub use groups::{group_status, groups, history};
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;

@@ -5,7 +5,7 @@ mod inspect;
 mod observer;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
@@ -19,7 +19,9 @@ use super::runtime::{
     Subscriber,
 };
 use super::store::IntoLeaseStore;
+use crate::base::locked;
 pub use builder::Builder;
+pub(crate) use builder::{RetryBackoff, StartEvery};
 pub use inspect::{inspect, resign, resign_to};
 pub use observer::Observer;
 
@@ -79,6 +81,8 @@ pub struct Elector {
     runtime: Arc<Runtime>,
     election: Arc<ElectionHandle>,
     receivers: EventReceivers,
+    /// What [`StartEvery`] has returned.
+    every: Mutex<Option<Box<dyn Send>>>,
 }
 
 impl Elector {
@@ -358,6 +362,7 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
     pub fn stop(&self) -> Result<(), Error> {
+        locked(&self.every).take();
         self.stopper.stop()
     }
 

@@ -310,6 +310,13 @@ impl Leadership {
         }
     }
 
+    /// Has the election renew the lease at once, which ends the term if the lease is gone.
+    pub(crate) fn renew_now(&self) {
+        if let Some(link) = &self.shared.link {
+            (link.renew_now)();
+        }
+    }
+
     /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
     pub(crate) fn holds_lease(&self) -> Option<bool> {
         let (done, answer) = bounded(1);

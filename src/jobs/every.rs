@@ -1,41 +1,45 @@
 //! `Builder::every`: leader work that runs a job once in each period.
 //!
-//! `period.rs` says when a run is due, and `ledger.rs` keeps the runs in the group's record. This file has the loop of a term.
+//! Start reading at `term.rs`, which has the leader's loop. `period.rs` says when a run is due, and `ledger.rs` keeps the runs
+//! in the group's record.
 
+mod job;
 mod ledger;
+mod neighbours;
 mod period;
+mod term;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::Mutex;
-use std::thread;
+use std::any::Any;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use self::ledger::{LastSuccess, Ledger, Next};
+use self::job::EveryJob;
+use self::neighbours::JobListing;
 use self::period::Period;
-use super::run_log::RunLog;
-use crate::base::{Backoff, Instant, locked, log, message_of, with_causes};
-use crate::election::store::{Backend, LeaseStore};
-use crate::election::{Builder, Error, Leadership, RunScope, Setback, WorkResult};
-use crate::records::{RunOutcome, RunRecord};
-
-/// The pause after a call that has failed. During a term, it doubles with each further failure.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+use self::term::EveryTerm;
+use crate::base::locked;
+use crate::election::{Builder, Leadership, StartEvery, WorkResult};
 
 impl Builder {
-    /// Sets a job that the group runs once in each period, however often its leader changes.
+    /// Sets a job that the group runs once in each period, however often its leader changes. For several jobs, cron
+    /// expressions, catching up or pausing, use [periodic tasks](crate::guide::periodic) instead.
     ///
-    /// Periods are multiples of `period` since 1970, by the store's clock: an hour begins at minute 0, and a day at 0:00
-    /// UTC. The leader runs the job as soon as a period has begun in which no run has succeeded. So a new group runs it at
-    /// once, and any number of missed periods get one run. A run belongs to the period in which it started, and runs never overlap.
+    /// [A job on a timer](crate::guide::every) has a complete program.
+    ///
+    /// Periods are multiples of `period` since 1970, by the store's clock: an hour begins at minute 0, a day at 0:00 UTC, and
+    /// a week on Thursday. The leader runs the job as soon as a period has begun in which no run has succeeded. So a new group
+    /// runs it at once, and any number of missed periods get one run. A run belongs to the period in which it started, and
+    /// [`Leadership::due`] tells it which one that is.
     ///
     /// This is [leader work](Self::lead), and follows the same rules:
     ///
     /// - A run succeeds if the job returns `Ok(())`, even after its term has ended. A long job must therefore return the
     ///   *error* of [`Leadership::check`] or [`Leadership::sleep`] when it stops early. The next leader then repeats the run.
-    /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run at
-    ///   once. Each instance tries at most once in each [`wait`](Self::wait), until a run succeeds. The start of the error's text
-    ///   is stored in Redis.
+    /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run. It
+    ///   does so at once, unless there is a [`retry_backoff`](Self::retry_backoff). Each instance tries at most once in each
+    ///   [`wait`](Self::wait). The start of the error's text is stored in Redis.
+    /// - Runs overlap only if one outlasts its lease. By default, one failed renewal ends the term. If a run cannot stop within
+    ///   the [`grace_period`](Self::grace_period), set [`renew_error`](Self::renew_error) to `Retry`.
     /// - A run includes the jobs that it [spawns](Leadership::spawn): it waits for them, and succeeds only if they do.
     /// - Under a [`heartbeat`](Self::heartbeat), only the runs are watched.
     ///
@@ -72,144 +76,50 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn every(self, period: Duration, job: impl FnMut(Leadership) -> WorkResult + Send + 'static) -> Self {
+        let function_type = job.type_id();
+        // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
+        let function = Mutex::new(job);
         self.every_with(|store, group| {
-            let period = Period::new(period)?;
-            let open_log = log_opener(store, group);
-            let last_success = LastSuccess::default();
-            // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
-            let job = Mutex::new(job);
-            Ok(move |leadership: Leadership| {
-                let ledger = Ledger::new(open_log()?, period, &leadership, &last_success);
-                run_each_period(&ledger, &leadership, |leadership| locked(&job)(leadership))
-            })
+            let job = Arc::new(EveryJob::new(store, group, Period::new(period)?));
+            let starting = Arc::clone(&job);
+            let start: Box<StartEvery> = Box::new(move |backoff| {
+                if let Some(backoff) = backoff {
+                    starting.backoff.get_or_init(|| backoff);
+                }
+                Box::new(JobListing::new(&starting, function_type))
+            });
+            let work = move |leadership: Leadership| {
+                EveryTerm::new(&job, &leadership)?.run_each_period(|of_run| locked(&function)(of_run))
+            };
+            Ok((work, start))
         })
     }
-}
 
-/// Each term opens its own log, so that a follower keeps no connection for it.
-fn log_opener(store: &dyn LeaseStore, group: &str) -> Box<dyn Fn() -> Result<RunLog, Error> + Send + Sync> {
-    let group = group.to_owned();
-    match store.backend() {
-        Backend::Redis(store) => {
-            let store = store.clone();
-            Box::new(move || RunLog::open(&store, &group))
-        }
-        Backend::Memory(store) => {
-            let store = store.clone();
-            Box::new(move || RunLog::open(&store, &group))
-        }
-    }
-}
-
-/// Returns when the term has ended, or a run has failed.
-fn run_each_period(
-    ledger: &Ledger<'_>,
-    leadership: &Leadership,
-    job: impl Fn(Leadership) -> WorkResult,
-) -> WorkResult {
-    leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
-    let next_step = || retry_during_term(leadership, || ledger.start_if_due());
-    let mut next = next_step()?;
-    if let Next::Wait(pause) = next {
-        log::info!(
-            "group {:?}: this period's run is done, and the next is due in {pause:.0?}",
-            ledger.group()
-        );
-    }
-
-    loop {
-        let pause = match next {
-            Next::Wait(pause) => pause,
-            Next::Run(run) => perform(run, ledger, leadership, &job)?,
-        };
-        leadership.sleep(pause)?;
-        next = next_step()?;
-    }
-}
-
-/// Calls the job, and records its outcome. After a success, returns the time until the next run.
-fn perform(
-    run: RunRecord,
-    ledger: &Ledger<'_>,
-    leadership: &Leadership,
-    job: impl Fn(Leadership) -> WorkResult,
-) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
-    let began_at = Instant::now();
-    let (of_run, scope) = leadership.for_run();
-    leadership.alive();
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        leadership.check()?;
-        job(of_run)?;
-        scope.wait();
-        Ok(())
-    }));
-    leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
-
-    let (outcome, detail) = outcome_of(&result, &scope, leadership);
-    log::debug!("group {:?}: the run has ended: {outcome}", ledger.group());
-    let run = RunRecord { outcome, detail, ended_at: Some(run.started_at + began_at.elapsed()), ..run };
-    if outcome == RunOutcome::Succeeded {
-        ledger.remember(&run);
-        return Ok(record_success(&run, ledger, leadership));
-    }
-
-    // The handover must not wait for the store.
-    if let Err(error) = ledger.end(&run) {
-        log::debug!("{error}; the history shows this run as abandoned");
-    }
-    result.unwrap_or_else(|panic| resume_unwind(panic))?;
-    // A part of the run has failed the term, or has seen it end.
-    leadership.wait_until_ended();
-    Ok(Duration::ZERO)
-}
-
-/// A run's outcome, and its detail for the history.
-fn outcome_of(
-    result: &thread::Result<WorkResult>,
-    scope: &RunScope,
-    leadership: &Leadership,
-) -> (RunOutcome, String) {
-    match result {
-        Err(panic) => (RunOutcome::Failed, format!("panicked: {}", message_of(&**panic))),
-        Ok(Err(error)) if !leadership.only_says_term_ended(&**error) => {
-            (RunOutcome::Failed, with_causes(&error.to_string(), error.source()))
-        }
-        Ok(result) => match scope.setback() {
-            Some(Setback::Failed(error)) => (RunOutcome::Failed, error),
-            None if result.is_ok() => (RunOutcome::Succeeded, String::new()),
-            _ => (RunOutcome::Interrupted, "its term ended".to_owned()),
-        },
-    }
-}
-
-/// Only this write keeps the next leader from repeating the run. So it is tried for as long as the lease lasts.
-fn record_success(run: &RunRecord, ledger: &Ledger<'_>, leadership: &Leadership) -> Duration {
-    if let Ok(pause) = retry_during_term(leadership, || ledger.end(run)) {
-        return pause;
-    }
-
-    loop {
-        let Err(error) = ledger.end(run) else { return Duration::ZERO };
-        if !leadership.is_protected() || leadership.lease_remaining() < 2 * FIRST_PAUSE {
-            leadership.report(Error::success_unrecorded(error));
-            return Duration::ZERO;
-        }
-        thread::sleep(FIRST_PAUSE);
-    }
-}
-
-/// Reports each failure of the call. Fails only when the term has ended.
-fn retry_during_term<T>(leadership: &Leadership, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
-    loop {
-        leadership.check()?;
-        match call() {
-            Ok(result) => return Ok(result),
-            Err(error) => {
-                leadership.check()?;
-                leadership.report(error);
-            }
-        }
-        leadership.sleep(backoff.next())?;
+    /// How long the group waits before it repeats a failed run of [`every`](Self::every).
+    ///
+    /// The closure gets the number of this period's runs that have failed, from 1. That includes runs that have lost their
+    /// process or missed their [`heartbeat`](Self::heartbeat), but not those that a stop has interrupted.
+    ///
+    /// The failure still hands the job over, and the next leader keeps leading while it waits. The pause is kept in the
+    /// store, so it holds across instances and restarts. It ends with the period at the latest. The next run is then for the
+    /// new period, and the failed one is not made up for.
+    ///
+    /// If the closure panics, that is reported, and there is no pause. Without `every`, [`start`](Self::start) returns an error.
+    ///
+    /// Defaults to no pause.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// // Waits for a minute after the first failure, for two after the second, and so on.
+    /// let builder = Elector::builder(MemoryStore::new(), "report")
+    ///     .every(Duration::from_secs(3600), |_| Err("the database is down".into()))
+    ///     .retry_backoff(|failures| Duration::from_secs(60) * failures);
+    /// ```
+    pub fn retry_backoff(self, backoff: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
+        self.with_retry_backoff(Box::new(backoff))
     }
 }

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use super::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure};
 use super::entries::{RunRecord, TermFailure, TermRecord};
+use super::failed_runs::FailedRuns;
 use super::streak::FailedTerms;
 use super::value::Field;
 use crate::election::store::record::{KEPT, ring_field};
@@ -63,6 +64,7 @@ fields! { of_group:
     COMMAND: String = "command",
     /// Empty for the job of `Builder::every`.
     DECLARED_BY: String = "declared_by",
+    FAILED_RUNS: FailedRuns = "failed_runs",
     HUNG: RunStart = "hung",
     /// When a leader last ran `--notify` because the work was not being done.
     NOTIFIED: SystemTime = "notified",

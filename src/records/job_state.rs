@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::failed_runs::FailedRuns;
 use super::fields;
 use super::store::RawRecord;
 use crate::base::from_unix_ms;
@@ -29,6 +30,7 @@ pub struct JobState {
     pub(crate) renewed_at: Option<SystemTime>,
     /// The number of the latest entry of its history, which may be a skip.
     pub(crate) entries: u64,
+    pub(crate) failed_runs: Option<FailedRuns>,
 }
 
 impl JobState {
@@ -60,6 +62,7 @@ impl RawRecord {
                 .and_then(|seconds| from_unix_ms(seconds.checked_mul(1000)?))
                 .filter(|at| *at <= self.now()),
             notified_at: self.get(fields::NOTIFIED).filter(|at| *at <= self.now()),
+            failed_runs: self.get(fields::FAILED_RUNS),
             entries: self.get(fields::RUNS).unwrap_or(0),
         }
     }

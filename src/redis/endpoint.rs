@@ -224,6 +224,15 @@ impl Endpoint {
         Self { credentials: Some(CredentialSource(Arc::new(source))), ..self }
     }
 
+    /// A text that is equal for endpoints that name the same database in the same way. It contains no credentials.
+    pub(crate) fn location(&self) -> String {
+        let Server { address, database, .. } = &self.server;
+        match &self.topology {
+            Topology::Sentinel(sentinels) => format!("{address}/{}/{database}", sentinels.primary),
+            Topology::Server | Topology::Cluster(_) => format!("{address}/{database}"),
+        }
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.topology, Topology::Cluster(_))

@@ -26,7 +26,7 @@ pub(super) struct Sentinels {
     /// At least one.
     all: Vec<Sentinel>,
     /// Their name for the primary.
-    primary: String,
+    pub(super) primary: String,
     tracker: Mutex<PrimaryTracker>,
     /// One thread for each Sentinel, so that a silent one delays no other. The connections own them.
     pollers: Mutex<Weak<Vec<Poller>>>,

@@ -1,5 +1,9 @@
 //! `every` on the embedded store: one successful run in each period, whatever happens to the leader.
 
+mod backoff;
+mod manual_clock;
+mod warnings;
+
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -75,6 +79,24 @@ fn a_new_group_runs_at_once_and_later_leaders_wait_for_the_next_period() {
     assert_eq!(status.schedule.as_deref(), Some("every 3650d"));
     let due = status.last_run.and_then(|run| run.due).expect("a due time");
     assert_eq!((millis(due) % DECADE.as_millis(), status.next_due), (0, Some(due + DECADE)));
+}
+
+#[test]
+fn a_run_its_repeat_and_its_spawned_jobs_have_the_same_due_time_and_other_code_has_none() {
+    let store = MemoryStore::new();
+    let (_broken, failed_runs) = start(builder(&store), DECADE, |_| Err("as planned".into()));
+    let due = failed_runs.recv_timeout(CAP).expect("a run").due().expect("a due time");
+    assert_eq!(millis(due), millis(SystemTime::now()) / DECADE.as_millis() * DECADE.as_millis());
+
+    let (sender, spawned) = unbounded();
+    let (healthy, repeats) = start(builder(&store), DECADE, move |leadership| {
+        let sender = sender.clone();
+        leadership.spawn(move |it| Ok(sender.send(it.due())?));
+        Ok(leadership.sleep(LONG)?)
+    });
+    assert_eq!(repeats.recv_timeout(CAP).expect("a repeat").due(), Some(due));
+    assert_eq!(spawned.recv_timeout(CAP), Ok(Some(due)));
+    assert_eq!(leads(&healthy).due(), None);
 }
 
 #[test]
@@ -237,6 +259,9 @@ fn a_bad_period_or_a_second_job_is_refused() {
         (every(hour).lead(succeeds), "lead() and every() are both set"),
         (every(hour).service(succeeds, drop), "service() and every() are both set"),
         (every(hour).every(hour, succeeds), "every() is set more than once"),
+        (builder(&store).retry_backoff(|_| LONG), "retry_backoff() is set without every()"),
+        (builder(&store).lead(succeeds).retry_backoff(|_| LONG), "retry_backoff() is set without every()"),
+        (every(Duration::ZERO).retry_backoff(|_| LONG), "the period of every() is 0ns"),
     ] {
         assert!(builder.validate().is_err(), "{words}");
         let error = builder.start().expect_err(words);

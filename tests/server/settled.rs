@@ -2,6 +2,7 @@
 //! `tests/local/contract/settled` has the cases that need no server.
 
 mod background;
+mod long_run;
 mod older_crontab;
 mod outage;
 mod progress;

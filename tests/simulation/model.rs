@@ -199,7 +199,7 @@ impl<'a> Pair<'a> {
 
     fn check_keys(&mut self) {
         let (real, mut model) = (self.real_keys(), self.model.keys.clone());
-        let modelled = std::mem::take(&mut model.standbys).fields().collect();
+        let modelled = std::mem::take(&mut model.standbys).fields(Duration::ZERO).collect();
         assert_eq!(
             standbys(&self.real_fields()),
             standbys(&modelled),

@@ -1,7 +1,7 @@
 //! Configures and starts an elector.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::Elector;
@@ -22,11 +22,25 @@ pub struct Builder {
     settings: Settings,
     kind: GroupKind,
     priority: i64,
+    retry_backoff: Option<RetryBackoff>,
+    start_every: Option<Box<StartEvery>>,
 }
+
+/// What is given to `retry_backoff`.
+pub(crate) type RetryBackoff = Box<dyn Fn(u32) -> Duration + Send + Sync>;
+
+/// Tells the job of `every` that its elector starts. The elector drops the result when it stops.
+pub(crate) type StartEvery = dyn FnOnce(Option<RetryBackoff>) -> Box<dyn Send> + Send;
 
 impl Builder {
     pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
-        Self { settings: Settings::new(store, group), kind: GroupKind::Election, priority: 0 }
+        Self {
+            settings: Settings::new(store, group),
+            kind: GroupKind::Election,
+            priority: 0,
+            retry_backoff: None,
+            start_every: None,
+        }
     }
 
     /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
@@ -414,18 +428,34 @@ impl Builder {
     /// Sets the leader work of [`every`](Self::every), which `make` builds for the store and the group.
     pub(crate) fn every_with<W>(
         mut self,
-        make: impl FnOnce(&dyn LeaseStore, &str) -> Result<W, Error>,
+        make: impl FnOnce(&dyn LeaseStore, &str) -> Result<(W, Box<StartEvery>), Error>,
     ) -> Self
     where
         W: Fn(Leadership) -> WorkResult + Send + Sync + 'static,
     {
         let store = self.settings.store.as_ref().map_err(Error::clone);
-        let work = store.and_then(|store| make(&**store, &self.settings.group));
-        self.settings.add_work(
-            WorkKind::Every,
-            work.map(|work| Arc::new(move |_: &str, leadership| work(leadership)) as _),
-        );
+        match store.and_then(|store| make(&**store, &self.settings.group)) {
+            Ok((work, start)) => {
+                self.settings.add_work(WorkKind::Every, Ok(Arc::new(move |_, leadership| work(leadership))));
+                self.start_every = Some(start);
+            }
+            Err(error) => self.settings.add_work(WorkKind::Every, Err(error)),
+        }
         self
+    }
+
+    pub(crate) fn with_retry_backoff(self, backoff: RetryBackoff) -> Self {
+        Self { retry_backoff: Some(backoff), ..self }
+    }
+
+    fn check_work(&self) -> Result<(), Error> {
+        self.settings.work()?;
+        if self.retry_backoff.is_some() && self.start_every.is_none() {
+            return Err(Error::options(
+                "retry_backoff() is set without every(), whose runs it delays; add every(), or remove retry_backoff()",
+            ));
+        }
+        Ok(())
     }
 
     #[cfg(feature = "runner")]
@@ -451,7 +481,7 @@ impl Builder {
     ///
     /// [`Permanent`](crate::election::ErrorKind::Permanent) if one is invalid.
     pub fn validate(&self) -> Result<(), Error> {
-        self.settings.work()?;
+        self.check_work()?;
         self.settings.options.check()?;
         Group::new(&self.settings.group)?;
         self.settings.identity.check()
@@ -466,13 +496,15 @@ impl Builder {
     ///   breaks a rule. The message names the rule.
     /// - [`System`](crate::election::ErrorKind::System) if the system refuses a thread or a file descriptor.
     pub fn start(self) -> Result<Elector, Error> {
+        self.check_work()?;
         let is_candidate = self.settings.is_candidate;
         let Started { runtime, stopper, .. } = Runtime::start(self.settings)?;
+        let every = Mutex::new(self.start_every.map(|start| start(self.retry_backoff)));
         let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
         let (senders, receivers) = EventSenders::new();
         let election = runtime
             .add(group, Arc::default(), senders, |it| it.candidate(is_candidate).priority(self.priority));
-        Ok(Elector { stopper, runtime, election, receivers })
+        Ok(Elector { stopper, runtime, election, receivers, every })
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Heartbeat {
     is_done: bool,
     /// Until the job has started: when silence begins to count anyway.
     starts_by: Option<Instant>,
+    /// Whether `every` is waiting for its next run.
+    is_between_runs: bool,
     /// The latest sign of life. It is in the future while a thread that calls `alive()` sleeps.
     last_sign: Instant,
     /// When the sleep of the threads that have never called `alive()` ends.
@@ -46,6 +48,7 @@ impl Heartbeat {
             jobs: 0,
             is_done: false,
             starts_by: None,
+            is_between_runs: false,
             last_sign: now,
             others_sleep_until: None,
             threads: JobThreads::None,
@@ -66,6 +69,15 @@ impl Heartbeat {
             && self.others_sleep_until.is_some_and(is_recent)
             && !self.starts_by.is_some_and(is_recent)
             && !is_recent(self.last_sign)
+    }
+
+    /// Whether another job is active while `every` waits: one that was spawned, or one that has called `alive()`.
+    pub(super) fn has_job_between_runs(&self) -> bool {
+        self.is_between_runs && (self.jobs > 1 || self.starts_by.is_none())
+    }
+
+    pub(crate) fn set_between_runs(&mut self, is_between_runs: bool) {
+        self.is_between_runs = is_between_runs;
     }
 
     pub(super) fn unwatched_silence(&self) -> Duration {
@@ -168,6 +180,8 @@ pub(crate) enum HeartbeatWarning {
     SlowStart(Duration),
     /// See [`Heartbeat::is_covered_by_sleep`].
     CoveredBySleep,
+    /// See [`Heartbeat::has_job_between_runs`].
+    OnlyRunsWatched,
 }
 
 impl HeartbeatWarning {
@@ -176,6 +190,7 @@ impl HeartbeatWarning {
             Self::NeverCalled => "never called",
             Self::SlowStart(_) => "slow start",
             Self::CoveredBySleep => "covered by sleep",
+            Self::OnlyRunsWatched => "only runs watched",
         }
     }
 
@@ -193,6 +208,11 @@ impl HeartbeatWarning {
                 "the job has not called alive() for {max_silence:?}, and keeps its term only because another thread is in sleep(); \
                  that is fine if this thread paces the job; otherwise it can hide a hang, and should wait with lost().recv_timeout()"
             ),
+            Self::OnlyRunsWatched => {
+                "heartbeat watches only the runs of every(), so a hang of the job that runs beside them goes unnoticed; \
+                 to watch that job, give it an elector and a group of its own"
+                    .to_owned()
+            }
         }
     }
 }

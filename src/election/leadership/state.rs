@@ -19,7 +19,7 @@ use super::{CommonState, Leadership};
 use crate::base::Instant;
 use crate::base::caught;
 use crate::base::log;
-use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Role, Status};
+use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Reason, Role, Status};
 
 /// Asks the driver who holds the lease. The answer goes to the sender.
 type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
@@ -43,6 +43,7 @@ pub(crate) struct DriverLink {
     pub(crate) fail: Box<dyn Fn(u64, Error, IfEnded) + Send + Sync>,
     /// Reports an error that does not end the term.
     pub(crate) report: Box<dyn Fn(Error) + Send + Sync>,
+    pub(crate) renew_now: Box<dyn Fn() + Send + Sync>,
     pub(crate) spawn: Box<SpawnFunction>,
     pub(crate) common: Arc<CommonState>,
 }
@@ -72,6 +73,10 @@ pub(super) struct ElectorState {
     pub(super) has_ended_early: bool,
     /// Whether its leader work is running.
     pub(super) is_working: bool,
+    /// Whether a run of `every` is in progress.
+    pub(super) is_in_run: bool,
+    /// Why the last term ended, if it did so during such a run.
+    pub(super) run_interrupted_by: Option<Reason>,
     pub(super) guards: Guards,
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
@@ -160,6 +165,7 @@ impl ElectorState {
         (self.last_token, self.has_ended_early) = (Some(term.token), false);
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
+        self.run_interrupted_by = None;
         self.term = Some(term);
     }
 
@@ -174,7 +180,16 @@ impl ElectorState {
         if self.guards.has_failed_clean_up {
             return Err(Error::clean_up_unfinished(token));
         }
-        Err(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0))
+        Err(self.with_advice_for_run(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0)))
+    }
+
+    fn with_advice_for_run(&self, overrun: Error) -> Error {
+        if self.run_interrupted_by != Some(Reason::RenewError) {
+            return overrun;
+        }
+        let advice = "one failed renewal ended the term during a run of every(), \
+                      so set renew_error(RenewErrorPolicy::Retry) if a run cannot stop in time";
+        Error::new(overrun.kind(), format!("{overrun}; {advice}"))
     }
 
     pub(super) fn remaining(&self, token: u64) -> Duration {
@@ -329,6 +344,17 @@ impl SharedState {
         // Disconnects the channel that the job holds.
         term.lost = bounded(0);
         (state.has_ended_early, state.status.role) = (true, Role::Releasing);
+    }
+
+    /// Notes why the term is about to end.
+    pub(crate) fn note_demotion(&self, reason: Reason) {
+        let mut state = self.lock();
+        state.run_interrupted_by = state.is_in_run.then_some(reason);
+    }
+
+    /// Adds the remedy to an overrun's message, if a failed renewal has interrupted a run of `every`.
+    pub(crate) fn with_advice_for_run(&self, overrun: Error) -> Error {
+        self.lock().with_advice_for_run(overrun)
     }
 
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
@@ -499,7 +525,10 @@ impl SharedState {
         let term = state.term.as_ref()?;
         let unwatched_silence = term.heartbeat.unwatched_silence();
 
-        let warning = if term.heartbeat.is_covered_by_sleep(max_silence) {
+        // A job that `on_promote` spawns may only be a short preparation.
+        let warning = if term.heartbeat.has_job_between_runs() && term.since.elapsed() >= max_silence {
+            HeartbeatWarning::OnlyRunsWatched
+        } else if term.heartbeat.is_covered_by_sleep(max_silence) {
             HeartbeatWarning::CoveredBySleep
         } else if has_leader_work {
             // It is watched from its start in every term.

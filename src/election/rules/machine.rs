@@ -72,6 +72,8 @@ pub(crate) enum Input {
     NotificationsLost,
     /// Release notifications arrive from now on. Earlier ones were missed.
     NotificationsRestored,
+    /// The lease seems to be gone, and an early renewal should find out.
+    RenewNow,
     /// Leader work runs for this term.
     WorkStarted { token: u64 },
     /// The leader work of this term has returned. If it has failed, this instance steps down.
@@ -357,6 +359,7 @@ impl Machine {
             Input::NamedSuccessor { token } => self.named_successor(now, token),
             Input::NotificationsLost => self.notifications_lost(now),
             Input::NotificationsRestored => self.notifications_restored(now),
+            Input::RenewNow => self.verify_lease(now, |_| None),
             Input::WorkStarted { token } => self.work_started(token),
             Input::WorkReturned { token, has_failed } => self.work_returned(now, token, has_failed, out),
             Input::JobFailed { token } => self.job_failed(now, token, out),

@@ -37,6 +37,8 @@ pub(crate) enum Command {
     Report(Error),
     /// Send this error as an event. The caller has logged and recorded it.
     Announce(Error),
+    /// Renew the lease at once, because it seems to be gone.
+    RenewNow,
     /// Ask the store who leads.
     Look { done: Sender<Result<Inspection, Error>> },
     /// End the election.
@@ -110,8 +112,10 @@ impl Commands {
             failures.send_surely(Command::Fail { token, error, if_ended });
         });
         let report = Box::new(move |error| reports.send(Command::Report(error)));
+        let renewals = self.clone();
+        let renew_now = Box::new(move || renewals.send(Command::RenewNow));
         let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
         let shared = SharedState::new(move |token| terms.send_surely(Command::EndTerm { token }));
-        Arc::new(shared.with_link(DriverLink { group, look, fail, report, spawn, common }))
+        Arc::new(shared.with_link(DriverLink { group, look, fail, report, renew_now, spawn, common }))
     }
 }

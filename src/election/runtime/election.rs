@@ -235,6 +235,7 @@ impl Election {
                 self.events.send(&Event::Error(error));
                 None
             }
+            Command::RenewNow => Some(Input::RenewNow),
             Command::Stop => Some(Input::Stop),
             // The driver takes it.
             Command::Look { .. } => None,
@@ -286,7 +287,8 @@ impl Election {
             && let Some(took) = clean_up.late_after(&self.shared)
             && clean_up.take_turn_to_log()
         {
-            self.handle.log_counted(Topic::LateWork, &clean_up.error(Cleaner::Work, took));
+            let error = self.shared.with_advice_for_run(clean_up.error(Cleaner::Work, took));
+            self.handle.log_counted(Topic::LateWork, &error);
         }
     }
 
@@ -538,7 +540,8 @@ impl Election {
             }
             Effect::WorkOverran { token, ended_at } => {
                 self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-                self.warn(Topic::Overrun, Error::overrun(token, ended_at.elapsed(), self.is_guarded));
+                let overrun = Error::overrun(token, ended_at.elapsed(), self.is_guarded);
+                self.warn(Topic::Overrun, self.shared.with_advice_for_run(overrun));
             }
             Effect::ReleaseFinished { unreleased } => self.release_finished(unreleased),
             Effect::Stopped => {
@@ -594,6 +597,7 @@ impl Election {
         self.term.take().filter(|term| *term == token)?;
         self.ended = Some((token, reason));
         let deadline = self.shared.deadline();
+        self.shared.note_demotion(reason);
         let at = self.shared.end_term();
         let demotion = Demotion { token, reason, at, deadline: deadline.unwrap_or(at) };
         self.events.send(&Event::Demoted(demotion.clone()));

@@ -14,7 +14,7 @@ use std::{fmt, io};
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
 use super::strict::StrictState;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
-use crate::base::{Instant, locked, since_epoch};
+use crate::base::{Instant, locked, since_epoch, unix_us};
 use crate::election::model::{
     Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
 };
@@ -22,6 +22,9 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]
 pub(crate) use keys::{Lease, StoredTerm};
+
+/// A manual clock moves the date by at most a thousand years, so that a record can still hold it.
+const LONGEST_DATE_SHIFT: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
 /// Leases kept in memory, shared by all clones of one store.
 ///
@@ -54,7 +57,10 @@ impl MemoryStore {
 
     /// An empty store whose clock stands still until [`advance`](Self::advance) moves it, for tests.
     ///
-    /// Only the leases expire by this clock. Electors use the real one.
+    /// Leases expire by this clock, while electors use the real one.
+    ///
+    /// The store's date is the real one plus all that you have advanced. The runs of [`every`](crate::election::Builder::every)
+    /// and [`once_per`](crate::election::once_per) follow that date, so a test can [skip to tomorrow](crate::guide::testing#a-job-on-a-timer).
     #[must_use]
     pub fn with_manual_clock() -> Self {
         let state = MemoryState { manual_clock: Some(Duration::ZERO), ..MemoryState::default() };
@@ -101,6 +107,20 @@ impl MemoryStore {
         let store = Self { state: Arc::clone(&self.state), connection: Arc::default() };
         let switch = Switch { store: store.clone() };
         (store, switch)
+    }
+
+    pub(crate) fn has_manual_clock(&self) -> bool {
+        self.lock().manual_clock.is_some()
+    }
+
+    /// See [`MemoryState::date`].
+    pub(crate) fn date(&self) -> SystemTime {
+        self.lock().date()
+    }
+
+    /// A text that is equal for stores that share their leases.
+    pub(crate) fn location(&self) -> String {
+        format!("{:p}", self.state)
     }
 
     /// Runs one operation on the state, unless the connection is cut.
@@ -223,6 +243,16 @@ impl MemoryState {
         self.manual_clock.unwrap_or_else(|| Duration::from_nanos(Instant::now().as_nanos()))
     }
 
+    /// The date and time of the records. Tokens and succession keep to the real clock, as the electors do.
+    pub(crate) fn date(&self) -> SystemTime {
+        SystemTime::now() + self.date_shift()
+    }
+
+    /// How far the records' date is ahead of the real one.
+    pub(crate) fn date_shift(&self) -> Duration {
+        self.manual_clock.unwrap_or_default().min(LONGEST_DATE_SHIFT)
+    }
+
     /// Wakes the listeners that use this connection, because it has changed.
     fn wake_listeners(&self, connection: &Arc<MemoryConnection>) {
         let affected = self.listeners.iter().filter(|it| Arc::ptr_eq(&it.connection, connection));
@@ -231,8 +261,8 @@ impl MemoryState {
 
     fn execute(&mut self, operation: &LeaseOperation) -> Result<ScriptReply, CallError> {
         let now = self.now();
-        let time = since_epoch(SystemTime::now());
-        let time_us = u64::try_from(time.as_micros()).unwrap_or(LONGEST_TOKEN);
+        let time = SystemTime::now();
+        let time_us = u64::try_from(since_epoch(time).as_micros()).unwrap_or(LONGEST_TOKEN);
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();
         keys.expire(|end| end <= now);
@@ -246,7 +276,7 @@ impl MemoryState {
         // All leases of a process are in one data set.
         let server = ServerState { now, time_us, data_set: &DataSetId::default(), replicas: 0, wake };
         let reply = keys.execute(operation, server)?;
-        self.records.note(operation, &reply.answer, time_us);
+        self.records.note(operation, &reply.answer, unix_us(time + self.date_shift()));
         match (operation.action, &reply.answer) {
             (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
                 self.listeners.iter().for_each(|listener| listener.push(lease, token, None));

@@ -2,131 +2,193 @@
 //!
 //! Each method makes one attempt of at most two round trips, and is safe to repeat.
 
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use super::period::Period;
-use crate::base::{Instant, between, locked};
+use super::job::EveryJob;
+use crate::base::{Instant, between, caught, locked};
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::run_log::{EndedRun, RunLog, begin_run, next_due_updates};
 use crate::records::store::RawRecord;
 use crate::records::value::Update;
-use crate::records::{RunOutcome, RunRecord, fields};
-
-/// This instance's last successful run, in any term. The record may lack it, after an outage or a loss of data.
-pub(super) type LastSuccess = Mutex<Option<RunRecord>>;
+use crate::records::{FailedRuns, RunOutcome, RunRecord, fields};
 
 /// The record, as one term writes it.
 pub(super) struct Ledger<'a> {
     log: RunLog,
-    period: Period,
+    job: &'a EveryJob,
     leadership: &'a Leadership,
-    last_success: &'a LastSuccess,
 }
 
 pub(super) enum Next {
-    /// This run is recorded as started.
-    Run(RunRecord),
-    Wait(Duration),
+    /// This run is recorded as started. The store read its clock for that after `asked_at`.
+    Run { run: RunRecord, asked_at: Instant },
+    /// This period's run is done.
+    Period(NextRun),
+    /// This period's last run has failed, and its backoff has not passed.
+    Retry(NextRun),
+}
+
+/// When the next run is due.
+#[derive(Clone, Copy)]
+pub(super) struct NextRun {
+    /// By the store's clock.
+    pub(super) at: SystemTime,
+    /// The time until then.
+    pub(super) pause: Duration,
 }
 
 impl<'a> Ledger<'a> {
-    pub(super) fn new(
-        log: RunLog,
-        period: Period,
-        leadership: &'a Leadership,
-        last_success: &'a LastSuccess,
-    ) -> Self {
-        Self { log, period, leadership, last_success }
-    }
-
-    pub(super) fn group(&self) -> &str {
-        self.log.group.name()
+    pub(super) fn open(job: &'a EveryJob, leadership: &'a Leadership) -> Result<Self, Error> {
+        Ok(Self { log: job.open_log()?, job, leadership })
     }
 
     /// Starts a run if one is due, and otherwise announces the next.
     pub(super) fn start_if_due(&self) -> Result<Next, Error> {
+        let period = self.job.period;
+        let asked_at = Instant::now();
         self.update(|record, updates| {
+            if self.job.manual_clock().is_some() && record.current_token().is_none() {
+                return Err(Error::not_leading(self.leadership.token()));
+            }
+
             let now = record.now();
             self.declare(record, updates);
             if let Some(run) = self.unrecorded_success(record) {
-                return Next::Wait(self.write_end(&run, record, updates));
+                return Ok(Next::Period(self.write_success(&run, record, updates)));
             }
 
-            let due = self.period.next_run(record.get(fields::PERIODIC_RUN), now);
+            let due = period.next_run(record.get(fields::PERIODIC_RUN), now);
             if due > now {
-                return Next::Wait(announce(due, record, updates));
+                return Ok(Next::Period(announce(due, record, updates)));
+            }
+
+            // Nobody knows when an abandoned run ended, so its pause begins now.
+            let last = record.last_run();
+            if let Some(last) = &last
+                && let Some(retry_at) = self.back_off(last, last.ended_at.unwrap_or(now), record, updates)
+            {
+                return Ok(Next::Retry(announce(retry_at, record, updates)));
             }
 
             // No run is in progress, so one that this term has started is from an attempt whose reply was lost.
-            let is_repeat = record.last_run().is_some_and(|last| last.outcome == RunOutcome::Running);
-            announce(self.period.end_of(now), record, updates);
-            Next::Run(begin_run(record, Some(self.period.start_of(now)), is_repeat, updates))
+            let is_repeat = last.is_some_and(|last| last.outcome == RunOutcome::Running);
+            announce(period.end_of(now), record, updates);
+            let run = begin_run(record, Some(period.start_of(now)), is_repeat, updates);
+            Ok(Next::Run { run, asked_at })
         })
     }
 
-    /// Keeps this instance from repeating a successful run, whatever happens to the record.
-    pub(super) fn remember(&self, success: &RunRecord) {
-        *locked(self.last_success) = Some(success.clone());
+    pub(super) fn end_with_success(&self, run: &RunRecord) -> Result<NextRun, Error> {
+        self.update(|record, updates| Ok(self.write_success(run, record, updates)))
     }
 
-    /// Records how a run has ended, and returns the time until the next one.
-    pub(super) fn end(&self, run: &RunRecord) -> Result<Duration, Error> {
-        self.update(|record, updates| self.write_end(run, record, updates))
+    /// Records a run that has failed or was interrupted. It has ended no later than `ended_by`.
+    pub(super) fn end_without_success(&self, run: &RunRecord, ended_by: SystemTime) -> Result<(), Error> {
+        self.update(|record, updates| {
+            write_end(run, record, updates);
+            let retry_at = self.back_off(run, ended_by, record, updates);
+            announce(retry_at.unwrap_or(record.now()), record, updates);
+            Ok(())
+        })
     }
 
-    fn write_end(&self, run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) -> Duration {
-        EndedRun { run, outcome: run.outcome, detail: &run.detail, output: "", at: run.ended_at }
-            .write(record, updates);
-        let has_succeeded = run.outcome == RunOutcome::Succeeded;
-        if has_succeeded {
-            updates.push(fields::LAST_DUE.set(run.due));
+    fn write_success(&self, run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) -> NextRun {
+        write_end(run, record, updates);
+        updates.push(fields::LAST_DUE.set(run.due));
+        announce(self.job.period.next_run(Some(run.started_at), record.now()), record, updates)
+    }
+
+    /// If the group's last run is a failure of this period, counts it once. Returns the end of its pause, unless that has passed.
+    fn back_off(
+        &self,
+        run: &RunRecord,
+        ended_by: SystemTime,
+        record: &RawRecord,
+        updates: &mut Vec<Update>,
+    ) -> Option<SystemTime> {
+        let backoff = self.job.backoff.get()?;
+        let now = record.now();
+        let due = self.job.period.start_of(now);
+        let period_end = self.job.period.end_of(now);
+        let is_failure = run.has_failed() || run.outcome == RunOutcome::Abandoned;
+        if !is_failure || run.due != Some(due) {
+            return None;
         }
-        announce(self.period.next_run(has_succeeded.then_some(run.started_at), record.now()), record, updates)
+
+        let retry_at = match record.get(fields::FAILED_RUNS).filter(|failed| failed.due == due) {
+            Some(failed) if failed.last == run.number => failed.retry_at,
+            earlier => {
+                let count = earlier.map_or(1, |failed| failed.count.saturating_add(1));
+                let pause = caught(|| backoff(count)).unwrap_or_else(|panic| {
+                    self.leadership.report(Error::panicked("retry_backoff", &panic));
+                    Duration::ZERO
+                });
+                let retry_at = ended_by.min(now).checked_add(pause).filter(|at| *at < period_end);
+                updates.push(fields::FAILED_RUNS.set(FailedRuns { due, count, last: run.number, retry_at }));
+                retry_at
+            }
+        };
+
+        // A deploy may have shortened the period since the pause was set.
+        let pause_end = retry_at.map_or(period_end, |at| at.min(period_end));
+        (pause_end > now).then_some(pause_end)
     }
 
     /// This instance's last success, if the record has neither that nor a later one.
     fn unrecorded_success(&self, record: &RawRecord) -> Option<RunRecord> {
-        let counts = |started_at: &SystemTime| self.period.counts(*started_at, record.now());
+        let counts = |started_at: &SystemTime| self.job.period.counts(*started_at, record.now());
         let recorded = record.get(fields::PERIODIC_RUN).filter(counts);
-        locked(self.last_success)
+        locked(&self.job.last_success)
             .clone()
             .filter(|run| counts(&run.started_at) && Some(run.started_at) > recorded)
     }
 
     /// Shows the period as the group's schedule. The empty `DECLARED_BY` says that no leader takes an operator's requests.
     fn declare(&self, record: &RawRecord, updates: &mut Vec<Update>) {
-        let schedule = self.period.text();
+        let schedule = self.job.period.text();
         if record.schedule().as_ref() != Some(&schedule) || !record.job_state().is_embedded() {
             updates.push(fields::SCHEDULE.set(schedule));
             updates.extend([fields::COMMAND.set(String::new()), fields::DECLARED_BY.set(String::new())]);
         }
     }
 
-    fn update<T>(&self, change: impl Fn(&RawRecord, &mut Vec<Update>) -> T) -> Result<T, Error> {
-        let (group, left) = (self.group(), self.leadership.lease_remaining());
+    fn update<T>(
+        &self,
+        change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let left = self.leadership.lease_remaining();
         if left.is_zero() {
-            return Err(Error::run_unrecorded(group, "its lease has ended"));
+            return Err(Error::run_unrecorded(&self.job.group, "its lease has ended"));
         }
 
         // A call that outlasted the lease would be reported as a job that may have run twice.
         let deadline = Instant::now() + left.mul_f64(0.9);
-        let token = self.leadership.token();
-        let result = self.log.update_once(token, deadline, |record, updates| Ok(change(record, updates)));
-        result.map_err(|error| match error.kind() {
-            // Only the election may end the term. This connection may have reached an old primary.
-            ErrorKind::NotLeading => {
-                Error::run_unrecorded(group, "the store no longer has this term, as after a loss of data")
-            }
-            _ => error,
-        })
+        match self.log.update_once(self.leadership.token(), deadline, change) {
+            Err(error) if error.kind() == ErrorKind::NotLeading => Err(self.term_is_gone()),
+            result => result,
+        }
+    }
+
+    /// Only the election may end the term, since this connection may have reached an old primary.
+    fn term_is_gone(&self) -> Error {
+        // A jump of a manual clock expires the lease. The test should not have to wait for the next renewal to find that out.
+        if self.job.manual_clock().is_some() {
+            self.leadership.renew_now();
+            self.leadership.wait_until_ended();
+        }
+        Error::run_unrecorded(&self.job.group, "the store no longer has this term, as after a loss of data")
     }
 }
 
-/// Announces the next run, and returns the time until then.
-fn announce(due: SystemTime, record: &RawRecord, updates: &mut Vec<Update>) -> Duration {
-    if !record.has(fields::NEXT_DUE, Some(due)) {
-        updates.extend(next_due_updates(Some(due)));
+fn write_end(run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) {
+    EndedRun { run, outcome: run.outcome, detail: &run.detail, output: "", at: run.ended_at }
+        .write(record, updates);
+}
+
+/// Announces the next run.
+fn announce(at: SystemTime, record: &RawRecord, updates: &mut Vec<Update>) -> NextRun {
+    if !record.has(fields::NEXT_DUE, Some(at)) {
+        updates.extend(next_due_updates(Some(at)));
     }
-    between(record.now(), due)
+    NextRun { at, pause: between(record.now(), at) }
 }

@@ -10,7 +10,7 @@ const SHORTEST: Duration = Duration::from_millis(1);
 const LONGEST: Duration = Duration::from_secs(3660 * 24 * 60 * 60);
 
 /// A length of time, of which the first begins at the epoch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Period {
     millis: u64,
 }
@@ -52,6 +52,11 @@ impl Period {
         started_at < now + self.length()
     }
 
+    /// How many whole periods lie between the periods of these two times.
+    pub(super) fn count_between(self, from: SystemTime, to: SystemTime) -> u64 {
+        (unix_ms(to) / self.millis).saturating_sub(unix_ms(from) / self.millis + 1)
+    }
+
     fn length(self) -> Duration {
         Duration::from_millis(self.millis)
     }
@@ -63,6 +68,13 @@ mod tests {
 
     fn minute(minute: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(60 * minute)
+    }
+
+    #[test]
+    fn a_period_is_skipped_only_if_a_run_covers_all_of_it() {
+        let hour = Period::new(Duration::from_secs(3600)).expect("a valid period");
+        let skipped = [600, 659, 719, 720, 900].map(|end| hour.count_between(minute(630), minute(end)));
+        assert_eq!(skipped, [0, 0, 0, 1, 4]);
     }
 
     #[test]

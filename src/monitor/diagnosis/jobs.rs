@@ -7,7 +7,7 @@ use crate::base::text::{relative, span};
 use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
 use crate::jobs::undone::UndoneWork;
 use crate::monitor::snapshot::GroupSnapshot;
-use crate::records::are_agents;
+use crate::records::{FailedRuns, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};
 use crate::runner::model::{Streak, commonest_error};
@@ -130,7 +130,8 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 
 /// The sentences that end the cause. `failed` is the newest run that has failed, and `last` the newest of all.
 fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> String {
-    if last.outcome == RunOutcome::Abandoned {
+    let backoff = backoff_after(status, last);
+    if last.outcome == RunOutcome::Abandoned && backoff.is_none() {
         return " That instance crashed or lost Redis, and nobody is running the job now.".to_owned();
     }
 
@@ -143,7 +144,21 @@ fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> Stri
     } else if status.last_success.is_none() {
         text += " It has never succeeded.";
     }
+    if let Some(backoff) = backoff
+        && let Some(next) = status.next_due.filter(|next| *next > status.now)
+    {
+        let pause = span(status.now, next);
+        text += &match backoff.retry_at {
+            Some(_) => format!(" It is retried in {pause}."),
+            None => format!(" Its backoff outlasts this period, and the next period begins in {pause}."),
+        };
+    }
     text
+}
+
+/// The pause that the `retry_backoff` of `every` has set after this run.
+fn backoff_after(status: &GroupStatus, run: &RunRecord) -> Option<FailedRuns> {
+    status.job.failed_runs.filter(|failed| failed.last == run.number)
 }
 
 /// The runs that were interrupted since the last success, if there are many. A job that steps down or loses its lease in every
@@ -159,6 +174,9 @@ fn repeated_interruptions<'a>(runs: &[&'a RunRecord]) -> Vec<&'a RunRecord> {
 fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool {
     let [latest, ..] = failed else { return true };
     let count = failed.len() as u64;
+    if let Some(backoff) = backoff_after(status, latest) {
+        return backoff.retry_at.is_some() && count < MANY_FAILURES;
+    }
     if status.schedule.is_some() || latest.due.is_some() {
         // The last attempt completes its due time.
         let has_retry = |run: &RunRecord| run.ended_at.is_some() && run.due > status.last_due;

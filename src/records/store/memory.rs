@@ -1,7 +1,5 @@
 //! Records in the embedded store.
 
-use std::time::SystemTime;
-
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::unix_us;
 use crate::election::Group;
@@ -83,11 +81,11 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     let mut keys = state.groups.get(lease).cloned().unwrap_or_default();
     keys.expire(|end| end <= now);
     let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
-    fields.extend(keys.standbys.fields());
+    fields.extend(keys.standbys.fields(state.date_shift()));
     if let Some(term) = keys.term {
         fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
-    let time = Some(unix_us(SystemTime::now()));
+    let time = Some(unix_us(state.date()));
     RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

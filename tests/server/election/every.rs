@@ -8,7 +8,8 @@ use taskrunner::election::{Builder, Elector, Operation, RunOutcome, group_status
 
 use crate::connections::logins::{rights, set_user};
 use crate::support::electors::{MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, term_of};
-use crate::support::{CAP, Gate, Proxy, Server, eventually, wait_until};
+use crate::support::warnings::warnings;
+use crate::support::{CAP, Gate, Proxy, Server, eventually, in_own_process, wait_until};
 
 /// As a period, it does not end during a test.
 const DECADE: Duration = Duration::from_secs(3650 * 86400);
@@ -139,4 +140,16 @@ fn a_success_far_in_the_future_does_not_stop_the_job() {
     ]);
     let (_elector, runs) = start(long_lease(&server.url(), "report"), 100 * MS);
     (0..2).for_each(|_| runs.recv_timeout(CAP).expect("a run"));
+}
+
+#[test]
+fn different_jobs_in_one_group_are_warned_of_unless_their_databases_differ() {
+    in_own_process(|| {
+        let (server, logged) = (Server::start(), warnings());
+        let in_database = |number| long_lease(&format!("redis://{}/{number}", server.address()), "shop");
+        let _apart = [start(in_database(0), DECADE), start(in_database(1), DECADE / 2)];
+        assert_eq!(logged.with("a group of its own").len(), 0);
+        let _starving = start(in_database(0), DECADE / 2);
+        assert_eq!(logged.with("a group of its own").len(), 1);
+    });
 }

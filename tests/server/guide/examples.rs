@@ -2,6 +2,7 @@
 
 #[path = "../../../src/guide/examples"]
 mod programs {
+    pub(super) mod billing;
     pub(super) mod bulk;
     pub(super) mod callbacks;
     pub(super) mod cancellation;
@@ -21,11 +22,12 @@ use std::error::Error;
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::UNIX_EPOCH;
 
 use rustix::process::Signal;
 
 use crate::support::electors::{expect_listeners, key_of};
-use crate::support::{CAP, Process, Server, eventually, test_command};
+use crate::support::{CAP, Process, Server, eventually, test_command, wait_until};
 
 /// Names the program that a process of this binary must run.
 const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";
@@ -55,6 +57,7 @@ pub(crate) fn run_until(name: &str, url: &str, texts: &[&str]) -> String {
 
 fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
     match name {
+        "billing" => programs::billing::main(),
         "bulk" => programs::bulk::main(),
         "callbacks" => programs::callbacks::main(),
         "election" => programs::election::main(),
@@ -151,6 +154,25 @@ fn two_callback_programs_never_run_their_jobs_at_once_in_a_deploy() {
         assert!(old.printed().contains("job stopped"), "the old job still runs");
         output_of(std::mem::replace(&mut old, new));
     }
+}
+
+#[test]
+fn the_billing_program_bills_today_once_through_a_deploy() {
+    let today = || UNIX_EPOCH.elapsed().expect("after 1970").as_secs() / 86400;
+    let server = Server::start();
+    let first_day = today();
+    let mut printed = run_until("billing", &server.url(), &["billing day"]);
+
+    let mut command = test_command(TEST);
+    command.env("REDIS_URL", server.url()).env(VARIABLE, "billing").env("RUST_LOG", "info");
+    let next = Process::capture(command.stdin(Stdio::null()));
+    // It bills only if midnight has passed meanwhile.
+    wait_until(|| ["this period's run is done", "billing day"].iter().any(|it| next.printed().contains(it)));
+    next.signal(Signal::TERM);
+    printed += &output_of(next);
+
+    let billed = (first_day..=today()).filter(|day| printed.contains(&format!("billing day {day}\n")));
+    assert_eq!(billed.count(), printed.matches("billing day").count(), "{printed}");
 }
 
 #[test]

@@ -125,6 +125,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any::<bool>().prop_map(Input::SetCandidate),
         2 => token().prop_map(|token| Input::ReleaseNotified { token }),
         1 => Just(Input::NotificationsLost),
+        1 => Just(Input::RenewNow),
         1 => Just(Input::NotificationsRestored),
         2 => token().prop_map(|token| Input::WorkStarted { token }),
         1 => token().prop_map(|token| Input::JobFailed { token }),

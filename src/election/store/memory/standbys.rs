@@ -116,14 +116,16 @@ impl StoredStandbys {
     }
 
     /// The fields that a server would have.
-    pub(crate) fn fields(&self) -> impl Iterator<Item = (String, String)> {
-        slot_fields().zip(&self.entries).flat_map(|(names, StoredStandby { id, rank, seen, lifetime })| {
-            let (seen, lifetime) = (seen.as_millis(), lifetime.as_millis());
-            let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
-            names
-                .into_iter()
-                .zip([format!("{seen} {lifetime} {id}{metadata}"), format!("{rank} {seen} {id}")])
-        })
+    pub(crate) fn fields(&self, date_shift: Duration) -> impl Iterator<Item = (String, String)> {
+        slot_fields().zip(&self.entries).flat_map(
+            move |(names, StoredStandby { id, rank, seen, lifetime })| {
+                let (seen, lifetime) = ((*seen + date_shift).as_millis(), lifetime.as_millis());
+                let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
+                names
+                    .into_iter()
+                    .zip([format!("{seen} {lifetime} {id}{metadata}"), format!("{rank} {seen} {id}")])
+            },
+        )
     }
 
     fn is_requested(&self, standby: &StoredStandby) -> bool {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use taskrunner::election::{Elector, Leadership, group_status};
+use taskrunner::election::{Elector, Leadership, WorkResult, group_status};
 
 use super::{HOUR, Shop};
 use crate::support::electors::{LONG, MS, leads, term_of};
@@ -101,4 +101,38 @@ fn a_first_run_that_outlasts_two_periods_is_reported() {
         let problems = shop.problems("");
         assert_eq!(problems.iter().any(|it| it["kind"] == "long_run"), is_reported, "{problems:?}");
     }
+}
+
+/// Starts an instance with a backoff, and with a period that does not end during a test.
+fn start_with_pause(shop: &Shop, pause: Duration, job: fn(Leadership) -> WorkResult) -> Elector {
+    let builder = Elector::builder(shop.server.url(), "report").ttl(LONG).wait(10 * MS);
+    builder.every(3650 * 24 * HOUR, job).retry_backoff(move |_| pause).start().expect("good options")
+}
+
+#[test]
+fn during_a_backoff_the_failure_is_a_warning_and_groups_shows_the_next_try() {
+    let shop = Shop::new();
+    let elector = start_with_pause(&shop, HOUR + HOUR / 2, |_| Err("no table of sales".into()));
+    shop.reports("job_failed", &["no table of sales", "warning", "It is retried in 1h"]);
+    wait_until(|| elector.status().counters.promotions == 2);
+    assert_eq!(shop.problems("").len(), 1);
+    let (_, groups, _) = shop.shell("taskrunner groups");
+    assert!(groups.contains("failed") && groups.contains("in 1h"), "{groups}");
+}
+
+#[test]
+fn a_failure_whose_backoff_outlasts_the_period_is_critical() {
+    let shop = Shop::new();
+    let _elector = start_with_pause(&shop, Duration::MAX, |_| Err("no table of sales".into()));
+    shop.reports("job_failed", &["critical", "Its backoff outlasts this period"]);
+}
+
+#[test]
+fn a_run_that_has_lost_its_process_is_reported_with_its_next_try() {
+    let shop = Shop::new();
+    let lost = start_with_pause(&shop, HOUR, |it| Ok(it.sleep(LONG)?));
+    wait_until(|| group_status(&shop.server.url(), "report").expect("it answers").last_run.is_some());
+    shop.server.command(&["DEL", lost.key()]);
+    let _next = start_with_pause(&shop, HOUR, |_| Ok(()));
+    shop.reports("job_failed", &["was abandoned", "warning", "It is retried in"]);
 }

@@ -1,0 +1,174 @@
+//! The loop of one term: wait until a run is due, call the job, and record the outcome.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::thread;
+use std::time::Duration;
+
+use super::job::EveryJob;
+use super::ledger::{Ledger, Next, NextRun};
+use super::neighbours;
+use crate::base::{Backoff, Instant, defer_on_this_thread, locked, log, message_of, with_causes};
+use crate::election::{Error, Leadership, RunScope, Setback, WorkResult};
+use crate::records::{RunOutcome, RunRecord};
+
+/// The pause after a call that has failed. During a term, it doubles with each further failure.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// How often a leader reads a manual clock while it waits.
+const MANUAL_CLOCK_POLL: Duration = Duration::from_millis(1);
+
+pub(super) struct EveryTerm<'a> {
+    job: &'a EveryJob,
+    leadership: &'a Leadership,
+    ledger: Ledger<'a>,
+}
+
+impl<'a> EveryTerm<'a> {
+    pub(super) fn new(job: &'a EveryJob, leadership: &'a Leadership) -> Result<Self, Error> {
+        Ok(Self { job, leadership, ledger: Ledger::open(job, leadership)? })
+    }
+
+    /// Returns when the term has ended, or a run has failed.
+    pub(super) fn run_each_period(&self, function: impl Fn(Leadership) -> WorkResult) -> WorkResult {
+        self.leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
+        let mut next = self.retry_during_term(|| self.ledger.start_if_due())?;
+        self.log_first_wait(&next);
+
+        loop {
+            let next_run = match next {
+                Next::Period(next_run) | Next::Retry(next_run) => next_run,
+                Next::Run { run, asked_at } => {
+                    let success = self.perform(run, asked_at, &function)?;
+                    self.record_success(&success)?
+                }
+            };
+            neighbours::warn_if_shared(self.job);
+            self.wait_for(next_run)?;
+            next = self.retry_during_term(|| self.ledger.start_if_due())?;
+        }
+    }
+
+    /// Says why a new leader does not start a run.
+    fn log_first_wait(&self, next: &Next) {
+        let (state, pause) = match next {
+            Next::Period(next_run) => ("is done", next_run.pause),
+            Next::Retry(next_run) => ("has failed", next_run.pause),
+            Next::Run { .. } => return,
+        };
+        log::info!(
+            "group {:?}: this period's run {state}, and the next is due in {pause:.0?}",
+            self.job.group
+        );
+    }
+
+    /// Fails if the term ends first.
+    fn wait_for(&self, next_run: NextRun) -> Result<(), Error> {
+        self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(true));
+        if let Some(clock) = self.job.manual_clock() {
+            while clock.date() < next_run.at {
+                self.leadership.sleep(MANUAL_CLOCK_POLL)?;
+            }
+        } else {
+            self.leadership.sleep(next_run.pause)?;
+        }
+        self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(false));
+        Ok(())
+    }
+
+    /// Calls the job, and returns the run if it has succeeded. Any other outcome is recorded here, and ends the term.
+    fn perform(
+        &self,
+        run: RunRecord,
+        asked_at: Instant,
+        function: impl Fn(Leadership) -> WorkResult,
+    ) -> Result<RunRecord, Box<dyn std::error::Error + Send + Sync>> {
+        let began_at = Instant::now();
+        let (of_run, scope) = self.leadership.begin_run(self.job.period.start_of(run.started_at));
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            self.leadership.check()?;
+            function(of_run)?;
+            scope.wait();
+            Ok(())
+        }));
+        self.leadership.end_run();
+        let took = began_at.elapsed();
+
+        let (outcome, detail) = self.outcome_of(&result, &scope);
+        let run = RunRecord { outcome, detail, ended_at: Some(run.started_at + took), ..run };
+        self.log_end(&run, took);
+        if outcome == RunOutcome::Succeeded {
+            return Ok(run);
+        }
+
+        // There is only one attempt, since the handover must not wait for the store.
+        if let Err(error) = self.ledger.end_without_success(&run, run.started_at + asked_at.elapsed()) {
+            log::debug!("{error}; the history shows this run as abandoned");
+        }
+        result.unwrap_or_else(|panic| resume_unwind(panic))?;
+        // A part of the run has failed the term, or has seen it end.
+        self.leadership.wait_until_ended();
+        Err(Error::not_leading(self.leadership.token()).into())
+    }
+
+    fn log_end(&self, run: &RunRecord, took: Duration) {
+        // A blocked logger must not keep the outcome from the store.
+        let _defers = defer_on_this_thread();
+        log::debug!("group {:?}: the run has ended: {}", self.job.group, run.outcome);
+        self.job.warn_of_skipped_periods(run.started_at, took);
+    }
+
+    /// A run's outcome, and its detail for the history.
+    fn outcome_of(&self, result: &thread::Result<WorkResult>, scope: &RunScope) -> (RunOutcome, String) {
+        match result {
+            Err(panic) => (RunOutcome::Failed, format!("panicked: {}", message_of(&**panic))),
+            Ok(Err(error)) if !self.leadership.only_says_term_ended(&**error) => {
+                (RunOutcome::Failed, with_causes(&error.to_string(), error.source()))
+            }
+            Ok(result) => match scope.setback() {
+                Some(Setback::Failed(error)) => (RunOutcome::Failed, error),
+                None if result.is_ok() => (RunOutcome::Succeeded, String::new()),
+                // As an interruption, a run that always hangs would escape its backoff.
+                _ if self.job.backoff.get().is_some() && self.leadership.has_run_missed_heartbeat() => {
+                    (RunOutcome::Failed, "it missed its heartbeat".to_owned())
+                }
+                _ => (RunOutcome::Interrupted, "its term ended".to_owned()),
+            },
+        }
+    }
+
+    /// Only this write keeps the next leader from repeating the run. So it is tried for as long as the lease lasts. Fails only
+    /// when the term has ended.
+    fn record_success(&self, run: &RunRecord) -> Result<NextRun, Error> {
+        // This instance does not repeat the run, whatever happens to the record.
+        *locked(&self.job.last_success) = Some(run.clone());
+        let end_of_term = match self.retry_during_term(|| self.ledger.end_with_success(run)) {
+            Ok(next_run) => return Ok(next_run),
+            Err(end_of_term) => end_of_term,
+        };
+
+        while let Err(error) = self.ledger.end_with_success(run) {
+            if !self.leadership.is_protected() || self.leadership.lease_remaining() < 2 * FIRST_PAUSE {
+                self.leadership.report(Error::success_unrecorded(error));
+                break;
+            }
+            thread::sleep(FIRST_PAUSE);
+        }
+        Err(end_of_term)
+    }
+
+    /// Reports each failure of the call. Fails only when the term has ended.
+    fn retry_during_term<T>(&self, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
+        loop {
+            self.leadership.check()?;
+            match call() {
+                Ok(result) => return Ok(result),
+                Err(error) => {
+                    self.leadership.check()?;
+                    self.leadership.report(error);
+                }
+            }
+            self.leadership.sleep(backoff.next())?;
+        }
+    }
+}
