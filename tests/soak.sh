@@ -32,7 +32,7 @@ monitoring   2  what proxies, Prometheus and other programs see; needs haproxy a
 problems    25  what `taskrunner problems` says about an ordinary month, a busy system with rolling deploys, and a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
-every        4  `every` has one success in each of 300 periods, through kills and rolling deploys
+every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade     18  each of six releases and this build in one group, rolled forward and back; needs the git history
@@ -91,7 +91,11 @@ run() {
         soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers)
         ;;
     fenced) soak fenced_writes:: ;;
-    timing | tasks | limits | shards | problems | every) soak "$1::" ;;
+    every)
+        type -P faketime >/dev/null || tests/apt.sh faketime
+        soak every::
+        ;;
+    timing | tasks | limits | shards | problems) soak "$1::" ;;
     # The three set-ups run side by side.
     chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: ;;
     chaos-bugs) tests/soak/chaos/planted.sh ;;

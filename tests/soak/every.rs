@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
+mod billing;
 mod fleet;
 mod judge;
 

@@ -152,7 +152,7 @@ fn idle_time(span: Range<u64>, runs: &[Run], journal: &[Line], stalls: &Stalls) 
 }
 
 /// Whether the machine stalled for so long that a lease may have been lost during this span. A renewal has half a ttl.
-fn may_lose_lease(stalls: &Stalls, span: Range<u64>) -> bool {
+pub(super) fn may_lose_lease(stalls: &Stalls, span: Range<u64>) -> bool {
     let window = us(TTL / 2);
     let mut starts = (span.start - us(TTL)..span.end).step_by(10_000);
     starts.any(|from| stalls.within(from, from + window) > window * 3 / 4)
