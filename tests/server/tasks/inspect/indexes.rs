@@ -6,7 +6,7 @@ use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{DeadLetterFilter, Retention, Task, TaskQuery, TaskState};
 
 use super::{HOUR, Shop};
-use crate::support::{CAP, eventually};
+use crate::support::{CAP, eventually, wait_until};
 
 /// More than the first step of a scan covers.
 const MANY: usize = 520;
@@ -69,7 +69,12 @@ fn delayed_and_retried_tasks_are_found_without_a_scan_and_leave_no_index_entry()
         shop.finds_directly(Waiting);
         shop.dispatch_at(SystemTime::now(), 2 * MANY);
         shop.finds_directly(Delayed);
-        shop.run_until([3 * COUNT, 0, 0]);
+        let (runner, _release) = shop.start();
+        shop.settles_at([3 * COUNT, 0, 0]);
+        // A cluster adds due tasks first and removes them from their set next. A stop in between takes them back, and leaves
+        // their index entries to the leader's next sweep.
+        wait_until(|| shop.client.stats().expect("the server answers").delayed == 0);
+        runner.stop(CAP).expect("it stops");
         shop.finds_directly(Waiting);
         shop.inspector.resume("queue").expect("a reply");
         shop.run_until([0, 2, 0]);
