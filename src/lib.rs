@@ -48,7 +48,7 @@
 //!   renamed. Text meant for people, such as log messages, can change.
 //! - **Stored data stays usable.** A new version reads everything that an earlier one left in Redis.
 //!
-//! [Upgrading] lists the corrections that may need your attention, and the steps for builds that predate these promises.
+//! [Upgrading] says what you may have to do, and [Builds before 0.1.1] covers the builds that predate these promises.
 //!
 //! Three dependencies appear in the public API: `crossbeam-channel` 0.5 (`Receiver`), `redis` 1 (`Client` and
 //! `ConnectionInfo`) and `serde` 1 (the payload traits). The minimum Rust version is 1.88; patch releases do not raise it.
@@ -71,7 +71,7 @@
 #[cfg(not(unix))]
 compile_error!("taskrunner needs Linux or macOS; on Windows, use WSL or a Linux container");
 
-// CONTRIBUTING.md has the layers. A scheduled job is planned and recorded in `jobs`, and diagnosed in `monitor`.
+// src/README.md has the layers. A scheduled job is planned and recorded in `jobs`, and diagnosed in `monitor`.
 // Only on Unix, so that no other error buries that one.
 #[cfg(unix)]
 mod base;

@@ -48,6 +48,7 @@ fn dispatch(url: &str) -> Result<(), taskrunner::runner::Error> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     // The worker and the producer are usually separate programs.
