@@ -81,7 +81,7 @@ pub struct Elector {
     runtime: Arc<Runtime>,
     election: Arc<ElectionHandle>,
     receivers: EventReceivers,
-    /// What [`StartEvery`] has returned.
+    /// Keeps the job of `every` on this process's list of running jobs, until it is dropped.
     every: Mutex<Option<Box<dyn Send>>>,
 }
 

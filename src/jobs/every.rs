@@ -98,7 +98,8 @@ impl Builder {
     /// How long the group waits before it repeats a failed run of [`every`](Self::every).
     ///
     /// The closure gets the number of this period's runs that have failed, from 1. That includes runs that have lost their
-    /// process or missed their [`heartbeat`](Self::heartbeat), but not those that a stop has interrupted.
+    /// process or missed their [`heartbeat`](Self::heartbeat). A run that a stop interrupts does not count, provided that it
+    /// returns within the [`grace_period`](Self::grace_period).
     ///
     /// The failure still hands the job over, and the next leader keeps leading while it waits. The pause is kept in the
     /// store, so it holds across instances and restarts. It ends with the period at the latest. The next run is then for the

@@ -1,6 +1,6 @@
 //! The failed runs of one period of `every`, and the pause after them. Only a job with a `retry_backoff` records them.
 //!
-//! The field `failed_runs` is `DUE COUNT LAST RETRY`, with times in µs.
+//! The field `failed_runs` is `COUNT LAST_START PAUSE_END HAS_RETRY`, with times in µs.
 
 use std::time::SystemTime;
 
@@ -8,29 +8,29 @@ use super::value::{Encode, Parse, words};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FailedRuns {
-    /// The start of their period.
-    pub(crate) due: SystemTime,
     pub(crate) count: u32,
-    /// The number of the last one, so that no run is counted twice.
-    pub(crate) last: u64,
-    /// `None` if the pause lasts for the rest of the period.
-    pub(crate) retry_at: Option<SystemTime>,
+    /// When the last one started. That names their period, and keeps a run from being counted twice.
+    pub(crate) last_start: SystemTime,
+    pub(crate) pause_end: SystemTime,
+    /// Whether the pause ends before the period does.
+    pub(crate) has_retry: bool,
 }
 
 impl Parse for FailedRuns {
     fn parse(text: &str) -> Option<Self> {
-        let [due, count, last, retry_at] = words(text)?;
+        let [count, last_start, pause_end, has_retry] = words(text)?;
         Some(Self {
-            due: SystemTime::parse(due)?,
             count: count.parse().ok()?,
-            last: last.parse().ok()?,
-            retry_at: if retry_at == "-" { None } else { Some(SystemTime::parse(retry_at)?) },
+            last_start: SystemTime::parse(last_start)?,
+            pause_end: SystemTime::parse(pause_end)?,
+            has_retry: bool::parse(has_retry)?,
         })
     }
 }
 
 impl Encode for FailedRuns {
     fn encode(&self) -> String {
-        format!("{} {} {} {}", self.due.encode(), self.count, self.last, self.retry_at.encode())
+        let Self { count, last_start, pause_end, has_retry } = self;
+        format!("{count} {} {} {}", last_start.encode(), pause_end.encode(), u8::from(*has_retry))
     }
 }

@@ -47,6 +47,7 @@ impl<'a> Ledger<'a> {
         let period = self.job.period;
         let asked_at = Instant::now();
         self.update(|record, updates| {
+            // A jump of a manual clock has expired the lease, so another instance could start the same run.
             if self.job.manual_clock().is_some() && record.current_token().is_none() {
                 return Err(Error::not_leading(self.leadership.token()));
             }
@@ -62,10 +63,9 @@ impl<'a> Ledger<'a> {
                 return Ok(Next::Period(announce(due, record, updates)));
             }
 
-            // Nobody knows when an abandoned run ended, so its pause begins now.
             let last = record.last_run();
             if let Some(last) = &last
-                && let Some(retry_at) = self.back_off(last, last.ended_at.unwrap_or(now), record, updates)
+                && let Some(retry_at) = self.back_off(last, self.latest_end(last, record), record, updates)
             {
                 return Ok(Next::Retry(announce(retry_at, record, updates)));
             }
@@ -108,30 +108,50 @@ impl<'a> Ledger<'a> {
     ) -> Option<SystemTime> {
         let backoff = self.job.backoff.get()?;
         let now = record.now();
-        let due = self.job.period.start_of(now);
-        let period_end = self.job.period.end_of(now);
+        // A run's `due` would not do, since the instances have different periods during a deploy.
+        let this_period = self.job.period.start_of(now)..self.job.period.end_of(now);
         let is_failure = run.has_failed() || run.outcome == RunOutcome::Abandoned;
-        if !is_failure || run.due != Some(due) {
+        if !is_failure || !this_period.contains(&run.started_at) {
             return None;
         }
 
-        let retry_at = match record.get(fields::FAILED_RUNS).filter(|failed| failed.due == due) {
-            Some(failed) if failed.last == run.number => failed.retry_at,
-            earlier => {
-                let count = earlier.map_or(1, |failed| failed.count.saturating_add(1));
-                let pause = caught(|| backoff(count)).unwrap_or_else(|panic| {
-                    self.leadership.report(Error::panicked("retry_backoff", &panic));
-                    Duration::ZERO
-                });
-                let retry_at = ended_by.min(now).checked_add(pause).filter(|at| *at < period_end);
-                updates.push(fields::FAILED_RUNS.set(FailedRuns { due, count, last: run.number, retry_at }));
-                retry_at
-            }
-        };
+        let failed =
+            match record.get(fields::FAILED_RUNS).filter(|failed| this_period.contains(&failed.last_start)) {
+                Some(failed) if failed.last_start == run.started_at => failed,
+                earlier => {
+                    let count = earlier.map_or(1, |failed| failed.count.saturating_add(1));
+                    let pause = caught(|| backoff(count)).unwrap_or_else(|panic| {
+                        self.leadership.report(Error::panicked("retry_backoff", &panic));
+                        Duration::ZERO
+                    });
+                    let retry_at = ended_by.min(now).checked_add(pause).filter(|at| *at < this_period.end);
+                    let failed = FailedRuns {
+                        count,
+                        last_start: run.started_at,
+                        pause_end: retry_at.unwrap_or(this_period.end),
+                        has_retry: retry_at.is_some(),
+                    };
+                    updates.push(fields::FAILED_RUNS.set(failed));
+                    failed
+                }
+            };
 
         // A deploy may have shortened the period since the pause was set.
-        let pause_end = retry_at.map_or(period_end, |at| at.min(period_end));
+        let pause_end = failed.pause_end.min(this_period.end);
         (pause_end > now).then_some(pause_end)
+    }
+
+    /// The latest time at which a run of an earlier term can have ended.
+    fn latest_end(&self, run: &RunRecord, record: &RawRecord) -> SystemTime {
+        match (run.ended_at, record.job_state().renewed_at) {
+            (Some(ended_at), _) => ended_at,
+            // Its process died before its next renewal. Our own lease stands in for the time until then, and `renewed_at`
+            // is rounded down to the second.
+            (None, Some(renewed_at)) => {
+                run.started_at.max(renewed_at + Duration::from_secs(1)) + self.leadership.lease_remaining()
+            }
+            (None, None) => record.now(),
+        }
     }
 
     /// This instance's last success, if the record has neither that nor a later one.

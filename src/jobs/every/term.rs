@@ -100,8 +100,10 @@ impl<'a> EveryTerm<'a> {
             return Ok(run);
         }
 
+        // `ended_at` lacks the time that it took to record the start, so a pause that counted from it would be too short.
+        let ended_by = run.started_at + asked_at.elapsed();
         // There is only one attempt, since the handover must not wait for the store.
-        if let Err(error) = self.ledger.end_without_success(&run, run.started_at + asked_at.elapsed()) {
+        if let Err(error) = self.ledger.end_without_success(&run, ended_by) {
             log::debug!("{error}; the history shows this run as abandoned");
         }
         result.unwrap_or_else(|panic| resume_unwind(panic))?;

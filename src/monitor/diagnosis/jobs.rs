@@ -148,9 +148,9 @@ fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> Stri
         && let Some(next) = status.next_due.filter(|next| *next > status.now)
     {
         let pause = span(status.now, next);
-        text += &match backoff.retry_at {
-            Some(_) => format!(" It is retried in {pause}."),
-            None => format!(" Its backoff outlasts this period, and the next period begins in {pause}."),
+        text += &match backoff.has_retry {
+            true => format!(" It is retried in {pause}."),
+            false => format!(" Its backoff outlasts this period, and the next period begins in {pause}."),
         };
     }
     text
@@ -158,7 +158,7 @@ fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> Stri
 
 /// The pause that the `retry_backoff` of `every` has set after this run.
 fn backoff_after(status: &GroupStatus, run: &RunRecord) -> Option<FailedRuns> {
-    status.job.failed_runs.filter(|failed| failed.last == run.number)
+    status.job.failed_runs.filter(|failed| failed.last_start == run.started_at)
 }
 
 /// The runs that were interrupted since the last success, if there are many. A job that steps down or loses its lease in every
@@ -175,7 +175,7 @@ fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool
     let [latest, ..] = failed else { return true };
     let count = failed.len() as u64;
     if let Some(backoff) = backoff_after(status, latest) {
-        return backoff.retry_at.is_some() && count < MANY_FAILURES;
+        return backoff.has_retry && count < MANY_FAILURES;
     }
     if status.schedule.is_some() || latest.due.is_some() {
         // The last attempt completes its due time.

@@ -75,6 +75,7 @@ fn the_leader_that_has_waited_repeats_the_run_in_the_same_term() {
     expect_history(&store, &[Failed]);
     let (healthy, runs) = start(with_pause(builder(&store), pause).0, DECADE, succeeds);
     let token = leads(&healthy).token();
+    assert!(runs.recv_timeout(100 * MS).is_err());
     store.advance(pause);
     assert_eq!(runs.recv_timeout(CAP).expect("the repeat").token(), token);
 }
@@ -101,6 +102,23 @@ fn a_deploy_that_shortens_the_period_shortens_the_pause() {
     expect_history(&store, &[Failed]);
     let _new = start(with_pause(builder(&store), 100 * HOUR).0, 24 * HOUR, succeeds);
     wait_until(|| hours_to_next_run(&store) == 24);
+}
+
+#[test]
+fn a_deploy_that_lengthens_the_period_keeps_the_pause_and_the_count() {
+    // Only on the first day do both periods have the same start.
+    for days in [0, 1] {
+        let store = store();
+        store.advance(days * 24 * HOUR);
+        let _old = start(with_pause(builder(&store), 100 * HOUR).0, 24 * HOUR, fails);
+        expect_history(&store, &[Failed]);
+        expect_no_run(start(with_pause(builder(&store), HOUR).0, DECADE, fails));
+
+        store.advance(24 * HOUR);
+        let (builder, counts) = with_pause(builder(&store), HOUR);
+        let _new = start(builder, DECADE, fails);
+        assert_eq!(counts.recv_timeout(CAP), Ok(2));
+    }
 }
 
 #[test]

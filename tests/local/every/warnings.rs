@@ -43,7 +43,7 @@ fn instances_of_one_job_and_jobs_of_other_groups_or_stores_get_no_warning() {
 }
 
 #[test]
-fn a_deploy_that_changes_the_period_gets_no_warning() {
+fn a_restart_with_a_shorter_period_gets_no_warning() {
     in_own_process(|| {
         let logged = warnings();
         let store = MemoryStore::with_manual_clock();
@@ -102,10 +102,12 @@ fn a_heartbeat_does_not_warn_of_a_job_that_a_run_has_spawned() {
     in_own_process(|| {
         let logged = warnings();
         let store = MemoryStore::new();
-        let _elector = start(builder(&store).heartbeat(HEARTBEAT), DECADE, |leadership| {
-            leadership.spawn(|it| Ok(it.sleep(HEARTBEAT + HEARTBEAT / 2)?));
-            Ok(())
-        });
+        let (_elector, runs) =
+            start(builder(&store).heartbeat(HEARTBEAT).wait(10 * MS), DECADE, |leadership| {
+                leadership.spawn(|it| Ok(it.sleep(HEARTBEAT + HEARTBEAT / 2)?));
+                Ok(())
+            });
+        runs.recv_timeout(CAP).expect("a run");
         // The heartbeat is checked once during the run, and once after it.
         thread::sleep(3 * HEARTBEAT);
         assert_eq!(logged.with("only the runs"), [""; 0]);

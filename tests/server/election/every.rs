@@ -153,3 +153,48 @@ fn different_jobs_in_one_group_are_warned_of_unless_their_databases_differ() {
         assert_eq!(logged.with("a group of its own").len(), 1);
     });
 }
+
+#[test]
+fn a_rolling_deploy_that_changes_the_period_gets_no_warning() {
+    in_own_process(|| {
+        let (server, logged) = (Server::start(), warnings());
+        let (old, _runs) = start(long_lease(&server.url(), "report"), DECADE / 2);
+        wait_for_success(&server);
+        // With another address, the new instance knows as little of the old one as another process would.
+        let proxy = Proxy::to(&server);
+        let (new, _runs) = start(long_lease(&proxy.url(), "report"), DECADE);
+        expect_listeners(&mut server.admin(), new.key(), 2);
+        old.stop().expect("a clean stop");
+        wait_until(|| {
+            group_status(&server.url(), "report").expect("it answers").schedule.as_deref()
+                == Some("every 3650d")
+        });
+        assert_eq!(logged.with(""), [""; 0]);
+    });
+}
+
+#[test]
+fn the_pause_after_a_death_counts_from_the_last_renewal() {
+    const PAUSE: Duration = Duration::from_secs(1800);
+    for (minutes_since_renewal, has_passed) in [(50, true), (10, false)] {
+        let server = Server::start();
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+        let run = format!("1 7 - {}000000 - running dead\n", now - 3600);
+        let renewed = (now - 60 * minutes_since_renewal).to_string();
+        server.command(&[
+            "HSET",
+            &term_of(&key_of("report")),
+            "runs",
+            "1",
+            "last_run",
+            &run,
+            "renewed",
+            &renewed,
+        ]);
+
+        let _elector = start(long_lease(&server.url(), "report").retry_backoff(|_| PAUSE), DECADE);
+        let status = || group_status(&server.url(), "report").expect("it answers");
+        wait_until(|| status().next_due.is_some());
+        assert_eq!(status().last_run.expect("a run").outcome != RunOutcome::Abandoned, has_passed);
+    }
+}

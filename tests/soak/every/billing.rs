@@ -82,13 +82,13 @@ fn each_day_is_billed_once_and_no_retry_comes_early() {
     let (mut retries, mut stalled_days) = (0, 0);
     for day in days.clone() {
         let of_day = Vec::from_iter(entries.iter().copied().filter(|entry| entry.day == day));
-        retries += check_starts(&of_day);
-        if of_day.iter().filter(|entry| entry.step == Step::Billed).count() != 1 {
-            let span = day * us(DAY)..(day + 1) * us(DAY);
-            assert!(may_lose_lease(&stalls, span), "day {day} was not billed once: {of_day:#?}");
-            stalled_days += 1;
+        match check_day(&of_day) {
+            Ok(count) => retries += count,
+            Err(_) if may_lose_lease(&stalls, day * us(DAY)..(day + 1) * us(DAY)) => stalled_days += 1,
+            Err(fault) => panic!("day {day}: {fault}: {of_day:#?}"),
         }
     }
+    assert!(stalled_days <= days.clone().count() / 6, "the machine stalled on {stalled_days} days");
 
     let count = |step| entries.iter().filter(|entry| entry.step == step).count();
     let [failed, died, interrupted] = [Step::Failed, Step::Dying, Step::Interrupted].map(count);
@@ -102,15 +102,16 @@ fn each_day_is_billed_once_and_no_retry_comes_early() {
     assert!(![failed, died, interrupted, retries, misdated].contains(&0), "the faults have hit too few runs");
 }
 
-/// Panics if a run of this day began before the day, or before a pause had passed. Returns the number of retries.
-fn check_starts(of_day: &[Entry]) -> usize {
+/// Returns the number of retries, or what is wrong.
+fn check_day(of_day: &[Entry]) -> Result<usize, &'static str> {
     let (mut failures, mut retries, mut pause_end) = (0, 0, 0);
     for entry in of_day {
         match entry.step {
-            Step::Began { .. } => {
-                assert!(entry.at >= pause_end.max(entry.day * us(DAY)), "a run began early: {of_day:#?}");
-                retries += usize::from(failures > 0);
+            Step::Began { .. } if entry.at < entry.day * us(DAY) => return Err("a run began before its day"),
+            Step::Began { .. } if entry.at < pause_end => {
+                return Err("a retry began before its pause had passed");
             }
+            Step::Began { .. } => retries += usize::from(failures > 0),
             Step::Failed | Step::Dying => {
                 failures += 1;
                 pause_end = entry.at + us(PAUSE * failures);
@@ -118,7 +119,10 @@ fn check_starts(of_day: &[Entry]) -> usize {
             Step::Interrupted | Step::Billed => {}
         }
     }
-    retries
+    match of_day.iter().filter(|entry| entry.step == Step::Billed).count() {
+        1 => Ok(retries),
+        _ => Err("it was not billed exactly once"),
+    }
 }
 
 struct Machines {
@@ -224,8 +228,10 @@ fn bill(leadership: &Leadership, journal: &JournalWriter<Entry>, error_ms: i64) 
             thread::sleep(CAP);
             Err("the test has not killed this process".into())
         }
-        _ => {
-            leadership.sleep(RUN).inspect_err(|_| write(Step::Interrupted))?;
+        plan => {
+            // The deploy needs time to reach the run.
+            let length = if plan == Plan::DeployDuringRun { TROUBLE } else { RUN };
+            leadership.sleep(length).inspect_err(|_| write(Step::Interrupted))?;
             write(Step::Billed);
             Ok(())
         }
