@@ -11,6 +11,7 @@ mod heartbeat;
 mod run_scope;
 mod service_start;
 mod spawn;
+mod start_calls;
 mod state;
 
 use std::fmt;
@@ -46,6 +47,8 @@ pub struct Leadership {
     token: u64,
     since: Instant,
     lost: Receiver<()>,
+    /// Set if this was given to the start of a service.
+    start: Option<Arc<start_calls::StartCalls>>,
     /// Set if this was given to a run of `every`.
     run: Option<Arc<RunScope>>,
 }

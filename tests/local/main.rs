@@ -19,6 +19,7 @@ mod lua;
 mod one_leader;
 mod registration;
 mod services;
+mod shard_starts;
 mod shards;
 mod slow_callbacks;
 mod spawn;

@@ -42,6 +42,7 @@ impl Future for EndOfTerm {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Self { leadership, id } = &*self;
+        leadership.note_waiting();
         // In this order: a term that ends after the check finds the waker.
         leadership.shared().set_waker(leadership.token(), *id, Some(context.waker().clone()));
         if leadership.is_valid() { Poll::Pending } else { Poll::Ready(()) }

@@ -1,56 +1,81 @@
 //! Whether a service has come far enough with its start to be stopped.
+//!
+//! A slow start would not notice the end of its term, so its shard is not rebalanced. But a start can also be the whole job,
+//! and return only when the term ends. It shows that by *following* the term: it waits on it, or asks about it repeatedly.
+//! The threads that it gives the term to count as part of it, since it may be joining them.
 
-use std::cell::Cell;
-use std::ptr;
+use std::cell::RefCell;
+use std::sync::Arc;
 
-use super::{Leadership, SharedState};
+use super::Leadership;
+use super::start_calls::{StartCalls, ThreadCalls};
+
+/// One check may precede a slow step, but a second suggests a loop.
+const CHECKS_OF_A_LOOP: u32 = 2;
+/// A start may guard one step, or take several guards for its threads. Only a loop keeps dropping them.
+const DROPPED_GUARDS_OF_A_LOOP: u32 = 2;
 
 thread_local! {
-    /// The start that this thread is in, until its service can be stopped.
-    static START: Cell<Option<ServiceStart>> = const { Cell::new(None) };
-}
-
-#[derive(Clone, Copy)]
-struct ServiceStart {
-    /// Tells the service's own term from others that it may use. It is only compared.
-    election: *const SharedState,
-    has_checked: bool,
+    /// The term whose start this thread is in. The start may also get that term elsewhere, such as from `Shards::held`.
+    static STARTING: RefCell<Option<Leadership>> = const { RefCell::new(None) };
 }
 
 impl Leadership {
     /// Calls the start of this term's service.
-    pub(crate) fn start_service<T>(&self, start: impl FnOnce() -> T) -> T {
-        START.set(Some(ServiceStart { election: ptr::from_ref(self.shared()), has_checked: false }));
-        let started = start();
+    pub(crate) fn start_service<T>(&self, start: impl FnOnce(Self) -> T) -> T {
+        let leadership = Self { start: Some(Arc::default()), ..self.clone() };
+        STARTING.set(Some(leadership.clone()));
+        let started = start(leadership);
         self.note_waiting();
+        STARTING.set(None);
         started
     }
 
-    /// Whether the service would notice the end of this term: its start has returned, has waited on the term, or polls it.
+    /// Whether the service would notice the end of this term: its start has returned, or follows the term.
     pub(crate) fn can_be_stopped(&self) -> bool {
         self.shared().lock().term_with(self.token()).is_some_and(|term| term.can_be_stopped)
     }
 
-    /// Notes that the calling thread checks this term. One check may precede a slow step, but a second suggests a loop.
-    pub(super) fn note_check(&self) {
-        match self.own_start() {
-            Some(start) if !start.has_checked => START.set(Some(ServiceStart { has_checked: true, ..start })),
-            Some(_) => self.note_waiting(),
-            None => {}
-        }
+    /// The same term for a spawned job. A start cannot join such a job, so the job says nothing about the start.
+    pub(super) fn outside_start(&self) -> Self {
+        Self { start: None, ..self.clone() }
     }
 
     /// Notes that the calling thread waits on this term.
     pub(super) fn note_waiting(&self) {
-        if self.own_start().is_some()
+        self.note_call(|_| true);
+    }
+
+    pub(super) fn note_check(&self) {
+        self.note_call(|calls| {
+            calls.checks += 1;
+            calls.checks >= CHECKS_OF_A_LOOP
+        });
+    }
+
+    pub(super) fn note_new_guard(&self) {
+        self.note_call(|calls| calls.dropped_guards >= DROPPED_GUARDS_OF_A_LOOP);
+    }
+
+    pub(super) fn note_dropped_guard(&self) {
+        self.note_call(|calls| {
+            calls.dropped_guards += 1;
+            false
+        });
+    }
+
+    fn note_call(&self, count: impl FnOnce(&mut ThreadCalls) -> bool) {
+        if let Some(calls) = self.start.clone().or_else(|| self.start_on_this_thread())
+            && calls.add(count)
             && let Some(term) = self.shared().lock().term_with(self.token())
         {
-            START.set(None);
             term.can_be_stopped = true;
         }
     }
 
-    fn own_start(&self) -> Option<ServiceStart> {
-        START.get().filter(|start| ptr::eq(start.election, self.shared()))
+    fn start_on_this_thread(&self) -> Option<Arc<StartCalls>> {
+        let is_this_term = |term: &&Self| Arc::ptr_eq(&term.shared, &self.shared) && term.token == self.token;
+        // The destructor of another thread-local value may be the caller.
+        STARTING.try_with(|term| term.borrow().as_ref().filter(is_this_term)?.start.clone()).ok()?
     }
 }

@@ -47,7 +47,7 @@ impl Leadership {
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
         let Ok(guard) = self.hold_release() else { return self.note_setback(Setback::Interrupted) };
         self.with_heartbeat(Heartbeat::job_began);
-        let (leadership, counted) = (self.clone(), self.count_job_in_run());
+        let (leadership, counted) = (self.outside_start(), self.count_job_in_run());
         let body = move || {
             // Unless the error turns out to be a failure, it says that the term has ended.
             let job = |it| job(it).inspect_err(|_| leadership.note_setback(Setback::Interrupted));

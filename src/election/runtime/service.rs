@@ -21,7 +21,7 @@ where
     Arc::new(move |shard, leadership| {
         leadership.check()?;
         leadership.with_heartbeat(|heartbeat| heartbeat.delegate());
-        let service = match leadership.start_service(|| start(shard, leadership.clone())) {
+        let service = match leadership.start_service(|leadership| start(shard, leadership)) {
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
         };
