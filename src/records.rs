@@ -27,7 +27,10 @@ pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
     groups::GroupKeyList,
-    monitoring::{failed_shards, forget_records, has_shards, machine_seen, read_roster, recent_history},
+    monitoring::{
+        failed_shards, forget_records, has_shards, job_histories, job_statuses, machine_seen, read_roster,
+        recent_history,
+    },
     roster::Roster,
     run_text::are_agents,
     streak::FailedTerms,

@@ -1,5 +1,6 @@
 //! Taking a snapshot of a server or of one group.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;
@@ -9,7 +10,8 @@ use super::handle::{Monitor, read_queues};
 use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::base::{Instant, locked};
 use crate::election::{
-    self, GroupKind, GroupStatus, Reason, RedisStore, RunOutcome, TermEnd, group_status, inspect_shards,
+    self, GroupKind, GroupStatus, History, Reason, RedisStore, RunOutcome, TermEnd, group_status,
+    inspect_shards,
 };
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
@@ -80,21 +82,54 @@ impl Monitor {
             groups.push(self.read_group(status.as_sharded()));
         }
         groups.insert(0, self.read_group(status));
-        // The shards of a crontab are jobs.
-        let shards = groups
-            .iter()
-            .flat_map(|it| &it.shards)
-            .flat_map(|it| &it.shards)
-            .filter(|it| it.leader.is_some());
-        let orphans = groups.iter().flat_map(|it| &it.roster).flat_map(|it| &it.shards);
-        let names = shards.map(|shard| &shard.name).chain(orphans);
-        let jobs = names.map(|name| group_status(self.store(), &format!("{group}/{name}")));
-        let jobs = jobs.take_while(|job| !job.as_ref().is_ok_and(|job| job.schedule.is_none()));
-        let jobs = jobs.map(|job| Ok(self.read_group(job?))).collect::<Result<Vec<_>, election::Error>>()?;
-        // During a rename, two names lead to one record.
-        let mut seen: BTreeSet<String> = BTreeSet::new();
-        groups.extend(jobs.into_iter().filter(|job| seen.insert(job.status.lease.key.clone())));
+        if let Some(sharded) = groups.iter().find(|group| group.shards.is_some()) {
+            let mut jobs = self.find_jobs(sharded)?;
+            self.complete_jobs(sharded, &mut jobs);
+            groups.extend(jobs);
+        }
         Ok(with_server(self.store(), groups))
+    }
+
+    /// The shards of a crontab are jobs. Finds those that are held, or all if no machine is left.
+    fn find_jobs(&self, sharded: &GroupSnapshot) -> Result<Vec<GroupSnapshot>, election::Error> {
+        let held = sharded.shards.iter().flat_map(|it| &it.shards).filter(|it| it.leader.is_some());
+        let orphans = sharded.roster.iter().flat_map(|it| &it.shards);
+        let names = Vec::from_iter(held.map(|shard| &shard.name).chain(orphans).map(String::as_str));
+        let read = |names| records::job_statuses(self.store(), sharded.name(), names);
+
+        // A crontab's own record may be missing. Its first shard then tells it from a group of plain shards.
+        let Some(first) = names.get(..1) else { return Ok(Vec::new()) };
+        if !sharded.is_crontab() && read(first)?.iter().all(|job| job.schedule.is_none()) {
+            return Ok(Vec::new());
+        }
+
+        let mut jobs = read(&names)?;
+        // During a rename, two names lead to one record.
+        let mut seen = BTreeSet::new();
+        jobs.retain(|job| job.schedule.is_some() && seen.insert(job.lease.key.clone()));
+        Ok(jobs.into_iter().map(GroupSnapshot::of).collect())
+    }
+
+    /// Like [`complete`](Self::complete) for each job, in shared round trips.
+    fn complete_jobs(&self, crontab: &GroupSnapshot, jobs: &mut [GroupSnapshot]) {
+        let (with_runs, without_runs): (Vec<_>, Vec<_>) =
+            jobs.iter_mut().filter(|job| job.needs_history()).partition(|job| job.needs_runs());
+        for (jobs, needs_runs) in [(with_runs, true), (without_runs, false)] {
+            let statuses = Vec::from_iter(jobs.iter().map(|job| &job.status));
+            let mut histories = records::job_histories(self.store(), &statuses, needs_runs).into_iter();
+            for job in jobs {
+                match histories.next() {
+                    Some(history) => job.set_history(history),
+                    // A smaller reply may still arrive in time. Otherwise the job gets its own error.
+                    None => self.complete(job),
+                }
+            }
+        }
+
+        let roster = LazyCell::new(|| records::read_roster(self.store(), &crontab.status.lease.key));
+        for job in jobs.iter_mut().filter(|job| job.status.lease.leader.is_none()) {
+            job.machine_seen = roster.as_ref().filter(|it| it.has_job(job.name())).map(|it| it.seen);
+        }
     }
 
     fn read_group(&self, status: GroupStatus) -> GroupSnapshot {
@@ -180,15 +215,22 @@ impl GroupSnapshot {
             || matches!(self.status.kind, Some(GroupKind::Shards | GroupKind::Queue))
     }
 
-    /// Reads the history if it can explain why nobody leads, or how the last runs went.
+    /// Whether the history can explain why nobody leads, or how the last runs went.
+    fn needs_history(&self) -> bool {
+        self.status.exists && (self.status.lease.leader.is_none() || self.needs_runs())
+    }
+
     fn add_history(&mut self, store: &RedisStore, name: &str) -> Result<(), election::Error> {
-        let needs_runs = self.needs_runs();
-        if self.status.exists && (self.status.lease.leader.is_none() || needs_runs) {
-            let history = records::recent_history(store, name, &self.status, needs_runs)?;
-            (self.status, self.runs) = (history.status, history.runs);
-            self.last_term = history.terms.into_iter().next();
+        if self.needs_history() {
+            self.set_history(records::recent_history(store, name, &self.status, self.needs_runs())?);
         }
         Ok(())
+    }
+
+    fn set_history(&mut self, history: History) {
+        self.status = history.status;
+        self.runs = history.runs;
+        self.last_term = history.terms.into_iter().next();
     }
 
     fn set_queues(&mut self, queues: QueueSnapshots) {

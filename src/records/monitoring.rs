@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
 use super::fields;
-use super::groups::{history, read};
+use super::groups::{group_status, history, read};
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{RawRecord, lend_records};
@@ -15,6 +15,8 @@ use crate::election::{Error, Group, ShardInspection};
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
+/// How many histories one request reads. With the output of 50 runs each, their reply has about 3 MB.
+const HISTORIES_AT_ONCE: usize = 10;
 
 impl GroupStatus {
     /// A [disagreement](Self::disagreement) that has outlasted a deploy's minute.
@@ -50,6 +52,49 @@ pub(crate) fn recent_history(
     let found = record.history(&lease, name);
     let has_newer_term = found.status.term_count != count;
     if has_newer_term { history(store, name) } else { Ok(found) }
+}
+
+/// Reads the statuses of these jobs of a crontab together, and returns them in the same order.
+pub(crate) fn job_statuses(
+    store: &RedisStore,
+    crontab: &str,
+    jobs: &[&str],
+) -> Result<Vec<GroupStatus>, Error> {
+    let group = Group::new(crontab)?;
+    let mut statuses = Vec::with_capacity(jobs.len());
+    for jobs in jobs.chunks(BATCH) {
+        let leases = Vec::from_iter(jobs.iter().map(|job| group.shard(job).lease().to_owned()));
+        let records = lend_records(store)?.read(&leases, &fields::of_status(), false);
+
+        for ((job, lease), record) in jobs.iter().zip(&leases).zip(records) {
+            let name = format!("{crontab}/{job}");
+            statuses.push(match record {
+                Ok(record) if record.exists() && record.schedule().is_some() => {
+                    record.status(lease, Some(&name))
+                }
+                // A renamed job may have its record under another name. If Redis is down, this says why.
+                _ => group_status(store, &name)?,
+            });
+        }
+    }
+    Ok(statuses)
+}
+
+/// Like [`recent_history`] for many jobs of one crontab, in the same order. The list ends before the first that cannot be read.
+pub(crate) fn job_histories(store: &RedisStore, jobs: &[&GroupStatus], with_runs: bool) -> Vec<History> {
+    let terms = (0..KEPT).map(|number| fields::term(number).name.into_owned());
+    let names = if with_runs { fields::of_history() } else { terms.chain(fields::of_status()).collect() };
+    let Ok(mut session) = lend_records(store) else { return Vec::new() };
+
+    let records = jobs.chunks(HISTORIES_AT_ONCE).flat_map(|jobs| {
+        let leases = Vec::from_iter(jobs.iter().map(|job| job.lease.key.clone()));
+        session.read(&leases, &names, false)
+    });
+    records
+        .map_while(Result::ok)
+        .zip(jobs)
+        .map(|(record, job)| record.history(&job.lease.key, job.label()))
+        .collect()
 }
 
 /// Whether a sharded group has this name. False if that cannot be read.

@@ -29,7 +29,7 @@ impl Roster {
     }
 
     /// Whether it has the job `GROUP/JOB`.
-    pub(super) fn has_job(&self, name: &str) -> bool {
+    pub(crate) fn has_job(&self, name: &str) -> bool {
         name.rsplit_once('/').is_some_and(|(_, job)| self.shards.iter().any(|shard| shard == job))
     }
 }

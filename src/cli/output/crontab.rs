@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::group_status::until_due;
 use crate::base::text::relative;
-use crate::election::{Error, GroupStatus, RedisStore, ShardMember, group_status, instance_name};
+use crate::election::{Error, GroupStatus, RedisStore, ShardMember, instance_name};
+use crate::records::job_statuses;
 use crate::runner::{GroupSnapshot, Problem, Snapshot};
 
 pub(crate) struct CrontabView {
@@ -32,11 +33,9 @@ impl CrontabView {
         let known = snapshot.groups.iter().filter(|group| group.crontab_name() == Some(name));
         let mut statuses =
             BTreeMap::from_iter(known.map(|job| (job_name(job).to_owned(), job.status.clone())));
-        for shard in &found.shards {
-            if !statuses.contains_key(&shard.name) {
-                statuses.insert(shard.name.clone(), group_status(store, &format!("{name}/{}", shard.name))?);
-            }
-        }
+        let names = found.shards.iter().map(|shard| shard.name.as_str());
+        let unread = Vec::from_iter(names.filter(|job| !statuses.contains_key(*job)));
+        statuses.extend(unread.iter().map(|job| (*job).to_owned()).zip(job_statuses(store, name, &unread)?));
 
         let problems = snapshot.problems();
         let jobs = statuses.into_iter().map(|(name, status)| {

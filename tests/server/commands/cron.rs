@@ -10,6 +10,7 @@ mod jobs;
 mod operating;
 mod outages;
 mod probes;
+mod round_trips;
 pub(crate) mod stale;
 
 use std::process::{Command, Stdio};
