@@ -30,7 +30,6 @@ mod timer;
 
 pub(super) use background::{Background, SHORT_LINGER};
 pub(super) use capture::flush_output;
-pub(super) use detached::REPORT_DETACHED;
 pub(super) use executor::{Executor, describe_dropped, ended_run};
 pub(super) use exit::{EarlyExit, USAGE, exit_after};
 pub(super) use invocation::{Invocation, command_digest, is_program, short_digest};

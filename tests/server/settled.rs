@@ -2,6 +2,7 @@
 //! `tests/local/contract/settled` has the cases that need no server.
 
 mod background;
+mod background_stops;
 mod long_run;
 mod older_crontab;
 mod outage;

@@ -21,7 +21,7 @@ use crate::cli::args::CronOptions;
 use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
-use crate::cli::process::{REPORT_DETACHED, is_program, short_digest};
+use crate::cli::process::{is_program, short_digest};
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
@@ -66,15 +66,11 @@ pub(super) struct Setting<'a> {
 }
 
 impl CronJob {
-    /// The program and the arguments that run it.
+    /// The program and the arguments that run it. The line comes last, where the keeper may add to it.
     pub(super) fn words(&self) -> Vec<String> {
-        let mut line = in_foreground(&self.command).to_owned();
-        if self.detaches_last_command() {
-            line += REPORT_DETACHED;
-        }
-
+        let line = in_foreground(&self.command);
         let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
-        in_home.into_iter().flatten().chain([self.shell(), "-c", &line]).map(str::to_owned).collect()
+        in_home.into_iter().flatten().chain([self.shell(), "-c", line]).map(str::to_owned).collect()
     }
 
     /// Whether the line ends with a command in the background, in a shell that can report its result.

@@ -15,6 +15,7 @@ const MAX_NAMED: usize = 5;
 const STATE: usize = 0;
 const PARENT: usize = 1;
 const SESSION: usize = 3;
+const THREADS: usize = 17;
 const EXIT_CODE: usize = 49;
 
 /// Makes this process the parent of every process below it that loses its own, so that none of them gets away. Only Linux
@@ -49,12 +50,26 @@ fn all_but(except: Option<Pid>) -> Vec<Pid> {
     pids
 }
 
+/// The processes below this one that have not ended, apart from `except`.
+pub(crate) fn running_but(except: Option<Pid>) -> Vec<Pid> {
+    // One look can miss a process that is being adopted.
+    let mut looks =
+        (0..2).map(|_| Vec::from_iter(all_but(except).into_iter().filter(|pid| !is_zombie(*pid))));
+    looks.find(|pids| !pids.is_empty()).unwrap_or_default()
+}
+
+/// A process also has the state `Z` if only its main thread has ended.
+fn is_zombie(pid: Pid) -> bool {
+    let stat = stat(pid.as_raw_nonzero().get());
+    stat.get(THREADS).is_some_and(|threads| stat[STATE] == "Z" && matches!(threads.as_str(), "0" | "1"))
+}
+
 /// Whether a process below this one is still in its session, which a daemon leaves.
 pub(crate) fn has_background(except: Option<Pid>) -> bool {
     let session = |pid: Pid| stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION);
     let own = session(getpid());
     // One look can miss a process that is being adopted.
-    (0..2).any(|_| all_but(except).into_iter().any(|pid| session(pid) == own))
+    (0..2).any(|_| all_but(except).into_iter().any(|pid| session(pid) == own && !is_zombie(pid)))
 }
 
 /// The children of a process, as the kernel lists them for each of its threads. `None` if there is no such list.

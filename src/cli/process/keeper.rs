@@ -15,7 +15,7 @@ use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
 use super::descendants::{self, Children, KILL_INTERVAL};
-use super::detached::{DetachSignal, SHORTEST_TRAP_TIME};
+use super::detached::{SHORTEST_TRAP_TIME, ShellLink};
 use super::link::SupervisorLink;
 use super::protocol::{Cause, Message, Order, Report};
 use super::timer::Timer;
@@ -26,6 +26,8 @@ use crate::cli::output::exit_with;
 
 /// How often to look for a descendant that is waiting for the terminal. Only its own parent is notified of that.
 const TERMINAL_CHECK: Duration = Duration::from_millis(500);
+/// How often to check whether the children of a held shell have ended, for the same reason.
+const HELD_SHELL_CHECK: Duration = Duration::from_millis(25);
 
 /// The entry point of `taskrunner keeper`. The command's result goes to the supervisor, not into the exit status.
 pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
@@ -45,7 +47,13 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
 fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
     descendants::adopt_orphans()?;
     // Registered before the handlers below, so that its flag is set by the time SIGURG wakes this process.
-    let detach_signal = options.detaches_last_command.then(DetachSignal::listen).transpose()?;
+    let shell = options.detaches_last_command.then(ShellLink::open).transpose()?;
+    let mut command = options.command.clone();
+    if let Some(shell) = &shell
+        && let Some(line) = command.last_mut()
+    {
+        shell.append_to(line);
+    }
 
     // This process shares the command's group, so it must survive the signals sent there. They only wake it.
     let (signals, wake) = UnixStream::pair()?;
@@ -68,10 +76,12 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         signals,
         timer,
         has_terminal: terminal::exists(),
-        command: launch::start(&options.command, input)?,
+        command: launch::start(&command, input)?,
         status: None,
-        detach_signal,
+        shell,
         waiting_shell: None,
+        trap_until: None,
+        grace: options.grace,
         deadline,
         stage: Stage::Running,
         cause: Cause::Exit,
@@ -93,10 +103,14 @@ struct Keeper<'a> {
     command: Pid,
     /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
     status: Option<ExitStatus>,
-    detach_signal: Option<DetachSignal>,
+    shell: Option<ShellLink>,
     /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
     /// `&`. It does not count as a leftover process.
     waiting_shell: Option<Pid>,
+    /// The end of that shell's own grace period, from its release until it exits.
+    trap_until: Option<Instant>,
+    /// The supervisor may shorten it.
+    grace: Duration,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Instant,
     stage: Stage,
@@ -156,7 +170,8 @@ impl Keeper<'_> {
             }
             Stage::Running => self.advance_running(now),
             Stage::Lingering { until } => self.advance_lingering(now, until),
-            Stage::Stopping { until } => self.advance_stopping(now, until),
+            Stage::Stopping { until } if self.holds_shell() => self.advance_holding(now, until),
+            Stage::Stopping { until } => self.advance_stopping(now, self.trap_until.unwrap_or(until)),
             Stage::Killing => {
                 kill_all();
                 Next::SleepUntil(now + KILL_INTERVAL)
@@ -186,8 +201,13 @@ impl Keeper<'_> {
     /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
     /// supervisor stops it.
     fn advance_lingering(&mut self, now: Instant, until: Instant) -> Next {
+        // The shell is held here if somebody else has signalled it, as a service manager does with all processes.
+        if self.holds_shell() && descendants::running_but(self.waiting_shell).is_empty() {
+            self.release_shell();
+        }
         if now < until {
-            return Next::SleepUntil(until.min(self.warn_at()));
+            let check_at = if self.holds_shell() { now + HELD_SHELL_CHECK } else { Instant::NEVER };
+            return Next::SleepUntil(until.min(check_at).min(self.warn_at()));
         }
 
         // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
@@ -199,13 +219,46 @@ impl Keeper<'_> {
         Next::NewStage
     }
 
+    fn holds_shell(&self) -> bool {
+        self.waiting_shell.is_some() && self.shell.as_ref().is_some_and(ShellLink::is_held)
+    }
+
+    fn release_shell(&mut self) {
+        if let Some(shell) = &mut self.shell {
+            shell.release();
+        }
+    }
+
+    /// Releases the waiting shell once the other processes have ended, or were killed after the grace period (`until`).
+    fn advance_holding(&mut self, now: Instant, until: Instant) -> Next {
+        // Without a grace period no work can be saved, so the trap gets the little time that there is.
+        if self.grace.is_zero() {
+            self.release_shell();
+            return Next::NewStage;
+        }
+
+        let others = descendants::running_but(self.waiting_shell);
+        if !others.is_empty() {
+            // The trap must run before the lease's deadline, too.
+            let reserved = SHORTEST_TRAP_TIME.min(self.options.warning / 2);
+            let kill_at = until.min(self.deadline.saturating_sub(reserved));
+            if now < kill_at {
+                return Next::SleepUntil(kill_at.min(now + HELD_SHELL_CHECK));
+            }
+            self.announce_kill(now, until);
+            descendants::signal_all(&others, Signal::KILL);
+        }
+
+        self.release_shell();
+        self.trap_until = Some(self.end_of_grace());
+        Next::NewStage
+    }
+
     /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
     fn advance_stopping(&mut self, now: Instant, until: Instant) -> Next {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
-            let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-            let names = descendants::describe_all(self.waiting_shell);
-            self.supervisor.print(&format!("killing {names}, still running {when}"));
+            self.announce_kill(now, until);
             self.stage = Stage::Killing;
             return Next::NewStage;
         }
@@ -213,7 +266,7 @@ impl Keeper<'_> {
         // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
         // processes get SIGTERM when a quarter of the grace period, or of the warning before the deadline, is left.
         let last_quarter = Instant::min(
-            until.saturating_sub(self.options.grace / 4),
+            until.saturating_sub(self.grace / 4),
             self.deadline.saturating_sub(self.options.warning / 4),
         );
         if now < last_quarter {
@@ -221,6 +274,18 @@ impl Keeper<'_> {
         }
         self.terminate_the_rest();
         Next::SleepUntil(kill_at)
+    }
+
+    fn announce_kill(&mut self, now: Instant, until: Instant) {
+        let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
+        let names = descendants::describe_all(self.waiting_shell);
+        self.supervisor.print(&format!("killing {names}, still running {when}"));
+    }
+
+    /// When a grace period ends that begins now.
+    fn end_of_grace(&self) -> Instant {
+        let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+        Instant::now() + self.grace.max(shortest)
     }
 
     /// Notes which processes have ended or were suspended. Returns whether any are left.
@@ -233,7 +298,7 @@ impl Keeper<'_> {
 
             // For a line that ends in `&`, the shell signals us and then waits for that background command. The signal
             // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
-            if self.status.is_none() && self.detach_signal.as_ref().is_some_and(DetachSignal::has_arrived) {
+            if self.status.is_none() && self.shell.as_ref().is_some_and(ShellLink::has_detached) {
                 self.waiting_shell = Some(self.command);
                 self.command_ended(ExitStatus::default());
             }
@@ -281,6 +346,7 @@ impl Keeper<'_> {
     /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
     fn detached_command_ended(&mut self, status: ExitStatus) {
         self.waiting_shell = None;
+        self.trap_until = None;
         if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
             self.supervisor.send(&Message::DetachedFailed(status));
         }
@@ -299,6 +365,13 @@ impl Keeper<'_> {
                 self.stop(Cause::Order, signals::from_number(signal).unwrap_or(Signal::TERM));
             }
             Order::Stop => self.stop_once(Cause::Order),
+            Order::StopWithin(grace) => {
+                self.grace = self.grace.min(grace);
+                if let Stage::Stopping { until } = self.stage {
+                    self.stage = Stage::Stopping { until: until.min(self.end_of_grace()) };
+                }
+                self.stop_once(Cause::Order);
+            }
         }
     }
 
@@ -326,8 +399,7 @@ impl Keeper<'_> {
             self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
-            let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
-            self.stage = Stage::Stopping { until: Instant::now() + self.options.grace.max(shortest) };
+            self.stage = Stage::Stopping { until: self.end_of_grace() };
             self.cause = cause;
         }
 

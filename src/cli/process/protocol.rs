@@ -3,6 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::time::Duration;
 use std::{env, fmt, io};
 
 use crate::base::Instant;
@@ -18,6 +19,8 @@ pub(crate) enum Order {
     StopWith(i32),
     /// The same with SIGTERM, unless the grace period has begun already.
     Stop,
+    /// Like `Stop`, and shorten the grace period to this.
+    StopWithin(Duration),
 }
 
 impl fmt::Display for Order {
@@ -27,6 +30,7 @@ impl fmt::Display for Order {
             Self::Forward(signal) => write!(f, "forward {signal}"),
             Self::StopWith(signal) => write!(f, "stop-with {signal}"),
             Self::Stop => f.write_str("stop"),
+            Self::StopWithin(grace) => write!(f, "stop-within {}", grace.as_millis()),
         }
     }
 }
@@ -38,6 +42,7 @@ impl Order {
             "until" => Some(Self::Until(Instant::from_nanos(number.parse().ok()?))),
             "forward" => Some(Self::Forward(number.parse().ok()?)),
             "stop" => Some(Self::Stop),
+            "stop-within" => Some(Self::StopWithin(Duration::from_millis(number.parse().ok()?))),
             "stop-with" => Some(Self::StopWith(number.parse().ok()?)),
             _ => None,
         }
@@ -149,9 +154,13 @@ mod tests {
 
     #[test]
     fn each_message_is_read_as_it_was_written() {
-        for order in
-            [Order::Until(Instant::from_nanos(7)), Order::Forward(10), Order::StopWith(15), Order::Stop]
-        {
+        for order in [
+            Order::Until(Instant::from_nanos(7)),
+            Order::Forward(10),
+            Order::StopWith(15),
+            Order::Stop,
+            Order::StopWithin(Duration::from_millis(400)),
+        ] {
             assert_eq!(Order::parse(&order.to_string()), Some(order));
         }
         let ended = Cause::ALL.map(|cause| Report::Ended { status: ExitStatus::from_raw(3 << 8), cause });
