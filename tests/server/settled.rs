@@ -3,9 +3,11 @@
 
 mod background;
 mod background_stops;
+mod lone_failure;
 mod long_run;
 mod older_crontab;
 mod outage;
 mod progress;
 mod purge;
 mod step_downs;
+mod unserved_queue;

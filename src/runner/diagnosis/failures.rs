@@ -30,7 +30,12 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
     let streak = streaks.runs.as_ref().filter(|it| queue.check().keeps_failing(it, is_pending))?;
     let share = if streak.last_success > Some(streak.since) { "most runs" } else { "every run" };
     let summary = format!("{} is failing {share} of {}", queue.subject, task_name(Some(name)));
-    let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
+    let mut problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
+    let attempts = dead.and_then(|dead| dead.latest.attempts).map(u64::from);
+    if retry.is_none() && streak.succeeded == 0 && attempts == Some(streak.failed) {
+        problem.cause += " These were the attempts of one task, so its payload may be the cause. \
+                          The next success of this name clears this.";
+    }
     // Older releases do not count their errors.
     let example = retry.map(|wait| &*wait.error).or_else(|| dead?.latest.error.as_deref());
     let example = example.filter(|_| streak.error.is_empty());

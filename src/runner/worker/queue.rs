@@ -1,6 +1,6 @@
 //! What an instance keeps for each queue that it works on.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ pub(crate) struct QueueState {
     /// Locked while forwarding, so that a stop waits for the keeper instead of racing it.
     pub(super) forwarder: Mutex<Forwarder>,
     pause: AtomicU8,
+    /// When the last possible outage that was logged began, in Unix ms.
+    logged_outage: AtomicU64,
     /// Whether this instance has seen the consumer group.
     pub(crate) has_group: AtomicBool,
     /// False at the start and after an error, until a fetcher has checked. Nothing is fetched meanwhile.
@@ -93,6 +95,7 @@ impl QueueState {
             has_records: AtomicBool::new(true),
             forwarder: Mutex::default(),
             pause: AtomicU8::new(PAUSE_UNKNOWN),
+            logged_outage: AtomicU64::new(0),
             has_group: AtomicBool::new(false),
             can_acknowledge: AtomicBool::new(false),
             waits_for_memory: AtomicBool::new(false),
@@ -115,6 +118,18 @@ impl QueueState {
     /// Lets an entry wait for the reclaim delay, even after an interruption.
     pub(super) fn leave_pending(&self, id: &Arc<str>) {
         self.custody.leave_pending(id, self.store.options.reclaim_delay);
+    }
+
+    /// Says why tasks are not reclaimed yet, once for each outage.
+    pub(super) fn log_outage_grace(&self, outage_began: u64, grace: Duration) {
+        if self.logged_outage.swap(outage_began, Ordering::Relaxed) != outage_began {
+            crate::base::log::warn!(
+                "group {:?}: no instance has served queue {:?} for a while, which may have been an outage of Redis; \
+                 the tasks of silent instances wait {grace:?} before they are reclaimed, and so do tasks behind their limits",
+                self.store.keys.group,
+                self.store.name,
+            );
+        }
     }
 
     pub(crate) fn is_paused(&self) -> bool {

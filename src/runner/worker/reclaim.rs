@@ -191,7 +191,7 @@ impl<'a> Reclaimer<'a> {
         let consumer = Arc::clone(&self.consumer);
         self.take(connection, |connection| {
             let claimed = queue.store.session(connection).retries().take_refused(&consumer, &tasks)?;
-            Ok(Claim { claimed, deleted: Vec::new(), has_more: false, pause: None })
+            Ok(Claim { claimed, deleted: Vec::new(), has_more: false, pause: None, grace: None })
         })?;
         Ok(())
     }
@@ -215,7 +215,10 @@ impl<'a> Reclaimer<'a> {
             Ok::<_, CallError>((claim, ids, confirmation))
         })?;
 
-        let Claim { claimed, deleted, has_more, pause } = claim;
+        let Claim { claimed, deleted, has_more, pause, grace } = claim;
+        if let Some(grace) = grace {
+            queue.log_outage_grace(grace.outage_began, grace.length);
+        }
         for id in &deleted {
             instance.report_deleted(queue, id);
         }

@@ -131,7 +131,19 @@ pub(crate) struct Claim {
     pub(crate) has_more: bool,
     /// How long until the next claim. `None` if that is up to the consumer that does the search.
     pub(crate) pause: Option<Duration>,
+    /// Set if idle entries were left to their instances, which an outage may have silenced.
+    pub(crate) grace: Option<OutageGrace>,
 }
+
+/// The time in which silent instances can send a heartbeat, after no instance has served the queue for a while.
+pub(crate) struct OutageGrace {
+    /// When the queue was last served before, in Unix ms. It tells one outage from the next.
+    pub(crate) outage_began: u64,
+    pub(crate) length: Duration,
+}
+
+/// See `reclaim.lua`.
+type ClaimReply = (Vec<(String, u64, bool)>, Vec<String>, bool, Option<u64>, Option<u64>);
 
 /// A reply, and the cancellations that were read in the same round trip.
 pub(crate) struct WithCancelled<T> {
@@ -219,7 +231,7 @@ impl PendingStore<'_> {
         eval.arg(keys.returned_channel()).arg(suspects_consumer);
         eval.arg(millis(outage_grace)).arg(millis(claimant.running_for));
 
-        let (claimed, deleted, has_more, pause_ms): (Vec<(String, u64, bool)>, _, _, Option<u64>) =
+        let (claimed, deleted, has_more, pause_ms, outage_began): ClaimReply =
             self.session.query(&keys.stream, &eval)?;
         let claimed = claimed.into_iter().map(|(id, deliveries, has_waited)| ClaimedEntry {
             id: id.into(),
@@ -231,6 +243,7 @@ impl PendingStore<'_> {
             deleted,
             has_more,
             pause: pause_ms.map(Duration::from_millis),
+            grace: outage_began.map(|outage_began| OutageGrace { outage_began, length: outage_grace }),
         })
     }
 

@@ -15,7 +15,8 @@
 -- is running, both in ms.
 -- Returns a list of {id, number of this delivery, whether the entry has waited long enough for an instance that knows
 -- its task (1 or 0)}; the ids of entries that were deleted from the stream and are no longer pending; whether those
--- consumers have more; and after how many ms to look again, or nil if that is up to another consumer.
+-- consumers have more; after how many ms to look again, or nil if that is up to another consumer; and the Unix ms at which
+-- a possible outage began, if an entry was left to its instance only because of that.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "outage.lua"
@@ -57,12 +58,12 @@ for _, holder in ipairs(by_holder) do
     claim(entry[1], entry[4], false)
   elseif string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
     for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
-      if left == 0 then return {claimed, deleted, 1, false} end
+      if left == 0 then return {claimed, deleted, 1, false, false} end
       claim(entry[1], entry[4], false)
     end
   end
 end
-if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false} end
+if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false, false} end
 left = left + most_idle
 
 local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
@@ -71,10 +72,11 @@ from, holder = from or '-', holder or ''
 -- has changed the key.
 local lasts = redis.call('PTTL', search)
 if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then
-  return {claimed, deleted, 0, grace_pause or false}
+  return {claimed, deleted, 0, grace_pause or false, false}
 end
 local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
 local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
+local excused_since = false
 for _, entry in ipairs(pending) do
   local idle = entry[3]
   -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
@@ -86,6 +88,7 @@ for _, entry in ipairs(pending) do
   if entry[4] > 1 and is_instance(entry[2]) then remaining = remaining - head_start end
   if remaining > 0 then
     pause = math.min(pause, remaining)
+    if excused and idle >= delay and is_instance(entry[2]) then excused_since = now - excused end
   elseif left > 0 then
     claim(entry[1], entry[4], idle ~= entry[3])
   elseif idle == entry[3] and entry[4] <= 2 then
@@ -98,10 +101,10 @@ for _, entry in ipairs(pending) do
   else
     -- Another instance may have an idle worker for this entry.
     redis.call('SET', search, entry[1] .. ' ', 'PX', lease)
-    return {claimed, deleted, has_more, 0}
+    return {claimed, deleted, has_more, 0, excused_since}
   end
 end
 local is_end = #pending < 1000
 from = is_end and '-' or '(' .. pending[1000][1]
 redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
-return {claimed, deleted, has_more, is_end and pause or 30}
+return {claimed, deleted, has_more, is_end and pause or 30, excused_since}
