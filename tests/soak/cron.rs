@@ -6,20 +6,18 @@
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
-use std::{env, thread};
+use std::{env, fs, thread};
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
-use crate::support::{CAP, Process, Server, eventually, rounds, unique_group};
+use crate::support::{CAP, Journal, Process, Server, eventually, rounds, unique_group};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_taskrunner");
@@ -32,10 +30,10 @@ fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
     eprintln!("cron: seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let mut judge = Judge::new(&dir.path().join("journal"), jobs);
+    let mut judge = Judge::new(jobs);
     let mut entries = Vec::from_iter((0..jobs).map(entry));
     let server = Server::start();
-    let mut group = Group::start(&server, dir.path(), &entries);
+    let mut group = Group::start(&server, dir.path(), judge.journal.path(), &entries);
     // A new job has missed nothing, so a fault before its first run would prove nothing.
     judge.wait_for(|judge| judge.jobs.iter().all(|job| job.last.is_some()).then_some(()));
 
@@ -88,12 +86,12 @@ fn each_due_time_completes_once_and_is_repeated_only_after_a_kill() {
 fn neither_a_broken_machine_nor_a_rollback_loses_or_repeats_a_due_time() {
     let (jobs, cycles) = rounds((20, 3), (8, 1));
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let mut judge = Judge::new(&dir.path().join("journal"), jobs);
+    let mut judge = Judge::new(jobs);
     let entries = Vec::from_iter((0..jobs).map(entry));
     let rename = |(job, entry): (_, &String)| entry.replace("missed=", &format!("name=new-{job} missed="));
     let renamed = Vec::from_iter(entries.iter().enumerate().map(rename));
     let server = Server::start();
-    let mut group = Group::start(&server, dir.path(), &entries);
+    let mut group = Group::start(&server, dir.path(), judge.journal.path(), &entries);
     judge.wait_for_progress();
     for _ in 0..cycles {
         // Each due time has one retry, so a second attempt there would leave a gap.
@@ -145,16 +143,23 @@ struct Group {
     name: String,
     url: String,
     dir: PathBuf,
+    journal: PathBuf,
     /// By number. Those that have ended stay, so that a failure shows their messages.
     machines: Vec<Process>,
     live: Vec<usize>,
 }
 
 impl Group {
-    fn start(server: &Server, dir: &Path, entries: &[String]) -> Self {
+    fn start(server: &Server, dir: &Path, journal: &Path, entries: &[String]) -> Self {
         let (machines, live) = Default::default();
-        let mut group =
-            Self { name: unique_group("cron"), url: server.url(), dir: dir.to_owned(), machines, live };
+        let mut group = Self {
+            name: unique_group("cron"),
+            url: server.url(),
+            dir: dir.to_owned(),
+            journal: journal.to_owned(),
+            machines,
+            live,
+        };
         group.write(entries);
         (0..3).for_each(|_| group.add(THIS_BUILD));
         group
@@ -169,7 +174,7 @@ impl Group {
         command.args(["cron", "--group", &self.name, "--redis", &self.url]).env_remove("RUST_LOG");
         // A lost lease would repeat a run without a kill, so the leases outlast a stall of a second.
         command.args(["--ttl", "3s", "--wait", "1s"]).arg(self.dir.join("crontab"));
-        command.env("JOURNAL", self.dir.join("journal"));
+        command.env("JOURNAL", &self.journal);
         command
     }
 
@@ -220,9 +225,7 @@ impl Group {
 
 /// Follows the journal, and panics at the first line that breaks a promise.
 struct Judge {
-    journal: File,
-    /// The beginning of a line whose end is missing.
-    rest: String,
+    journal: Journal<String>,
     jobs: Vec<Job>,
     killed: BTreeSet<usize>,
     repeats: u32,
@@ -247,10 +250,9 @@ struct Run {
 }
 
 impl Judge {
-    fn new(path: &Path, jobs: usize) -> Self {
-        File::create(path).expect("a file can be written");
-        let (journal, jobs) = (File::open(path).expect("it exists"), vec![Job::default(); jobs]);
-        Self { journal, rest: String::new(), jobs, killed: BTreeSet::new(), repeats: 0, repeats_of_ended: 0 }
+    fn new(jobs: usize) -> Self {
+        let jobs = vec![Job::default(); jobs];
+        Self { journal: Journal::of_text(), jobs, killed: BTreeSet::new(), repeats: 0, repeats_of_ended: 0 }
     }
 
     #[track_caller]
@@ -295,10 +297,9 @@ impl Judge {
     }
 
     fn read(&mut self) {
-        self.journal.read_to_string(&mut self.rest).expect("a file can be read");
-        let complete = self.rest.rfind('\n').map_or(0, |at| at + 1);
-        let lines: String = self.rest.drain(..complete).collect();
-        lines.lines().for_each(|line| self.judge(line));
+        for line in self.journal.take() {
+            self.judge(&line);
+        }
     }
 
     fn judge(&mut self, line: &str) {

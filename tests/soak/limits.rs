@@ -3,22 +3,16 @@
 #![allow(clippy::print_stderr, reason = "the measured figures are printed beside the test's output")]
 
 use std::collections::HashSet;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::process::{self, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
-use std::{env, thread};
+use std::{io, process, thread};
 
 use serde::{Deserialize, Serialize};
-use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
-use tempfile::NamedTempFile;
+use taskrunner::runner::{Client, Context, Queue, Task, TaskResult, TaskRunner};
 
 use crate::support::cluster::Cluster;
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
 use crate::support::stalls::{Stalls, now_us, us};
-use crate::support::{CAP, Process, Server, eventually, rounds, test_command};
-
-const VARIABLE: &str = "TASKRUNNER_TEST_LIMITS";
+use crate::support::{CAP, Fleet, Journal, JournalWriter, Server, eventually, rounds};
 
 const SECOND: Duration = Duration::from_secs(1);
 const PROCESSES: usize = 5;
@@ -49,89 +43,75 @@ enum Note {
     StartedAt(u64),
 }
 
-fn append(mut file: &fs::File, note: &Note) -> io::Result<()> {
-    file.write_all((serde_json::to_string(note)? + "\n").as_bytes())
-}
-
 /// The `main` of a worker process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn serves_as_an_instance_if_asked_to() {
-    let Ok(arguments) = env::var(VARIABLE) else { return };
-    let (url, path) = arguments.split_once(' ').expect("two arguments");
-    let file = Arc::new(OpenOptions::new().append(true).open(path).expect("it exists"));
-    let starts = Arc::clone(&file);
+    let Some((url, journal)) = child_arguments::<(String, JournalWriter<Note>)>() else { return };
+    let starts = journal.clone();
     let builder = TaskRunner::builder(url, "shop")
         .queue(Queue::default().reclaim_delay(3 * SECOND))
         .election(|elector| elector.ttl(SECOND))
         .workers(WORKERS)
         .task(ordered(), move |context: &Context, (key, position)| {
-            append(&file, &Note::Began { key, position, pid: process::id() })?;
+            journal.write(Note::Began { key, position, pid: process::id() });
             thread::sleep(SECOND / 50);
             let has_failed = context.attempt() == 1 && (key + position as usize).is_multiple_of(20);
-            append(&file, &Note::Returned { key, has_failed })?;
+            journal.write(Note::Returned { key, has_failed });
             if has_failed { Err(io::Error::other("no luck")) } else { Ok(()) }
         })
-        .task(metered(), move |_, ()| append(&starts, &Note::StartedAt(now_us())))
+        .task(metered(), move |_, ()| -> TaskResult {
+            starts.write(Note::StartedAt(now_us()));
+            Ok(())
+        })
         .task(busy(), |context, until| context.sleep(Duration::from_micros(until.saturating_sub(now_us()))));
     let runner = builder.start().expect("it starts");
-    io::stdin().read_line(&mut String::new()).expect("its input ends with the test");
+    wait_for_stop();
     runner.stop(CAP).expect("it stops");
 }
 
-struct Fleet {
+/// The group `shop`: its worker processes, and a client.
+struct Shop {
     url: String,
     client: Client,
-    processes: Vec<Process>,
-    notes: NamedTempFile,
+    fleet: Fleet,
+    journal: Journal<Note>,
 }
 
-impl Fleet {
+impl Shop {
     fn new(url: String) -> Self {
         let client = Client::builder(&url, "shop").call_limit(CAP).connect().expect("a client");
-        let notes = tempfile::Builder::new().append(true).tempfile().expect("a file");
-        Self { url, client, processes: Vec::new(), notes }
+        Self { url, client, fleet: Fleet::new(), journal: Journal::new() }
     }
 
     fn fill(&mut self) {
-        let mut command = test_command("limits::serves_as_an_instance_if_asked_to");
-        command.stdin(Stdio::piped()).stdout(Stdio::null());
-        command.env(VARIABLE, format!("{} {}", self.url, self.notes.path().display()));
-        self.processes.resize_with(PROCESSES, || Process::spawn(&mut command));
+        let arguments = (&self.url, self.journal.writer());
+        let mut command = child_command("limits::serves_as_an_instance_if_asked_to", arguments);
+        self.fleet.fill(PROCESSES, &mut command);
     }
 
     fn kill_oldest(&mut self) {
-        let pid = self.processes.remove(0).pid();
-        append(self.notes.as_file(), &Note::Killed(pid)).expect("it is noted");
-    }
-
-    fn stop_oldest(&mut self) {
-        self.processes.remove(0).finish();
+        let pid = self.fleet.oldest();
+        self.fleet.kill(pid);
+        self.journal.write(Note::Killed(pid));
     }
 
     fn finish(mut self) -> Vec<Note> {
-        self.processes.clear();
-        let text = fs::read_to_string(self.notes.path()).expect("text");
-        // A kill can cut a write short at the end of a page, and the next note then follows on the same line.
-        let parse =
-            |line: &str| line.match_indices('{').find_map(|(at, _)| serde_json::from_str(&line[at..]).ok());
-        text.split_inclusive('\n')
-            .filter(|line| line.ends_with('\n'))
-            .map(|line| parse(line).expect("a note"))
-            .collect()
+        self.fleet.kill_all();
+        self.journal.take()
     }
 }
 
 #[test]
 fn on_a_server_1000_keys_keep_their_order_while_processes_are_killed() {
     let server = Server::start();
-    assert!(check_order(server.url(), || &server, Fleet::kill_oldest) > 0, "no kill met a running task");
+    assert!(check_order(server.url(), || &server, Shop::kill_oldest) > 0, "no kill met a running task");
 }
 
 #[test]
 fn on_a_cluster_1000_keys_keep_their_order_while_processes_are_killed() {
     let cluster = Cluster::start();
-    let repeated = check_order(cluster.url(), || primary_of_queue(&cluster), Fleet::kill_oldest);
+    let repeated = check_order(cluster.url(), || primary_of_queue(&cluster), Shop::kill_oldest);
     assert!(repeated > 0, "no kill met a running task");
 }
 
@@ -141,11 +121,11 @@ fn through_graceful_stops_and_planned_failovers_1000_keys_keep_their_order_and_n
     let repeated = check_order(
         cluster.url(),
         || primary_of_queue(&cluster),
-        |fleet| {
+        |shop| {
             // The nodes of one shard are three apart.
             let replica = cluster.node((cluster.master_of(cluster.slot("shop:queue")) + 3) % 9);
             assert_eq!(replica.command(&["CLUSTER", "FAILOVER"]).text(), "OK");
-            fleet.stop_oldest();
+            shop.fleet.stop(shop.fleet.oldest());
             let mut asked_at = std::time::Instant::now();
             eventually(4 * CAP, || {
                 // A primary that was just promoted can ignore the request, which its replica then drops after 5 s.
@@ -166,18 +146,18 @@ fn primary_of_queue(cluster: &Cluster) -> &Server {
 }
 
 /// Calls `disturb` every 2 s, and replaces the processes that it ends. Returns how many runs a kill has repeated.
-fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(&mut Fleet)) -> u32 {
+fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(&mut Shop)) -> u32 {
     const KEYS: usize = 1000;
-    let (count, mut fleet) = (rounds(20, 2), Fleet::new(url));
+    let (count, mut shop) = (rounds(20, 2), Shop::new(url));
     let per_key = 5 * count;
-    fleet.fill();
+    shop.fill();
     for round in 0..count {
         let tasks = (5 * round..5 * round + 5).flat_map(|position| (0..KEYS).map(move |key| (key, position)));
         let from = std::time::Instant::now();
-        assert!(ordered().dispatch_many(&fleet.client, tasks).iter().all(Result::is_ok));
+        assert!(ordered().dispatch_many(&shop.client, tasks).iter().all(Result::is_ok));
         thread::sleep((2 * SECOND).saturating_sub(from.elapsed()));
-        disturb(&mut fleet);
-        fleet.fill();
+        disturb(&mut shop);
+        shop.fill();
     }
     let node = node();
     eventually(4 * CAP, || {
@@ -196,7 +176,7 @@ fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(
         has_failed: Option<bool>,
     }
     let (mut last, mut killed, mut repeated) = ([None::<LastRun>; KEYS], HashSet::new(), 0);
-    for note in fleet.finish() {
+    for note in shop.finish() {
         match note {
             Note::Began { key, position, pid } => {
                 let is_in_turn = match last[key] {
@@ -233,29 +213,31 @@ fn check_order<'a>(url: String, node: impl Fn() -> &'a Server, disturb: impl Fn(
 fn a_rate_holds_and_is_reached_also_after_all_workers_were_down_or_busy() {
     let (running, away) = rounds((20 * SECOND, 60 * SECOND), (3 * SECOND, SECOND));
     let (server, stalls) = (Server::start(), Stalls::watch());
-    let mut fleet = Fleet::new(server.url());
-    assert!(metered().dispatch_many(&fleet.client, [(); 10_000]).iter().all(Result::is_ok));
-    fleet.fill();
+    let mut shop = Shop::new(server.url());
+    // The backlog lasts 100 s at this rate, and the workers are free for about 60 s at most.
+    assert!(metered().dispatch_many(&shop.client, [(); 10_000]).iter().all(Result::is_ok));
+    shop.fill();
     eventually(4 * CAP, || {
-        (fleet.client.stats().expect("stats").instances == PROCESSES as u32).then_some(()).ok_or("starting")
+        (shop.client.stats().expect("stats").instances == PROCESSES as u32).then_some(()).ok_or("starting")
     });
     let from = now_us();
     thread::sleep(running);
     let steady = from..now_us();
-    fleet.processes.clear();
+    shop.fleet.kill_all();
     thread::sleep(away);
-    fleet.fill();
+    shop.fill();
     thread::sleep(running);
+    // There are four times as many of these tasks as workers, so that every worker gets one.
     let until = now_us() + us(away + SECOND);
     assert!(
         busy()
-            .dispatch_many(&fleet.client, [until; 4 * PROCESSES * WORKERS as usize])
+            .dispatch_many(&shop.client, [until; 4 * PROCESSES * WORKERS as usize])
             .iter()
             .all(Result::is_ok)
     );
     thread::sleep(away + running);
 
-    let starts = fleet
+    let starts = shop
         .finish()
         .into_iter()
         .filter_map(|note| if let Note::StartedAt(at) = note { Some(at) } else { None });

@@ -13,8 +13,6 @@ mod schedule;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,18 +21,16 @@ use std::{env, process, thread};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process, setsid};
+use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGTERM;
 
 use crate::support::candidates::{ms, now_us, us};
+use crate::support::fleet::{child_arguments, child_command};
 use crate::support::process::{freeze, signal, thaw};
 use crate::support::{
-    CAP, Process, Proxy, Server, Stalls, eventually, median, rounds, test_command, unique_group, wait_until,
+    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, median, rounds,
+    unique_group, wait_until,
 };
-
-/// Makes a process of this binary be the command; the value is what it does.
-const VARIABLE: &str = "TASKRUNNER_TEST_COMMAND";
-/// The file that the command's processes write to.
-const JOURNAL: &str = "TASKRUNNER_TEST_JOURNAL";
 
 const TTL: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_millis(200);
@@ -42,8 +38,8 @@ const PULSE: Duration = Duration::from_millis(2);
 
 #[test]
 fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cut_off() {
-    if let Ok(what) = env::var(VARIABLE) {
-        return be_the_command(&what);
+    if let Some((what, journal)) = child_arguments::<(String, _)>() {
+        return be_the_command(&what, &journal);
     }
     let rounds = rounds(300, 24);
     let seed: u64 = rand::random();
@@ -51,23 +47,22 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
     let mut random = StdRng::seed_from_u64(seed);
     let (from, stalls) = (Instant::now(), Stalls::watch());
     let server = Server::start();
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let journal = Journal::create(dir.path());
+    let mut pulses = Pulses { journal: Journal::new() };
     let group = unique_group("run");
-    let start = || Supervisor::start(&server, &group, &journal.path, "command");
-    let mut supervisors: Vec<_> = (0..3).map(|_| start()).collect();
-    let mut reader = journal.reader();
+    let command = this_again("command", &pulses.journal.writer());
+    let start = |fleet: &mut Fleet<Proxy>| add_supervisor(fleet, &server, &group, &command);
+    let mut fleet = Fleet::new();
+    (0..3).for_each(|_| start(&mut fleet));
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     // The tokens of the terms in which both processes were killed or stopped.
     let mut excused = Vec::new();
     let mut token = 0;
     for round in 0..rounds {
-        let started = reader.wait_for_command_after(token);
+        let started = pulses.wait_for_command_after(token);
         token = started.token;
         // At any time until shortly after the first renewal.
         thread::sleep(TTL.mul_f64(random.random_range(0.0..0.7)));
-        let index = supervisors.iter().position(|it| it.is_above(started.pid));
-        let Some(index) = index else {
+        let Some(elector) = supervisor_of(&fleet, started.pid) else {
             assert!(
                 stalls.within(started.at_us, now_us()) >= us(TTL / 10),
                 "no supervisor has process {}",
@@ -75,12 +70,14 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
             );
             // A stalled machine has ended the term, and with it the supervisor.
             let ended = eventually(CAP, || {
-                supervisors.iter_mut().position(|it| it.process.try_wait().is_some()).ok_or("all run")
+                fleet.pids().into_iter().find(|pid| fleet.process(*pid).try_wait().is_some()).ok_or("all run")
             });
-            supervisors[ended] = start();
+            fleet.remove(ended);
+            start(&mut fleet);
             continue;
         };
-        let (elector, keeper) = (supervisors[index].pid(), supervisors[index].keeper());
+        // The keeper is the process between the elector and the command.
+        let keeper = *children(elector).first().expect("a leader has a keeper");
         let fault = [
             "kill elector",
             "kill keeper",
@@ -106,20 +103,20 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
                 kill_process(Pid::from_raw(keeper.cast_signed()).expect("a process id"), Signal::KILL).ok();
                 // Nobody else can end them. Their numbers are in the journal.
                 thread::sleep(TTL / 2);
-                reader.kill_all_of(token);
+                pulses.kill_all_of(token);
             }
             "stop elector" => {
                 freeze(elector);
-                reader.wait_for_command_after(token);
+                pulses.wait_for_command_after(token);
                 thaw(elector);
             }
             "stop both" => {
                 excused.push(token);
                 freeze(elector);
                 freeze(keeper);
-                let next = reader.wait_for_command_after(token);
+                let next = pulses.wait_for_command_after(token);
                 // The judge must get an overlap to see, however soon the command is ended.
-                wait_until(|| reader.terms()[&token].1 > next.at_us);
+                wait_until(|| pulses.terms()[&token].1 > next.at_us);
                 // In this order, because a resumed elector kills its keeper.
                 thaw(keeper);
                 thaw(elector);
@@ -130,9 +127,9 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
                 signal(elector, Signal::TERM);
             }
             "cut off" => {
-                supervisors[index].network.hold();
-                reader.wait_for_command_after(token);
-                supervisors[index].network.pass();
+                fleet.attachment(elector).hold();
+                pulses.wait_for_command_after(token);
+                fleet.attachment(elector).pass();
             }
             "freeze Redis" => {
                 server.freeze();
@@ -142,20 +139,23 @@ fn no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cu
             _ => signal(elector, Signal::TERM),
         }
         // Each of these ends the supervisor.
-        supervisors[index].process.wait();
-        supervisors[index] = start();
+        fleet.process(elector).wait();
+        fleet.remove(elector);
+        start(&mut fleet);
     }
-    for supervisor in &supervisors {
-        signal(supervisor.pid(), Signal::TERM);
+    for pid in fleet.pids() {
+        signal(pid, Signal::TERM);
     }
-    supervisors.iter_mut().for_each(|supervisor| _ = supervisor.process.wait());
-    let verdict = reader.judge(&excused, &stalls);
+    for pid in fleet.pids() {
+        fleet.process(pid).wait();
+    }
+    let verdict = pulses.judge(&excused, &stalls);
     eprintln!(
         "run: {rounds} rounds in {:.0?} ({faults:?}): {} commands, {} pulses; the longest overlap where both processes were \
          killed or stopped: {:.0} ms; elsewhere, on a stalled machine: {:.0} ms",
         from.elapsed(),
         verdict.commands,
-        reader.pulses.len(),
+        pulses.journal.entries().len(),
         ms(verdict.excused_us),
         ms(verdict.stalled_us),
     );
@@ -170,24 +170,25 @@ fn a_rolling_restart_leaves_the_group_without_a_command_for_less_than_100_ms() {
     const LIMIT: Duration = Duration::from_millis(100);
     let rounds = rounds(60, 20);
     let server = Server::start();
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let journal = Journal::create(dir.path());
+    let mut pulses = Pulses { journal: Journal::new() };
     let group = unique_group("restart");
-    let start = || Supervisor::start(&server, &group, &journal.path, "plain");
-    let mut supervisors: Vec<_> = (0..3).map(|_| start()).collect();
-    let mut reader = journal.reader();
+    let command = this_again("plain", &pulses.journal.writer());
+    let start = |fleet: &mut Fleet<Proxy>| add_supervisor(fleet, &server, &group, &command);
+    let mut fleet = Fleet::new();
+    (0..3).for_each(|_| start(&mut fleet));
     let mut token = 0;
     for _ in 0..rounds {
-        let started = reader.wait_for_command_after(token);
+        let started = pulses.wait_for_command_after(token);
         token = started.token;
         thread::sleep(PULSE * 10);
-        let index = supervisors.iter().position(|it| it.is_above(started.pid)).expect("one of them has it");
-        signal(supervisors[index].pid(), Signal::TERM);
-        supervisors[index].process.wait();
-        supervisors[index] = start();
+        let elector = supervisor_of(&fleet, started.pid).expect("one of them has it");
+        signal(elector, Signal::TERM);
+        fleet.process(elector).wait();
+        fleet.remove(elector);
+        start(&mut fleet);
     }
-    reader.wait_for_command_after(token);
-    let terms: Vec<_> = reader.terms().into_values().collect();
+    pulses.wait_for_command_after(token);
+    let terms: Vec<_> = pulses.terms().into_values().collect();
     // This includes the time in which the command starts.
     let gaps: Vec<_> = terms.windows(2).map(|pair| pair[1].0.saturating_sub(pair[0].1)).collect();
     let (median, worst) = (median(&gaps), gaps.iter().max().copied().unwrap_or_default());
@@ -246,7 +247,7 @@ fn each_period_is_done_once_and_begun_again_only_after_a_kill() {
 
 /// The body of the command and of the processes that it starts. Each writes until it is killed.
 #[allow(clippy::zombie_processes, reason = "the children must outlive it")]
-fn be_the_command(what: &str) {
+fn be_the_command(what: &str, journal: &JournalWriter<Pulse>) {
     let token: u64 = env::var("TASKRUNNER_TOKEN").expect("run sets it").parse().expect("a number");
     if token.is_multiple_of(2) && what != "plain" {
         // A handler that does nothing. (A signal that is ignored would be ignored by the children, too.)
@@ -254,64 +255,42 @@ fn be_the_command(what: &str) {
     }
     match what {
         "command" => ["child", "own session"].iter().for_each(|what| {
-            this_again(what).spawn().expect("a process can be started");
+            this_again(what, journal).spawn().expect("a process can be started");
         }),
         "own session" => _ = setsid().expect("it leads no process group"),
         _ => {}
     }
-    let path = env::var_os(JOURNAL).expect("the test sets it");
-    let mut journal = File::options().append(true).open(path).expect("the journal exists");
     let from = Instant::now();
     while from.elapsed() < CAP * 2 {
-        // Each line is a single write, so lines are complete.
-        journal
-            .write_all(format!("{} {token} {}\n", now_us(), process::id()).as_bytes())
-            .expect("it can be written");
+        journal.write(Pulse { at_us: now_us(), token, pid: process::id() });
         thread::sleep(PULSE);
     }
 }
 
 /// This test, as the command or a process of it.
-fn this_again(what: &str) -> Command {
+fn this_again(what: &str, journal: &JournalWriter<Pulse>) -> Command {
     let test =
         "run_command::no_two_commands_run_at_once_while_their_supervisors_are_killed_stopped_and_cut_off";
-    let mut command = test_command(test);
-    command.env(VARIABLE, what);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut command = child_command(test, (what, journal));
+    command.stdin(Stdio::null()).stderr(Stdio::null());
     command
 }
 
-/// A `taskrunner run` with a network of its own.
-struct Supervisor {
-    process: Process,
-    network: Proxy,
+/// Starts a `taskrunner run` for this job, behind a proxy of its own.
+fn add_supervisor(fleet: &mut Fleet<Proxy>, server: &Server, group: &str, job: &Command) {
+    let proxy = Proxy::to(server);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+    command.args(["run", "--group", group, "--redis", &proxy.url(), "--wait", "500ms"]);
+    command.args(["--ttl", &format!("{TTL:?}"), "--grace", &format!("{GRACE:?}"), "--"]);
+    command.arg(job.get_program()).args(job.get_args());
+    command.envs(job.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    fleet.add_with(Process::spawn(&mut command), proxy);
 }
 
-impl Supervisor {
-    fn start(server: &Server, group: &str, journal: &Path, what: &str) -> Self {
-        let network = Proxy::to(server);
-        let this = this_again("command");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-        command.args(["run", "--group", group, "--redis", &network.url(), "--wait", "500ms"]);
-        command.args(["--ttl", &format!("{TTL:?}"), "--grace", &format!("{GRACE:?}"), "--"]);
-        command.arg(this.get_program()).args(this.get_args()).env(VARIABLE, what).env(JOURNAL, journal);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self { process: Process::spawn(&mut command), network }
-    }
-
-    fn pid(&self) -> u32 {
-        self.process.pid()
-    }
-
-    /// The process between this one and the command.
-    fn keeper(&self) -> u32 {
-        let of = self.pid();
-        *children(of).first().unwrap_or_else(|| panic!("{of} has no keeper"))
-    }
-
-    fn is_above(&self, pid: u32) -> bool {
-        std::iter::successors(Some(pid), |pid| parent(*pid)).any(|pid| pid == self.pid())
-    }
+/// The supervisor among the ancestors of this process.
+fn supervisor_of(fleet: &Fleet<Proxy>, pid: u32) -> Option<u32> {
+    std::iter::successors(Some(pid), |pid| parent(*pid)).find(|pid| fleet.pids().contains(pid))
 }
 
 /// The children of a process. Unlike a list of threads or of their children, /proc skips nothing when a thread ends.
@@ -327,35 +306,16 @@ fn parent(pid: u32) -> Option<u32> {
 }
 
 /// A line of the journal: a process of the command of this term was running.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Pulse {
     at_us: u64,
     token: u64,
     pid: u32,
 }
 
-/// The file to which all commands write.
-struct Journal {
-    path: PathBuf,
-}
-
-impl Journal {
-    fn create(dir: &Path) -> Self {
-        let path = dir.join("journal");
-        File::create(&path).expect("a file can be written");
-        Self { path }
-    }
-
-    fn reader(&self) -> Reader {
-        Reader { file: File::open(&self.path).expect("it exists"), rest: String::new(), pulses: Vec::new() }
-    }
-}
-
-struct Reader {
-    file: File,
-    /// The beginning of a line whose end is missing.
-    rest: String,
-    pulses: Vec<Pulse>,
+/// What all commands have written.
+struct Pulses {
+    journal: Journal<Pulse>,
 }
 
 #[derive(Default)]
@@ -366,31 +326,21 @@ struct Verdict {
     stalled_us: u64,
 }
 
-impl Reader {
-    fn read(&mut self) {
-        self.file.read_to_string(&mut self.rest).expect("a file can be read");
-        while let Some((line, rest)) = self.rest.split_once('\n') {
-            let fields: Vec<u64> = line.split(' ').map(|field| field.parse().expect("a number")).collect();
-            let [at_us, token, pid] = fields[..] else { panic!("not a pulse: {line:?}") };
-            self.pulses.push(Pulse { at_us, token, pid: pid.try_into().expect("a process id") });
-            self.rest = rest.to_owned();
-        }
-    }
-
+impl Pulses {
     /// Waits for a later leader's command, and returns its first line.
     #[track_caller]
     fn wait_for_command_after(&mut self, token: u64) -> Pulse {
         eventually(CAP, || {
-            self.read();
-            let newest = self.pulses.iter().map(|pulse| pulse.token).max().filter(|newest| *newest > token);
-            let first = newest.and_then(|newest| self.pulses.iter().find(|pulse| pulse.token == newest));
+            let pulses = self.journal.entries();
+            let newest = pulses.iter().map(|pulse| pulse.token).max().filter(|newest| *newest > token);
+            let first = newest.and_then(|newest| pulses.iter().find(|pulse| pulse.token == newest));
             first.copied().ok_or("no later command")
         })
     }
 
     fn kill_all_of(&mut self, token: u64) {
-        self.read();
-        let mut pids: Vec<_> = self.pulses.iter().filter(|it| it.token == token).map(|it| it.pid).collect();
+        let mut pids: Vec<_> =
+            self.journal.entries().iter().filter(|it| it.token == token).map(|it| it.pid).collect();
         pids.sort_unstable();
         pids.dedup();
         for pid in pids {
@@ -402,9 +352,8 @@ impl Reader {
 
     /// When the commands of each term were seen first and last.
     fn terms(&mut self) -> BTreeMap<u64, (u64, u64)> {
-        self.read();
         let mut terms = BTreeMap::new();
-        for Pulse { at_us, token, .. } in &self.pulses {
+        for Pulse { at_us, token, .. } in self.journal.entries() {
             let (first, last) = terms.entry(*token).or_insert((*at_us, *at_us));
             (*first, *last) = ((*first).min(*at_us), (*last).max(*at_us));
         }

@@ -5,20 +5,19 @@
 #![allow(clippy::print_stdout, reason = "the figures are part of the result")]
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
-use std::process::{self, Stdio};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, io, process, thread};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::Shards;
-use tempfile::NamedTempFile;
 
 use crate::support::electors::MS;
+use crate::support::fleet::{child_arguments, child_command, this_test, wait_for_stop};
 use crate::support::stalls::{now_us, us};
-use crate::support::{CAP, Process, Proxy, Server, Stalls, eventually, rounds, test_command};
+use crate::support::{
+    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, rounds,
+};
 
 const SHARDS: usize = 100;
 const TTL: Duration = Duration::from_secs(1);
@@ -26,69 +25,75 @@ const TTL: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(20);
 /// How long work that lingers takes to return.
 const LINGER: Duration = Duration::from_millis(200);
-/// Makes a test act as one instance: the URL, a space and the ledger's path.
-const INSTANCE: &str = "TASKRUNNER_TEST_SHARDS";
+
+/// An entry of the journal: the shard, the token, the process, and a time at which its work was running.
+type Pulse = (u32, u64, u32, u64);
 
 #[test]
 fn only_the_surplus_moves_and_a_killed_instance_is_replaced_within_the_ttl() {
-    let mut fleet = Fleet::start(true);
+    let mut group = Group::start(true);
     let stalls = Stalls::watch();
     for _ in 0..rounds(10, 1) {
-        assert_eq!(fleet.balanced(), [20; 5]);
+        assert_eq!(group.balanced(), [20; 5]);
         let from = now_us();
+        // A new instance takes shards from others only after a ttl, and each of these dies sooner.
         for tenths in rounds(&[1, 3, 5, 7, 8][..], &[3, 7]) {
-            let _crashing = fleet.instance();
+            let crashing = group.add();
             thread::sleep(TTL / 10 * *tenths);
+            group.fleet.kill(crashing);
         }
-        fleet.balanced();
-        let crash_loop_moves = fleet.moves_since(from).0;
+        group.balanced();
+        let crash_loop_moves = group.moves_since(from).0;
 
         let joined_at = now_us();
-        fleet.instances.push(fleet.instance());
-        assert_eq!(fleet.balanced(), [16, 16, 17, 17, 17, 17]);
-        let (moves, last) = fleet.moves_since(joined_at);
+        group.add();
+        assert_eq!(group.balanced(), [16, 16, 17, 17, 17, 17]);
+        let (moves, last) = group.moves_since(joined_at);
         println!("crash loop: {crash_loop_moves} moves; join: {moves} in {} ms", (last - joined_at) / 1000);
         assert!(stalls.time_without(joined_at, last) <= 2 * TTL);
 
         thread::sleep(TTL.mul_f64(rand::random::<f64>() / 2.0));
-        fleet.instances.remove(0);
+        group.fleet.kill(group.fleet.oldest());
         let killed_at = now_us();
-        assert_eq!(fleet.balanced(), [20; 5]);
-        let (taken, last) = fleet.moves_since(killed_at);
+        assert_eq!(group.balanced(), [20; 5]);
+        let (taken, last) = group.moves_since(killed_at);
         println!("kill: {taken} moves in {} ms", (last - killed_at) / 1000);
         assert!(stalls.time_without(killed_at, last) <= TTL + 250 * MS);
-        // A machine that stalls for long loses leases.
+        // One of six instances has at most 17 shards. A machine that stalls for long loses leases.
         assert!(crash_loop_moves == 0 && moves <= 17 && taken <= 17 || stalls.since(from) > TTL / 4);
     }
-    fleet.judge();
+    group.judge();
 }
 
 #[test]
 fn no_shard_is_held_twice_through_kills_stops_freezes_and_cuts() {
-    let mut fleet = Fleet::start(false);
+    let mut group = Group::start(false);
     let seed = env::var("CHAOS_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("a number"));
     println!("CHAOS_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    fleet.balanced();
+    group.balanced();
     for round in 0..rounds(90, 5) {
         let (who, lasts) = (random.random_range(0..5), TTL.mul_f64(random.random_range(0.4..1.6)));
-        let (process, proxy) = &mut fleet.instances[who];
+        let pid = group.fleet.pids()[who];
         match round % 5 {
-            0 => process.freeze(),
-            1 => proxy.hold(),
-            2 => proxy.hold_replies(),
-            3 => _ = process.kill(),
-            _ => process.close_stdin(),
+            0 => group.fleet.process(pid).freeze(),
+            1 => group.fleet.attachment(pid).hold(),
+            2 => group.fleet.attachment(pid).hold_replies(),
+            3 => _ = group.fleet.process(pid).kill(),
+            _ => group.fleet.process(pid).close_stdin(),
         }
         thread::sleep(lasts);
         match round % 5 {
-            0 => process.thaw(),
-            1 | 2 => proxy.pass(),
-            _ => fleet.instances[who] = fleet.instance(),
+            0 => group.fleet.process(pid).thaw(),
+            1 | 2 => group.fleet.attachment(pid).pass(),
+            _ => {
+                group.add();
+                group.fleet.remove(pid);
+            }
         }
     }
-    assert_eq!(fleet.balanced(), [20; 5]);
-    fleet.judge();
+    assert_eq!(group.balanced(), [20; 5]);
+    group.judge();
 }
 
 #[test]
@@ -96,15 +101,15 @@ fn no_shard_stays_free_through_simultaneous_starts_and_scale_ins() {
     let stalls = Stalls::watch();
     let (mut starts, mut scale_ins) = (Vec::new(), Vec::new());
     for _ in 0..rounds(100, 2) {
-        let mut fleet = Fleet::start(false);
-        fleet.balanced();
-        starts.push(fleet.longest_gap(fleet.started_at, &stalls));
+        let mut group = Group::start(false);
+        group.balanced();
+        starts.push(group.longest_gap(group.started_at, &stalls));
         let from = now_us();
-        let (mut leaving, _proxy) = fleet.instances.remove(rand::random_range(0..5));
+        let (mut leaving, _proxy) = group.fleet.remove(group.fleet.pids()[rand::random_range(0..5)]);
         leaving.close_stdin();
         leaving.wait();
-        assert_eq!(fleet.balanced(), [25; 4]);
-        scale_ins.push(fleet.longest_gap(from, &stalls));
+        assert_eq!(group.balanced(), [25; 4]);
+        scale_ins.push(group.longest_gap(from, &stalls));
     }
     for (what, mut gaps) in [("starts", starts), ("scale-ins", scale_ins)] {
         gaps.sort_unstable();
@@ -118,88 +123,92 @@ fn no_shard_stays_free_through_simultaneous_starts_and_scale_ins() {
 }
 
 /// Starts after a line of input, and runs until the input closes. Work that `lingers` writes once more after its term, within the grace period.
-fn run_instance(url: &str, ledger: &str, lingers: bool) -> ! {
-    let ledger = File::options().append(true).open(ledger).expect("the ledger exists");
+fn run_instance(url: &str, journal: JournalWriter<Pulse>, lingers: bool) -> ! {
     let builder = Shards::builder(url, "feeds", (0..SHARDS).map(|it| it.to_string())).ttl(TTL).wait(TTL / 4);
     let builder = builder.lead(move |shard, leadership| {
-        let write = |at| {
-            (&ledger).write_all(format!("{shard} {} {} {at}\n", leadership.token(), process::id()).as_bytes())
-        };
+        let shard = shard.parse()?;
+        let write = |at| journal.write((shard, leadership.token(), process::id(), at));
         let mut deadline = 0;
         // The term is valid after the clock was read, so it was valid then.
         while let (at, left @ 1..) = (now_us(), us(leadership.remaining())) {
-            write(at)?;
+            write(at);
             deadline = at + left;
             leadership.sleep(STEP).ok();
         }
         if lingers {
             thread::sleep(LINGER);
-            Some(now_us()).filter(|at| *at < deadline).map(write).transpose()?;
+            let at = now_us();
+            if at < deadline {
+                write(at);
+            }
         }
         Ok(())
     });
     io::stdin().read_line(&mut String::new()).expect("the input is readable");
     let shards = builder.start().expect("valid options");
-    io::copy(&mut io::stdin(), &mut io::sink()).expect("the input is readable");
+    wait_for_stop();
     process::exit(shards.stop().is_err().into())
 }
 
-struct Fleet {
-    instances: Vec<(Process, Proxy)>,
+/// The instances, each behind a proxy, and the terms that they have had.
+struct Group {
+    fleet: Fleet<Proxy>,
     server: Server,
     /// When the first five instances were told to start.
     started_at: u64,
-    ledger: BufReader<NamedTempFile>,
-    /// A line that is still being written.
-    line: String,
+    journal: Journal<Pulse>,
     /// By shard and token.
-    terms: BTreeMap<(u64, u64), Work>,
+    terms: BTreeMap<(u32, u64), Work>,
 }
 
 #[derive(Debug)]
 struct Work {
-    pid: u64,
+    pid: u32,
     first: u64,
     last: u64,
 }
 
-impl Fleet {
+impl Group {
     /// Starts five instances at the same moment. Each runs the calling test, up to this call.
     fn start(lingers: bool) -> Self {
-        if let Some((url, ledger)) = env::var(INSTANCE).unwrap_or_default().split_once(' ') {
-            run_instance(url, ledger, lingers);
+        if let Some((url, journal)) = child_arguments::<(String, _)>() {
+            run_instance(&url, journal, lingers);
         }
-        let ledger = BufReader::new(NamedTempFile::new().expect("a temporary file"));
-        let (instances, line, terms) = Default::default();
-        let mut fleet = Self { instances, server: Server::start(), started_at: 0, ledger, line, terms };
-        fleet.instances = (0..5).map(|_| fleet.spawn()).collect();
+        let mut group = Self {
+            fleet: Fleet::new(),
+            server: Server::start(),
+            started_at: 0,
+            journal: Journal::new(),
+            terms: BTreeMap::new(),
+        };
+        let pids = [(); 5].map(|()| group.spawn());
+        // The processes need time to load.
         thread::sleep(100 * MS);
-        fleet.started_at = now_us();
-        fleet.instances.iter().for_each(|(process, _)| writeln!(process.stdin()).expect("it reads"));
-        fleet
+        group.started_at = now_us();
+        for pid in pids {
+            group.fleet.send(pid, "start");
+        }
+        group
     }
 
-    fn instance(&self) -> (Process, Proxy) {
-        let instance = self.spawn();
-        writeln!(instance.0.stdin()).expect("it reads");
-        instance
+    /// Starts an instance, and returns its pid.
+    fn add(&mut self) -> u32 {
+        let pid = self.spawn();
+        self.fleet.send(pid, "start");
+        pid
     }
 
-    fn spawn(&self) -> (Process, Proxy) {
+    fn spawn(&mut self) -> u32 {
         let proxy = Proxy::to(&self.server);
-        let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
-        command.env(INSTANCE, format!("{} {}", proxy.url(), self.ledger.get_ref().path().display()));
-        (Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null())), proxy)
+        let mut command = child_command(&this_test(), (proxy.url(), self.journal.writer()));
+        self.fleet.add_with(Process::spawn(&mut command), proxy)
     }
 
     fn read(&mut self) {
-        while self.ledger.read_line(&mut self.line).expect("readable") > 0 && self.line.ends_with('\n') {
-            let numbers = self.line.split_whitespace().map(|word| word.parse().expect("a number"));
-            let [shard, token, pid, at] = Vec::<u64>::from_iter(numbers).try_into().expect("four numbers");
+        for (shard, token, pid, at) in self.journal.take() {
             let work = self.terms.entry((shard, token)).or_insert(Work { pid, first: at, last: at });
             assert_eq!(work.pid, pid, "two processes had token {token} of shard {shard}");
             work.last = at;
-            self.line.clear();
         }
     }
 
@@ -211,7 +220,7 @@ impl Fleet {
             self.read();
             let (moves, last_move) = self.moves_since(from);
             let running = || self.terms.values().filter(|it| it.last > last_move + us(LINGER + 2 * STEP));
-            let pids = self.instances.iter().map(|(process, _)| u64::from(process.pid()));
+            let pids = self.fleet.pids().into_iter();
             let mut shares: Vec<_> = pids.map(|pid| running().filter(|it| it.pid == pid).count()).collect();
             shares.sort_unstable();
             let is_even = shares.iter().sum::<usize>() == SHARDS && shares[shares.len() - 1] <= shares[0] + 1;
@@ -236,7 +245,7 @@ impl Fleet {
     }
 
     fn judge(mut self) {
-        self.instances.clear();
+        self.fleet.kill_all();
         self.read();
         for (earlier, later) in self.terms.iter().zip(self.terms.iter().skip(1)) {
             assert!(

@@ -8,12 +8,11 @@ use taskrunner::runner::{Builder, Client, Context, Monitor, Task, TaskResult, Ta
 use crate::monitoring::dashboard::Dashboard;
 use crate::support::command_line::taskrunner;
 use crate::support::electors::key_of;
-use crate::support::{CAP, Gate, Process, Proxy, Server, cluster, run, test_command, wait_until};
+use crate::support::fleet::{child_arguments, child_command};
+use crate::support::{CAP, Gate, Process, Proxy, Server, cluster, run, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const STREAM: &str = "shop:queue";
-/// Gives a child process the URL at which it is the instance that dies.
-const DOOMED: &str = "SETTLED_PURGE_URL";
 const DELETED: &str = "4 tasks that dead instances held";
 
 fn plain() -> Task<u32> {
@@ -70,7 +69,7 @@ impl Shop {
         batch.seal().expect("it is sealed");
 
         let test = "settled::purge::the_next_instance_resumes_what_a_dead_one_held_after_every_kind_of_purge";
-        let mut doomed = Process::capture(test_command(test).env(DOOMED, &self.url));
+        let mut doomed = Process::capture(&mut child_command(test, &self.url));
         let task = |id: &String| self.client.inspector().task("queue", id).expect("a reply");
         wait_until(|| ids.iter().all(|id| task(id).is_some_and(|task| task.checkpoint.is_some())));
         doomed.kill();
@@ -189,7 +188,7 @@ fn instance(url: &str, run: impl Fn(&Context, u32) -> TaskResult + Clone + Send 
 
 #[test]
 fn the_next_instance_resumes_what_a_dead_one_held_after_every_kind_of_purge() -> TaskResult {
-    if let Ok(url) = std::env::var(DOOMED) {
+    if let Some(url) = child_arguments::<String>() {
         let hang =
             |context: &Context, _| Ok(context.save_checkpoint("half").and_then(|()| context.sleep(HOUR))?);
         let _runner = instance(&url, hang).start()?;

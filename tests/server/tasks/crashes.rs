@@ -1,14 +1,14 @@
 //! A crash is charged only to the tasks that had started.
 
 use std::collections::BTreeSet;
-use std::env;
 use std::time::SystemTime;
 
 use rustix::process::{Signal, getpid, kill_process};
 use taskrunner::runner::{Cancellation, DeadLetterFilter, Task};
 
 use super::*;
-use crate::support::{Gate, Process, Proxy, test_command};
+use crate::support::fleet::{child_arguments, child_command, this_test};
+use crate::support::{Gate, Process, Proxy};
 
 /// The number of deliveries of each pending entry.
 fn deliveries(bench: &Bench) -> Vec<i64> {
@@ -35,7 +35,7 @@ fn with_fetched(count: u32, deliveries: &str) -> Bench {
 
 #[test]
 fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
-    if let (Ok(url), Ok(group)) = (env::var("CRASH_URL"), env::var("CRASH_GROUP")) {
+    if let Some((url, group)) = child_arguments::<(String, String)>() {
         let work = |context: &Context, number: u32| {
             context.sleep(Duration::from_millis(if number == 4 { 20 } else { 50 }))?;
             TaskResult::Ok(if number == 4 { kill_process(getpid(), Signal::KILL) } else { Ok(()) }?)
@@ -50,9 +50,8 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
         return Ok(runner.stop(CAP)?);
     }
     let bench = with_fetched(30, "0");
-    let mut worker =
-        test_command("tasks::crashes::only_the_task_that_kills_its_process_becomes_a_dead_letter");
-    worker.env("CRASH_URL", bench.server.url()).env("CRASH_GROUP", &bench.group);
+    let mut worker = child_command(&this_test(), (bench.server.url(), &bench.group));
+    // 137 is the exit status after SIGKILL. A task without retries may crash `failed_task_tries` times, five by default.
     let crashes = (0..10)
         .take_while(|_| Process::capture(&mut worker).exit_code() == 137)
         .inspect(|_| abandon(&bench, ""));

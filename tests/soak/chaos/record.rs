@@ -2,15 +2,14 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
 use std::mem;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Act;
 use crate::support::stalls::now_us;
+use crate::support::{Journal, JournalWriter};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Line {
@@ -218,47 +217,39 @@ pub(super) enum Kind {
 #[derive(Clone)]
 pub(super) struct Recorder {
     name: String,
-    file: Arc<File>,
+    journal: JournalWriter<Line>,
 }
 
 impl Recorder {
     pub(super) fn new(dir: &Path, name: &str) -> Self {
-        let file = File::options().create_new(true).append(true).open(dir.join(format!("{name}.jsonl")));
-        Self { name: name.to_owned(), file: Arc::new(file.expect("the directory is writable")) }
+        let path = dir.join(format!("{name}.jsonl"));
+        File::create_new(&path).expect("the directory is writable");
+        Self { name: name.to_owned(), journal: JournalWriter::open(&path) }
     }
 
     pub(super) fn add(&self, event: Event) {
-        let line = Line { at: now_us(), by: self.name.clone(), event };
-        let text = serde_json::to_string(&line).expect("a line is JSON") + "\n";
-        (&*self.file).write_all(text.as_bytes()).expect("the directory is writable");
+        self.journal.write(Line { at: now_us(), by: self.name.clone(), event });
     }
 }
 
 /// Follows the files of all processes.
 pub(super) struct Reader {
     dir: PathBuf,
-    /// How many bytes of each file have been read.
-    read: HashMap<PathBuf, u64>,
+    journals: HashMap<PathBuf, Journal<Line>>,
     lines: Vec<Line>,
 }
 
 impl Reader {
     pub(super) fn new(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), read: HashMap::new(), lines: Vec::new() }
+        Self { dir: dir.to_owned(), journals: HashMap::new(), lines: Vec::new() }
     }
 
     /// The lines since the last [`take`](Self::take), in no order.
     pub(super) fn lines(&mut self) -> &[Line] {
         let paths = fs::read_dir(&self.dir).expect("the history is readable").flatten().map(|it| it.path());
         for path in paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")) {
-            let (mut file, mut bytes) = (File::open(&path).expect("the history is readable"), Vec::new());
-            let read = self.read.entry(path).or_default();
-            file.seek(SeekFrom::Start(*read)).and_then(|_| file.read_to_end(&mut bytes)).expect("a file");
-            // A process may be in the middle of a line, or have been killed there.
-            for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
-                self.lines.push(serde_json::from_slice(line).expect("a line of the history"));
-                *read += line.len() as u64;
-            }
+            let journal = self.journals.entry(path).or_insert_with_key(|path| Journal::open(path));
+            self.lines.extend(journal.take());
         }
         &self.lines
     }

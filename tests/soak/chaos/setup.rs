@@ -3,18 +3,18 @@
 use std::fs::File;
 use std::io::{self, PipeWriter, Write};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use rustix::process::{self, Rlimit, getrlimit, setrlimit};
 
-use super::instance::{self, Order, Settings};
+use super::instance::{Order, Settings};
 use super::network::INSTANCES;
 use super::record::{Event, Recorder};
 use super::resource::Resource;
 use super::servers::{Servers, Topology};
-use crate::support::{Process, test_command};
+use crate::support::Process;
+use crate::support::fleet::child_command;
 
 pub(super) struct Setup {
     machines: [Machine; INSTANCES],
@@ -100,9 +100,9 @@ impl Claim<'_> {
         };
         let log = File::create(setup.dir.join(format!("{}.log", settings.name))).expect("a file");
         let (stdin, orders) = io::pipe().expect("a pipe");
-        let mut command = test_command("chaos::instance::main");
-        command.env(instance::VARIABLE, serde_json::json!(settings).to_string()).env("RUST_BACKTRACE", "0");
-        *self.process = Some(Process::spawn(command.stdin(stdin).stdout(Stdio::null()).stderr(log)));
+        let mut command = child_command("chaos::instance::main", &settings);
+        command.env("RUST_BACKTRACE", "0");
+        *self.process = Some(Process::spawn(command.stdin(stdin).stderr(log)));
         *setup.machines[machine].orders.lock().expect("no fault has panicked") = Some(orders);
     }
 

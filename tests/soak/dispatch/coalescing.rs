@@ -1,19 +1,17 @@
 //! Coalescing keys that change at random, judged from what their runs append to a file.
 
 use std::collections::HashSet;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
-use std::{process, thread};
+use std::{io, process, thread};
 
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Client, Context, Error, Queue, Task, TaskRunner};
-use tempfile::NamedTempFile;
 
-use super::{GROUP, SECOND, STREAM, arguments, spawn};
+use super::{GROUP, SECOND, STREAM};
 use crate::failover::planned::{switch, wait_until_demotion_is_known};
-use crate::support::{CAP, Process, Sentinels, Server, eventually, rounds};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
+use crate::support::{CAP, Fleet, Journal, JournalWriter, Sentinels, Server, eventually, rounds};
 
 const KEYS: usize = 1000;
 /// Half of all changes go to this many keys, so that many of them arrive during a run.
@@ -40,22 +38,17 @@ enum Note {
     Killed(u32),
 }
 
-/// A kill can cut a write short, so each note begins a line.
-fn append(mut file: &fs::File, note: &Note) -> io::Result<()> {
-    file.write_all(format!("\n{}", serde_json::to_string(note)?).as_bytes())
-}
-
 #[test]
 #[ignore = "the entry point of a child process"]
 fn serves_as_a_worker_if_asked_to() {
-    let Some((url, path)) = arguments() else { return };
+    let Some((url, journal)) = child_arguments::<(String, JournalWriter<Note>)>() else { return };
     let handler = || {
-        let file = OpenOptions::new().append(true).open(&path).expect("it exists");
+        let journal = journal.clone();
         move |context: &Context, (key, version): Change| {
-            append(&file, &Note::Began { key, version, pid: process::id() })?;
+            journal.write(Note::Began { key, version, pid: process::id() });
             thread::sleep(SECOND / 50);
             let has_failed = context.attempt() == 1 && (key + version as usize).is_multiple_of(10);
-            append(&file, &Note::Returned { key, version, has_failed })?;
+            journal.write(Note::Returned { key, version, has_failed });
             if has_failed { Err(io::Error::other("no luck")) } else { Ok(()) }
         }
     };
@@ -66,18 +59,17 @@ fn serves_as_a_worker_if_asked_to() {
         .task(task(0), handler())
         .task(task(1), handler());
     let runner = builder.start().expect("it starts");
-    io::stdin().read_line(&mut String::new()).expect("its input ends with the test");
+    wait_for_stop();
     runner.stop(CAP).expect("it stops");
 }
 
-struct Fleet {
+struct Workers {
     url: String,
-    /// The oldest first.
-    processes: Vec<Process>,
-    notes: NamedTempFile,
+    fleet: Fleet,
+    journal: Journal<Note>,
 }
 
-impl Fleet {
+impl Workers {
     /// Starts the workers, with version 0 of every key in the queue.
     fn start(url: String) -> Self {
         let client = Client::builder(&url, GROUP).call_limit(CAP).connect().expect("a client");
@@ -85,28 +77,27 @@ impl Fleet {
             let changes = (first..KEYS).step_by(4).map(|key| (key, 0));
             assert!(task(first).dispatch_many(&client, changes).iter().all(Result::is_ok));
         }
-        let notes = tempfile::Builder::new().append(true).tempfile().expect("a file");
-        let mut fleet = Self { url, processes: Vec::new(), notes };
-        fleet.fill();
-        fleet
+        let mut workers = Self { url, fleet: Fleet::new(), journal: Journal::new() };
+        workers.fill();
+        workers
     }
 
     fn fill(&mut self) {
-        let start = || spawn("coalescing::serves_as_a_worker_if_asked_to", &self.url, self.notes.path());
-        self.processes.resize_with(4, start);
+        let test = "dispatch::coalescing::serves_as_a_worker_if_asked_to";
+        self.fleet.fill(4, &mut child_command(test, (&self.url, self.journal.writer())));
     }
 
     fn kill_one_and_stop_another(&mut self) {
-        let pid = self.processes.remove(0).pid();
-        append(self.notes.as_file(), &Note::Killed(pid)).expect("it is noted");
-        self.processes.remove(0).finish();
+        let pid = self.fleet.oldest();
+        self.fleet.kill(pid);
+        self.journal.write(Note::Killed(pid));
+        self.fleet.stop(self.fleet.oldest());
         self.fill();
     }
 
     fn finish(mut self) -> Vec<Note> {
-        self.processes.iter_mut().for_each(Process::finish);
-        let text = fs::read_to_string(self.notes.path()).expect("text");
-        text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+        self.fleet.stop_all();
+        self.journal.take()
     }
 }
 
@@ -114,12 +105,12 @@ impl Fleet {
 fn the_last_run_of_each_key_sees_its_last_change_while_workers_are_killed_and_stopped() {
     let server = Server::start();
     let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect().expect("a client");
-    let mut fleet = Fleet::start(server.url());
+    let mut workers = Workers::start(server.url());
     let send = |change: Change| _ = task(change.0).dispatch(&client, &change).expect("it is added");
     let (versions, disturbances) =
-        change_keys(rounds(45, 2) * SECOND, send, || fleet.kill_one_and_stop_another());
+        change_keys(rounds(45, 2) * SECOND, send, || workers.kill_one_and_stop_another());
     wait_until_nothing_is_left(&server);
-    let notes = fleet.finish();
+    let notes = workers.finish();
     let (summary, interrupted) = (check_last_runs(&notes, &versions), check_order(&notes));
     eprintln!("{disturbances} kills and as many stops, which interrupted {interrupted} runs: {summary}");
     assert!(interrupted > 0 || rounds(false, true), "no kill met a running task");
@@ -130,7 +121,7 @@ fn the_last_run_of_each_key_sees_its_last_change_while_workers_are_killed_and_st
 fn the_last_run_of_each_key_sees_its_last_change_through_planned_sentinel_failovers() {
     let servers = Sentinels::start();
     let client = Client::builder(servers.url(), GROUP).wait_for_replicas(2).connect().expect("a client");
-    let (mut fleet, mut errors) = (Fleet::start(servers.url()), 0);
+    let (mut workers, mut errors) = (Workers::start(servers.url()), 0);
     let send = |change: Change| {
         let dispatch = task(change.0).prepare(&client).idempotency_key(format!("{change:?}"), CAP / 2);
         eventually(2 * CAP, || dispatch.send(&change).map(drop).inspect_err(|_: &Error| errors += 1));
@@ -138,14 +129,14 @@ fn the_last_run_of_each_key_sees_its_last_change_through_planned_sentinel_failov
     let (versions, failovers) = change_keys(rounds(8, 1) * SECOND, send, || {
         let old = servers.server(servers.master());
         switch(servers.sentinel(0), old, || {});
-        fleet.kill_one_and_stop_another();
+        workers.kill_one_and_stop_another();
         eventually(CAP, || (servers.server(servers.master()).port() != old.port()).then_some(()).ok_or(()));
         servers.wait_until_whole();
         (0..3).for_each(|index| wait_until_demotion_is_known(servers.sentinel(index)));
         thread::sleep(SECOND);
     });
     wait_until_nothing_is_left(servers.server(servers.master()));
-    let summary = check_last_runs(&fleet.finish(), &versions);
+    let summary = check_last_runs(&workers.finish(), &versions);
     eprintln!("{failovers} failovers, with {errors} dispatches that had to be repeated: {summary}");
 }
 

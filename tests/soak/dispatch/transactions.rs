@@ -3,8 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::time::Instant;
-use std::{io, process, thread};
+use std::{process, thread};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -12,11 +14,12 @@ use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Client, Task};
 
 use super::sqlite::Database;
-use super::{GROUP, SECOND, STREAM, arguments, spawn};
+use super::{GROUP, SECOND, STREAM};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
 use crate::support::{CAP, Process, Server, eventually, rounds, tools};
 
-const PRODUCER: &str = "transactions::serves_as_a_producer_if_asked_to";
-const RELAY: &str = "transactions::serves_as_a_relay_if_asked_to";
+const PRODUCER: &str = "dispatch::transactions::serves_as_a_producer_if_asked_to";
+const RELAY: &str = "dispatch::transactions::serves_as_a_relay_if_asked_to";
 
 /// An application would have `orders` and `outbox`. The other tables steer and observe the test.
 const SCHEMA: &str = "
@@ -41,9 +44,9 @@ fn client(url: &str) -> Client {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn serves_as_a_producer_if_asked_to() {
-    let Some((url, file)) = arguments() else { return };
+    let Some((url, file)) = child_arguments::<(String, PathBuf)>() else { return };
     let (client, mut database) = (client(&url), Database::open(&file));
-    let input = thread::spawn(|| io::stdin().lines().count());
+    let input = thread::spawn(wait_for_stop);
     let next =
         format!("UPDATE counter SET number = number + 1 WHERE number < {} RETURNING number", transactions());
     while !input.is_finished() {
@@ -63,7 +66,7 @@ fn serves_as_a_producer_if_asked_to() {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn serves_as_a_relay_if_asked_to() {
-    let Some((url, file)) = arguments() else { return };
+    let Some((url, file)) = child_arguments::<(String, PathBuf)>() else { return };
     let (client, store) = (client(&url), RedisStore::open(&url).expect("a URL"));
     let elector =
         Elector::builder(store, "relay").ttl(SECOND / 2).wait(SECOND / 10).lead(move |leadership| {
@@ -78,7 +81,7 @@ fn serves_as_a_relay_if_asked_to() {
             )
         });
     let _elector = elector.start().expect("it starts");
-    io::stdin().read_line(&mut String::new()).expect("its input ends with the test");
+    wait_for_stop();
 }
 
 fn select(database: &mut Database, limit: usize) -> Vec<(String, String)> {
@@ -115,7 +118,7 @@ fn each_committed_task_is_enqueued_once_and_no_other_while_producers_and_relays_
     let file = dir.path().join("shop.db");
     let mut database = Database::open(&file);
     database.query(SCHEMA);
-    let start = |test| spawn(test, &server.url(), &file);
+    let start = |test| Process::spawn(child_command(test, (server.url(), &file)).process_group(0));
     let (mut producers, mut relays) = ([PRODUCER; 2].map(start), [RELAY; 2].map(start));
     let is_producing = |database: &mut Database| database.numbers("SELECT number FROM counter") != [total];
     let is_drained = |database: &mut Database| database.numbers("SELECT count(*) FROM outbox") == [0];

@@ -2,11 +2,9 @@
 //!
 //! All have their default settings, and share a directory. They fail while it has the file `down`.
 
-use std::env;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use rustix::process::Signal;
@@ -15,7 +13,8 @@ use taskrunner::runner::{Context, Schedule, Task, TaskResult, TaskRunner};
 
 use super::SECOND;
 use crate::support::command_line::taskrunner;
-use crate::support::{CAP, Process, test_command};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
+use crate::support::{CAP, Process};
 
 /// How the program marks each call of `on_error`.
 const ERROR: &str = "on_error: ";
@@ -61,9 +60,8 @@ impl Machine {
             Process::capture(command(&["run", "--group", "worker"]).args(["--", "sh", "-c", SERVICE]));
         let cron = Process::capture(command(&["cron", "--group", "jobs"]).arg(&file));
 
-        let mut program = test_command("problems::machine::works_until_its_input_ends");
-        program.env("MACHINE_URL", url).env("MACHINE_NAME", &name).current_dir(directory);
-        let program = Process::capture(program.stdin(Stdio::piped()));
+        let mut program = child_command("problems::machine::works_until_its_input_ends", (url, &name));
+        let program = Process::capture(program.current_dir(directory));
         program.prints("started");
         cron.prints("scheduling");
         Self { name, file, program, service, cron }
@@ -122,7 +120,7 @@ fn deliver(_: &Context, event: u32) -> TaskResult {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn works_until_its_input_ends() -> TaskResult {
-    let (Ok(url), Ok(name)) = (env::var("MACHINE_URL"), env::var("MACHINE_NAME")) else { return Ok(()) };
+    let Some((url, name)) = child_arguments::<(String, String)>() else { return Ok(()) };
     let elector = Elector::builder(&url, "relay")
         .name(&name)
         .on_error(|error| eprintln!("{ERROR}{error}"))
@@ -141,7 +139,7 @@ fn works_until_its_input_ends() -> TaskResult {
         .start()?;
     eprintln!("started");
 
-    io::read_to_string(io::stdin())?;
+    wait_for_stop();
     elector.stop()?;
     shards.stop()?;
     Ok(runner.stop(CAP)?)

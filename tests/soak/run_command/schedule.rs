@@ -19,10 +19,9 @@ struct Attempt {
 }
 
 /// The runs so far. Panics if two of them overlap.
-fn attempts(journal: &Path) -> Vec<Attempt> {
+fn attempts(journal: &mut Journal<String>) -> Vec<Attempt> {
     let mut attempts: Vec<Attempt> = Vec::new();
-    let text = fs::read_to_string(journal).unwrap_or_default();
-    for line in text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
+    for line in journal.entries() {
         let [event, due, machine] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line:?}") };
         let machine = machine.parse().expect("a number");
         if event == "begin" {
@@ -43,8 +42,8 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
     eprintln!("schedule: seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let (server, group) = (Server::start(), unique_group("schedule"));
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let (journal, messages) = (dir.path().join("journal"), dir.path().join("messages"));
+    let (mut journal, messages) = (Journal::of_text(), Journal::of_text());
+    let out = journal.path().to_owned();
     let mut numbers = 0_usize..;
     let mut start = || {
         let number = numbers.next().expect("it is endless");
@@ -52,17 +51,15 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
             taskrunner(&["run", "--group", &group, "--every", "2s", "--ttl", "1s", "--missed", "all"]);
         command
             .args(["--redis", &server.url(), "--", "sh", "-c", SCRIPT])
-            .env("OUT", &journal)
+            .env("OUT", &out)
             .env("MACHINE", number.to_string());
-        command.stderr(
-            File::options().create(true).append(true).open(&messages).expect("a file can be written"),
-        );
+        command.stderr(messages.file());
         (number, Process::spawn(&mut command))
     };
-    let wait_for_due_time = |count: usize| {
+    let wait_for_due_time = |journal: &mut Journal<String>, count: usize| {
         eventually(CAP, || {
             thread::sleep(PULSE * 10);
-            let begun = attempts(&journal).chunk_by(|a, b| a.due == b.due).count();
+            let begun = attempts(journal).chunk_by(|a, b| a.due == b.due).count();
             if begun >= count { Ok(()) } else { Err(begun) }
         });
     };
@@ -70,11 +67,11 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
     // The machines that were killed or restarted. A restarted one gets a new number.
     let mut interrupted = BTreeSet::new();
     for fault in 0..faults {
-        wait_for_due_time(1 + fault * due_times / faults);
+        wait_for_due_time(&mut journal, 1 + fault * due_times / faults);
         // During a run, around its end, or between runs.
         let window = [0..300, 450..550, 0..2000][fault % 3].clone();
         thread::sleep(Duration::from_millis(random.random_range(window)));
-        let leader = attempts(&journal).last().expect("one has begun").machine;
+        let leader = attempts(&mut journal).last().expect("one has begun").machine;
         let is_kill = fault % 2 == 0;
         machines.sort_by_key(|(number, _)| *number != leader);
         for machine in machines.iter_mut().take(if is_kill { 1 } else { 3 }) {
@@ -84,10 +81,10 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
             *machine = start();
         }
     }
-    wait_for_due_time(due_times + 1);
+    wait_for_due_time(&mut journal, due_times + 1);
     drop(machines);
 
-    let (attempts, messages) = (attempts(&journal), fs::read_to_string(&messages).expect("text"));
+    let (attempts, messages) = (attempts(&mut journal), fs::read_to_string(messages.path()).expect("text"));
     let first = humantime::parse_rfc3339(&attempts[0].due).expect("a time");
     let (mut repeats, mut stalls) = (0, 0);
     for (index, runs) in (0..).zip(attempts.chunk_by(|a, b| a.due == b.due).take(due_times)) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use taskrunner::runner::{Cancellation, Client};
 
-use super::{Fleet, STREAM, Work, client, process, queue};
+use super::{STREAM, Work, Workers, client, process, queue};
 use crate::support::candidates::now_us;
 use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
@@ -32,7 +32,7 @@ fn latencies(server: &Server, group: &str, dispatcher: &Client, canceller: &Clie
 #[test]
 fn a_task_learns_within_100_ms_that_another_process_has_cancelled_it_and_within_5_s_if_the_message_is_lost() {
     let (server, group) = (Server::start(), unique_group("cancel"));
-    let fleet = Fleet::new(&server, &group, Work::Wait, 3);
+    let workers = Workers::start(&server, &group, Work::Wait, 3);
     let client = client(&server, &group).task("note").connect().expect("a good description");
     // Its messages are lost: it may not publish any.
     server.command(&["ACL", "SETUSER", "quiet", "on", ">quiet", "~*", "&*", "+@all", "-publish"]);
@@ -54,7 +54,7 @@ fn a_task_learns_within_100_ms_that_another_process_has_cancelled_it_and_within_
     );
     assert!(part(&heard, 99) < 100., "{:.1} ms", part(&heard, 99));
     assert!(part(&unheard, 100) < 5000., "{:.0} ms", part(&unheard, 100));
-    drop(fleet);
+    drop(workers);
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn of_20_000_tasks_that_are_cancelled_at_random_moments_none_starts_that_was_rem
     let tasks = rounds(20_000, 2_000);
     let (server, group) = (Server::start(), unique_group("removed"));
     // Each task fails twice, and so waits for a retry most of its time.
-    let mut fleet = Fleet::new(&server, &group, Work::Fail, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Fail, 3);
+    workers.leader_but(None);
     let client = client(&server, &group).task("note").connect().expect("a good description");
     let (from, mut kills) = (Instant::now(), 0);
     let outcomes = thread::scope(|scope| {
@@ -98,7 +98,7 @@ fn of_20_000_tasks_that_are_cancelled_at_random_moments_none_starts_that_was_rem
             thread::sleep(Duration::from_millis(10));
             if from.elapsed() > BETWEEN_KILLS * (kills + 1) {
                 kills += 1;
-                fleet.replace(kills as usize % 3);
+                workers.replace(workers.fleet.pids()[kills as usize % 3]);
             }
         }
         cancelling

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, TaskRunner};
 
-use super::process::{self, ANSWER, ASK, ASKED, Instance, WANTED, Work, election};
+use super::process::{self, ANSWER, ASK, ASKED, WANTED, Work, election};
 use super::{LONG_TTL, queue};
 use crate::support::candidates::now_us;
 use crate::support::{CAP, Proxy, Reply, Server, Stalls, eventually, median, unique_group};
@@ -37,8 +37,10 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     let key = format!("taskrunner:{group}:capacity");
     server.command(&["SET", WANTED, "10"]);
     let proxy = Proxy::to(&server);
-    let mut leader = Instance::start_by(proxy.port(), &server, &group, Work::Decide, 1);
-    eventually(CAP, || (process::leader(&server, &group) == Some(1)).then_some(()).ok_or("nobody leads"));
+    let mut leader = process::start_through(&proxy.url(), &server, &group, Work::Decide);
+    eventually(CAP, || {
+        (process::leader(&server, &group) == Some(leader.pid())).then_some(()).ok_or("nobody leads")
+    });
     let follower = follower(&server, &group, 33);
 
     let stalls = Stalls::watch();
@@ -97,7 +99,7 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     server.command(&["BLPOP", ASKED, "60"]);
     server.command(&["SET", WANTED, "44"]);
     proxy.hold_from("$2\r\n44\r\n", || drop(server.command(&["RPUSH", ANSWER, "44"])));
-    leader.process.freeze();
+    leader.freeze();
     eventually(CAP, || follower.is_leader().then_some(()).ok_or("it does not lead"));
     eventually(CAP, || match (follower.activity().workers, published(&server, &key)) {
         (33, Reply::Text(text)) if text == "33" => Ok(()),
@@ -109,7 +111,7 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
     proxy.pass();
     let decision = format!("\"44\" \"{key}:wake\"");
     assert!(monitor.any(|command| command.contains(&decision)));
-    leader.process.thaw();
+    leader.thaw();
     let old = format!("1 {} 44", u64::MAX >> 12);
     server.command(&["PUBLISH", &format!("{key}:wake"), &old]);
     let until = Instant::now() + LONG_TTL;
@@ -120,6 +122,6 @@ fn a_follower_has_as_many_workers_within_100_ms_and_none_that_an_old_leader_deci
         assert!(follower.is_leader());
         thread::sleep(Duration::from_millis(5));
     }
-    leader.process.finish();
+    leader.finish();
     follower.stop(CAP).expect("it stops");
 }

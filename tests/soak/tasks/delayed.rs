@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use taskrunner::runner::DelayedTask;
 
-use super::{Fleet, STREAM, Work, client};
+use super::{STREAM, Work, Workers, client};
 use crate::support::{CAP, Server, Stalls, eventually, median, rounds, unique_group};
 
 /// One in this many is cancelled.
@@ -19,8 +19,8 @@ fn each_of_20_000_delayed_tasks_arrives_once_and_not_early_while_leadership_chan
     let (tasks, changes) = rounds((20_000, 30), (4_000, 6));
     let (server, group) = (Server::start(), unique_group("delayed"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::Keep, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Keep, 3);
+    workers.leader_but(None);
 
     let from = SystemTime::now() + Duration::from_secs(rounds(3, 1));
     // The last one is due when the last leader leads.
@@ -61,22 +61,21 @@ fn each_of_20_000_delayed_tasks_arrives_once_and_not_early_while_leadership_chan
         });
         let changing = Instant::now();
         for change in 0..changes {
-            let at = fleet.leader_but(None);
-            let number = fleet.processes[at].number;
+            let leader = workers.leader_but(None);
             match change % 3 {
                 0 => {
-                    fleet.replace(at);
-                    fleet.leader_but(Some(number));
+                    workers.replace(leader);
+                    workers.leader_but(Some(leader));
                 }
                 1 => {
-                    fleet.processes.remove(at).process.finish();
-                    fleet.add();
-                    fleet.leader_but(Some(number));
+                    workers.fleet.stop(leader);
+                    workers.add();
+                    workers.leader_but(Some(leader));
                 }
                 _ => {
-                    fleet.processes[at].process.freeze();
-                    fleet.leader_but(Some(number));
-                    fleet.processes[at].process.thaw();
+                    workers.fleet.process(leader).freeze();
+                    workers.leader_but(Some(leader));
+                    workers.fleet.process(leader).thaw();
                 }
             }
             // The new leader has some time to lead.
@@ -120,8 +119,8 @@ fn undisturbed_99_of_100_delayed_tasks_are_less_than_100_ms_late() {
     let tasks = rounds(20_000, 4_000);
     let (server, group) = (Server::start(), unique_group("lateness"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::KeepLeader, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::KeepLeader, 3);
+    workers.leader_but(None);
     let stalls = Stalls::watch();
     let after = |task: u64| Duration::from_micros(500 * task);
     // Dispatching would disturb the leader, so it must end before the first task is due. A slow machine starts over.
@@ -166,7 +165,7 @@ fn undisturbed_99_of_100_delayed_tasks_are_less_than_100_ms_late() {
          stood still, worst {worst} ms"
     );
     assert!(own < 100, "{own} ms of {p99} ms");
-    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
+    workers.fleet.stop_all();
 }
 
 #[test]
@@ -174,8 +173,8 @@ fn a_delay_of_200_ms_in_an_idle_group_is_met_within_50_ms() {
     const TIMES: u64 = 20;
     let (server, group) = (Server::start(), unique_group("soon"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::Keep, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Keep, 3);
+    workers.leader_but(None);
     let mut due = Vec::new();
     for task in 0..TIMES {
         let delayed =
@@ -191,7 +190,7 @@ fn a_delay_of_200_ms_in_an_idle_group_is_met_within_50_ms() {
     eprintln!("a delay of 200 ms, {TIMES} times: lateness median {half} ms, worst {worst} ms");
     // One of them may meet whatever else a busy machine does: the median is what the engine does.
     assert!(half <= 50, "{late:?}");
-    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
+    workers.fleet.stop_all();
 }
 
 /// When each task came to the stream, in Unix ms of the server, as often as it did.

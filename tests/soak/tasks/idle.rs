@@ -5,8 +5,8 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::process::{self, Instance, Work};
-use crate::support::{CAP, Reply, Server, eventually, rounds, unique_group};
+use super::process::{self, Work};
+use crate::support::{CAP, Process, Reply, Server, eventually, rounds, unique_group};
 
 /// Until the first looks of everything are over.
 const WARMING_UP: Duration = Duration::from_secs(3);
@@ -16,13 +16,15 @@ const TICKS: f64 = 100.0;
 #[test]
 fn an_idle_instance_takes_less_than_a_hundredth_of_a_core_6_connections_and_72_commands_a_minute() {
     let (server, group) = (Server::start(), unique_group("idle"));
-    let mut leader = Instance::start(&server, &group, Work::Idle, 1);
-    eventually(CAP, || (process::leader(&server, &group) == Some(1)).then_some(()).ok_or("nobody leads"));
+    let mut leader = process::start(&server, &group, Work::Idle);
+    eventually(CAP, || {
+        (process::leader(&server, &group) == Some(leader.pid())).then_some(()).ok_or("nobody leads")
+    });
     let alone = measure(&server, &[&leader]);
     let connections = server.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count();
     eprintln!("idle: the leader has {connections} connections");
     assert!(connections <= 6);
-    let mut follower = Instance::start(&server, &group, Work::Idle, 2);
+    let mut follower = process::start(&server, &group, Work::Idle);
     let instances = format!("taskrunner:{group}:instances");
     eventually(CAP, || match server.command(&["HLEN", &instances]) {
         Reply::Int(2) => Ok(()),
@@ -43,8 +45,8 @@ fn an_idle_instance_takes_less_than_a_hundredth_of_a_core_6_connections_and_72_c
         both.counts
     );
     assert!(shares.iter().all(|share| *share < 1.0), "{shares:?} %");
-    leader.process.finish();
-    follower.process.finish();
+    leader.finish();
+    follower.finish();
 }
 
 /// What processes cost while nothing is to be done.
@@ -57,7 +59,7 @@ struct Cost {
     shares: Vec<f64>,
 }
 
-fn measure(server: &Server, processes: &[&Instance]) -> Cost {
+fn measure(server: &Server, processes: &[&Process]) -> Cost {
     const END: &str = "the end of the measurement";
     let lasts = Duration::from_secs(rounds(120, 10));
     thread::sleep(WARMING_UP);
@@ -88,8 +90,8 @@ fn measure(server: &Server, processes: &[&Instance]) -> Cost {
 }
 
 /// The CPU time that a process has used, in ticks.
-fn cpu(process: &Instance) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", process.process.pid())).expect("the process runs");
+fn cpu(process: &Process) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid())).expect("the process runs");
     // The name, in parentheses, may hold anything; utime and stime are fields 14 and 15 of all.
     let fields: Vec<&str> = stat.rsplit_once(')').expect("a name").1.split_whitespace().collect();
     [11, 12].map(|at| fields[at].parse::<f64>().expect("a number")).iter().sum()

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Fleet, STREAM, Work, client, process};
+use super::{STREAM, Work, Workers, client, process};
 use crate::support::{CAP, Reply, Server, eventually, rounds, unique_group};
 
 /// As many as are done from one kill to the next.
@@ -27,8 +27,8 @@ fn of_100_000_tasks_none_is_lost_while_processes_are_killed_and_only_kills_repea
     let tasks = u64::from(kills * TASKS_PER_KILL);
     let (server, group) = (Server::start(), unique_group("kills"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::Note, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Note, 3);
+    workers.leader_but(None);
 
     let from = Instant::now();
     let pace = BETWEEN_KILLS / (TASKS_PER_KILL / 100);
@@ -42,10 +42,9 @@ fn of_100_000_tasks_none_is_lost_while_processes_are_killed_and_only_kills_repea
         });
         for kill in 1..=kills {
             thread::sleep((from + BETWEEN_KILLS * kill).saturating_duration_since(Instant::now()));
-            let leader = fleet.leader_but(None);
             // The leader, and somebody else, in turn.
-            let at = if kill % 2 == 0 { leader } else { (leader + 1) % fleet.processes.len() };
-            let killed = fleet.replace(at);
+            let killed = if kill % 2 == 0 { workers.leader_but(None) } else { workers.follower() };
+            workers.replace(killed);
             // From here on nothing of it is noted any more.
             server.command(&["RPUSH", process::BEGUN, &format!("{KILLED} {killed} 0")]);
         }
@@ -61,7 +60,7 @@ fn of_100_000_tasks_none_is_lost_while_processes_are_killed_and_only_kills_repea
     });
     let took = from.elapsed();
     assert_eq!(server.command(&["EXISTS", "tests:queue:dead"]).int(), 0, "none is given up");
-    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
+    workers.fleet.stop_all();
 
     let count = usize::try_from(tasks).expect("a small number");
     let mut done = vec![0_u32; count];

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, ClientBuilder, Queue};
 
-use crate::support::{CAP, Server};
-use process::{Instance, Work};
+use crate::support::{CAP, Fleet, Server, eventually};
+use process::Work;
 
 const STREAM: &str = "tests:queue";
 const TTL: Duration = Duration::from_millis(500);
@@ -41,42 +41,45 @@ fn client(server: &Server, group: &str) -> ClientBuilder {
     Client::builder(server.url(), group).queue(queue()).call_limit(CAP / 2)
 }
 
-/// Processes of one group, each with a number of its own.
-struct Fleet<'a> {
+/// The processes of one group, which all do the same work.
+struct Workers<'a> {
     server: &'a Server,
     group: &'a str,
     work: Work,
-    next: u32,
-    processes: Vec<Instance>,
+    fleet: Fleet,
 }
 
-impl<'a> Fleet<'a> {
-    fn new(server: &'a Server, group: &'a str, work: Work, count: usize) -> Self {
-        let mut fleet = Self { server, group, work, next: 1, processes: Vec::new() };
-        (0..count).for_each(|_| fleet.add());
-        fleet
+impl<'a> Workers<'a> {
+    fn start(server: &'a Server, group: &'a str, work: Work, count: usize) -> Self {
+        let mut workers = Self { server, group, work, fleet: Fleet::new() };
+        (0..count).for_each(|_| workers.add());
+        workers
     }
 
     fn add(&mut self) {
-        self.processes.push(Instance::start(self.server, self.group, self.work, self.next));
-        self.next += 1;
+        self.fleet.add(process::start(self.server, self.group, self.work));
     }
 
-    /// Waits until one of the processes leads that is not this one; where it stands.
+    /// Waits until a running process other than `other` leads, and returns its pid.
     #[track_caller]
-    fn leader_but(&self, other: Option<u32>) -> usize {
-        crate::support::eventually(2 * CAP, || {
+    fn leader_but(&self, other: Option<u32>) -> u32 {
+        eventually(2 * CAP, || {
             let holder = process::leader(self.server, self.group);
-            let found = self.processes.iter().position(|process| Some(process.number) == holder);
-            found.filter(|_| holder != other).ok_or(holder)
+            holder.filter(|pid| holder != other && self.fleet.pids().contains(pid)).ok_or(holder)
         })
     }
 
-    /// Kills one of them, and starts another in its place; its number.
-    fn replace(&mut self, at: usize) -> u32 {
-        // Dropping it kills it.
-        let number = self.processes.remove(at).number;
+    /// The oldest process that does not lead.
+    #[track_caller]
+    fn follower(&self) -> u32 {
+        let leader = self.leader_but(None);
+        self.fleet.pids().into_iter().find(|pid| *pid != leader).expect("there are several processes")
+    }
+
+    /// Kills a process, and starts another in its place.
+    #[track_caller]
+    fn replace(&mut self, pid: u32) {
+        self.fleet.kill(pid);
         self.add();
-        number
     }
 }

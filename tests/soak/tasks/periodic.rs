@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::process::{PERIOD, SCHEDULES};
-use super::{Fleet, STREAM, Work};
+use super::{STREAM, Work, Workers};
 use crate::support::electors::key_of;
 use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
@@ -20,8 +20,8 @@ const LATEST: u64 = 50;
 fn each_of_10_000_periodic_times_comes_once_while_leaders_are_killed_and_stopped_30_times() {
     let (times, changes) = rounds((10_000, 30), (1_200, 4));
     let (server, group) = (Server::start(), unique_group("periodic"));
-    let mut fleet = Fleet::new(&server, &group, Work::Repeat, 5);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Repeat, 5);
+    workers.leader_but(None);
     let stalls = Stalls::watch();
 
     let changing = Instant::now();
@@ -30,16 +30,15 @@ fn each_of_10_000_periodic_times_comes_once_while_leaders_are_killed_and_stopped
         let watching = scope.spawn(|| terms_until(&server, &group, ended));
         for change in 1..=changes {
             thread::sleep((changing + TERM * change).saturating_duration_since(Instant::now()));
-            let at = fleet.leader_but(None);
-            let number = fleet.processes[at].number;
+            let leader = workers.leader_but(None);
             if change % 2 == 0 {
-                fleet.replace(at);
-                fleet.leader_but(Some(number));
+                workers.replace(leader);
+                workers.leader_but(Some(leader));
             } else {
-                fleet.processes[at].process.freeze();
-                fleet.leader_but(Some(number));
+                workers.fleet.process(leader).freeze();
+                workers.leader_but(Some(leader));
                 // It believes that it leads, until it looks at the clock.
-                fleet.processes[at].process.thaw();
+                workers.fleet.process(leader).thaw();
             }
         }
         eventually(CAP, || match server.command(&["XLEN", STREAM]).int() {
@@ -50,7 +49,7 @@ fn each_of_10_000_periodic_times_comes_once_while_leaders_are_killed_and_stopped
         watching.join().expect("the server goes on")
     });
     let took = changing.elapsed();
-    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
+    workers.fleet.stop_all();
 
     let mut found = vec![Vec::new(); usize::try_from(SCHEDULES).expect("a small number")];
     let mut late = Vec::new();

@@ -1,26 +1,21 @@
 //! A process that works: this test binary again, with one test that is none but there.
 
-use std::io::{self, Read};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
-use std::{env, process};
+use std::{io, process, thread};
 
+use serde::{Deserialize, Serialize};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
 use super::{LONG_TTL, TTL, queue};
 use crate::support::candidates::now_us;
-use crate::support::{Admin, Reply, Server};
-use crate::support::{CAP, Process, test_command};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
+use crate::support::{Admin, CAP, Process, Reply, Server};
 
 const NAME: &str = "tasks::process::works_until_its_input_ends";
 
-/// The arguments of such a process: `<work> <port of its way to the server> <port of the server> <number> <group>`.
-const VARIABLE: &str = "TASKRUNNER_TEST_WORKER";
-
-/// Where the processes note that a run of a task has begun: `<task> <process> <attempt>`.
+/// Where the processes note that a run of a task has begun: `<task> <pid> <attempt>`.
 pub(super) const BEGUN: &str = "begun";
 /// Where they note that it has done what it was to do. What a kill comes before was not done.
 pub(super) const DONE: &str = "done";
@@ -36,7 +31,7 @@ pub(super) const SCHEDULES: u64 = 10;
 pub(super) const PERIOD: Duration = Duration::from_millis(50);
 
 /// What the process does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(super) enum Work {
     /// Tasks that note each run of them.
     Note,
@@ -54,23 +49,6 @@ pub(super) enum Work {
     Decide,
     /// Nothing, with the defaults of everything.
     Idle,
-}
-
-const ALL: [Work; 8] = [
-    Work::Note,
-    Work::Fail,
-    Work::Wait,
-    Work::Keep,
-    Work::KeepLeader,
-    Work::Repeat,
-    Work::Decide,
-    Work::Idle,
-];
-
-impl Work {
-    fn text(self) -> String {
-        format!("{self:?}")
-    }
 }
 
 /// Connections to the server for what the tests note.
@@ -93,23 +71,18 @@ impl Notes {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn works_until_its_input_ends() {
-    let Ok(told) = env::var(VARIABLE) else { return };
-    let parts: Vec<&str> = told.splitn(5, ' ').collect();
-    let [work, way, port, number, group] = <[&str; 5]>::try_from(parts).expect("what it does, and for whom");
-    let work = ALL.into_iter().find(|one| one.text() == work).expect("something it can do");
-    let notes = Arc::new(Notes { port: port.parse().expect("a port"), kept: Mutex::default() });
-    let url = format!("redis://127.0.0.1:{way}/");
-    let runner = builder(work, &url, &notes, number, group).start().expect("it starts");
-    // Its end is the end of the test, or of what the test has for this process to do.
-    io::stdin().read_to_end(&mut Vec::new()).ok();
+    let Some((work, url, port, group)) = child_arguments::<(Work, String, u16, String)>() else { return };
+    let notes = Arc::new(Notes { port, kept: Mutex::default() });
+    let runner = builder(work, &url, &notes, &group).start().expect("it starts");
+    wait_for_stop();
     runner.stop(CAP).expect("it stops");
 }
 
-fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str) -> Builder {
-    let (name, process) = (format!("w{number}"), number.to_owned());
+fn builder(work: Work, url: &str, notes: &Arc<Notes>, group: &str) -> Builder {
+    let pid = process::id();
     let builder = TaskRunner::builder(url, group);
     if work == Work::Idle {
-        let builder = builder.election(move |elector| elector.name(name));
+        let builder = builder.election(move |elector| elector.name(format!("w{pid}")));
         return builder.task("note", |_: &Context, _: u64| Ok::<(), io::Error>(()));
     }
     let queue = match work {
@@ -130,7 +103,7 @@ fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str)
         _ => {
             let notes = Arc::clone(notes);
             builder.task(task, move |context: &Context, task: u64| {
-                let run = format!("{task} {process} {}", context.attempt());
+                let run = format!("{task} {pid} {}", context.attempt());
                 notes.command(&["RPUSH", BEGUN, &run]);
                 if work == Work::Wait {
                     context.cancelled().recv().ok();
@@ -150,11 +123,11 @@ fn builder(work: Work, url: &str, notes: &Arc<Notes>, number: &str, group: &str)
     let builder = builder.queue(queue).workers(10).max_workers(50).decide_every(Duration::from_millis(50));
     let builder = builder.on_error(move |error| {
         if work != Work::Fail || error.kind() != ErrorKind::Failed {
-            eprintln!("process {}: {}", process::id(), error);
+            eprintln!("process {pid}: {error}");
         }
     });
     let ttl = if matches!(work, Work::Decide | Work::KeepLeader) { LONG_TTL } else { TTL };
-    let builder = builder.election(election(number, ttl));
+    let builder = builder.election(election(&pid.to_string(), ttl));
     match work {
         Work::Repeat => (0..SCHEDULES).fold(builder, |builder, number| {
             let schedule = Schedule::every(PERIOD).name(number.to_string()).missed(Missed::All);
@@ -188,29 +161,18 @@ fn wanted(notes: &Notes) -> Option<u32> {
     }
 }
 
-/// The number of the process that leads, as Redis says.
+/// The pid of the process that leads, as Redis says.
 pub(super) fn leader(server: &Server, group: &str) -> Option<u32> {
     let store = RedisStore::open(&server.url()).expect("a URL");
     let leader = inspect(&store, group).expect("it is answered").leader?;
     leader.id.strip_prefix('w')?.split_once('/')?.0.parse().ok()
 }
 
-/// Such a process, and its number.
-pub(super) struct Instance {
-    pub(super) number: u32,
-    pub(super) process: Process,
+pub(super) fn start(server: &Server, group: &str, work: Work) -> Process {
+    start_through(&server.url(), server, group, work)
 }
 
-impl Instance {
-    pub(super) fn start(server: &Server, group: &str, work: Work, number: u32) -> Self {
-        Self::start_by(server.port(), server, group, work, number)
-    }
-
-    /// One that does its tasks by way of another port; it notes what it does at the server itself.
-    pub(super) fn start_by(way: u16, server: &Server, group: &str, work: Work, number: u32) -> Self {
-        let told = format!("{} {way} {} {number} {group}", work.text(), server.port());
-        let mut command = test_command(NAME);
-        command.env(VARIABLE, told).stdin(Stdio::piped()).stdout(Stdio::null());
-        Self { number, process: Process::spawn(&mut command) }
-    }
+/// Starts a process that gets its tasks through `url`. Its notes go straight to the server.
+pub(super) fn start_through(url: &str, server: &Server, group: &str, work: Work) -> Process {
+    Process::spawn(&mut child_command(NAME, (work, url, server.port(), group)))
 }

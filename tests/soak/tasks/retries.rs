@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
 
-use super::{Fleet, LONG_TTL, STREAM, Work, client, process};
+use super::{LONG_TTL, STREAM, Work, Workers, client, process};
 use crate::support::candidates::now_us;
 use crate::support::{CAP, Reply, Server, Stalls, eventually, median, rounds, unique_group};
 
@@ -108,8 +108,8 @@ fn of_20_000_tasks_that_fail_twice_none_is_lost_while_a_process_is_killed_every_
     let tasks = kills * TASKS_PER_KILL;
     let (server, group) = (Server::start(), unique_group("failing"));
     let client = client(&server, &group).task("note").connect().expect("a good description");
-    let mut fleet = Fleet::new(&server, &group, Work::Fail, 3);
-    fleet.leader_but(None);
+    let mut workers = Workers::start(&server, &group, Work::Fail, 3);
+    workers.leader_but(None);
     let from = Instant::now();
     thread::scope(|scope| {
         let dispatching = scope.spawn(|| {
@@ -121,8 +121,7 @@ fn of_20_000_tasks_that_fail_twice_none_is_lost_while_a_process_is_killed_every_
         });
         for kill in 1..=kills {
             thread::sleep((from + BETWEEN_KILLS * kill).saturating_duration_since(Instant::now()));
-            let leader = fleet.leader_but(None);
-            fleet.replace(if kill % 2 == 0 { leader } else { (leader + 1) % fleet.processes.len() });
+            workers.replace(if kill % 2 == 0 { workers.leader_but(None) } else { workers.follower() });
         }
         dispatching.join().expect("all are dispatched");
     });
@@ -134,7 +133,7 @@ fn of_20_000_tasks_that_fail_twice_none_is_lost_while_a_process_is_killed_every_
     });
     let took = from.elapsed();
     assert_eq!(server.command(&["EXISTS", "tests:queue:dead"]).int(), 0, "none is given up");
-    fleet.processes.drain(..).for_each(|mut instance| instance.process.finish());
+    workers.fleet.stop_all();
 
     let mut done = vec![0_u32; tasks as usize];
     for note in server.command(&["LRANGE", process::DONE, "0", "-1"]).list() {

@@ -2,7 +2,7 @@
 
 mod worker;
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,9 @@ use taskrunner::runner::{Client, Error};
 
 use self::worker::{GROUP, MEMBERS, QUEUES, RECLAIM_DELAY, STEPS, final_task, member, step};
 use crate::support::cluster::join;
-use crate::support::{CAP, Reply, Server, eventually, rounds};
+use crate::support::{CAP, Fleet, Reply, Server, eventually, rounds};
 
+const PROCESSES: usize = 4;
 const BETWEEN_KILLS: Duration = Duration::from_secs(2);
 const BETWEEN_BATCHES: Duration = Duration::from_millis(40);
 const CHAINS_PER_BATCH: u32 = 10;
@@ -35,17 +36,19 @@ fn each_step_and_final_task_is_enqueued_once_and_never_early_on_a_cluster() {
 fn check(url: &str, nodes: &[Server]) {
     let (ledger, batches, mut kills) = (Server::start(), rounds(1000, 50), 0);
     let client = Client::builder(url, GROUP).call_limit(CAP).connect().expect("valid options");
-    let mut workers = VecDeque::from([(); 4].map(|()| worker::start(url, &ledger)));
+    let mut fleet = Fleet::new();
+    fleet.fill(PROCESSES, &mut worker::command(url, &ledger));
     thread::scope(|scope| {
         let dispatcher = scope.spawn(|| dispatch(&client, &ledger, batches).expect("all are dispatched"));
         while !dispatcher.is_finished() {
             let pause = RECLAIM_DELAY * 3 / 2;
             thread::sleep(BETWEEN_KILLS - pause);
-            drop(workers.pop_front());
-            workers.push_back(worker::start(url, &ledger));
-            workers[1].freeze();
+            fleet.kill(fleet.oldest());
+            fleet.fill(PROCESSES, &mut worker::command(url, &ledger));
+            let paused = fleet.process(fleet.pids()[1]);
+            paused.freeze();
             thread::sleep(pause);
-            workers[1].thaw();
+            paused.thaw();
             kills += 1;
         }
     });
@@ -54,7 +57,7 @@ fn check(url: &str, nodes: &[Server]) {
         left if left.is_empty() => Ok(()),
         left => Err(left),
     });
-    drop(workers);
+    fleet.kill_all();
 
     assert_eq!(ledger.command(&["SMEMBERS", "early"]).list(), []);
     let (chains, messages) = (batches * CHAINS_PER_BATCH, Vec::from_iter(nodes.iter().flat_map(enqueued)));

@@ -2,27 +2,23 @@
 
 #![allow(clippy::print_stdout, reason = "the figures are part of the result")]
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::Path;
-use std::process::{self, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
-use std::{env, thread};
+use std::{io, process, thread};
 
 use crossbeam_channel::unbounded;
 use taskrunner::election::{Builder, Elector, RedisStore, inspect, resign};
-use tempfile::NamedTempFile;
 
 use crate::support::electors::MS;
+use crate::support::fleet::{child_arguments, child_command, this_test};
 use crate::support::stalls::now_us;
-use crate::support::{CAP, Process, Server, Stalls, eventually, rounds, test_command};
+use crate::support::{CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds};
 
 const TTL: Duration = Duration::from_millis(800);
 /// Longer than the ttl, so that the lease must be renewed during a long clean-up.
 const GRACE: Duration = Duration::from_secs(1);
-/// Makes a test act as one instance: the URL, its kind of program, and the ledger's path.
-const INSTANCE: &str = "TASKRUNNER_TEST_CALLBACKS";
+
+/// An entry of the journal: the token, the process, and the time at which a job started or stopped.
+pub(super) type Entry = (u64, u32, u64);
 
 #[test]
 fn jobs_never_overlap_through_stops_step_downs_resignations_and_drains() {
@@ -43,9 +39,9 @@ fn without_any_option_callbacks_that_stop_in_100_ms_never_overlap() {
 #[test]
 fn without_any_option_callbacks_that_stop_in_1500_ms_get_a_warning() {
     act_as_instance();
-    let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
-    let mut instance = start_instance(&server, "slow", ledger.path());
-    eventually(CAP, || jobs(ledger.path()).pop().ok_or("no job"));
+    let (server, mut journal) = (Server::start(), Journal::new());
+    let mut instance = start_instance(&server, "slow", &journal);
+    eventually(CAP, || jobs(&mut journal).pop().ok_or("no job"));
     instance.close_stdin();
     instance.finish();
     let printed = instance.printed();
@@ -55,51 +51,48 @@ fn without_any_option_callbacks_that_stop_in_1500_ms_get_a_warning() {
 }
 
 fn act_as_instance() {
-    if let [url, kind, ledger] = env::var(INSTANCE).unwrap_or_default().splitn(3, ' ').collect::<Vec<_>>()[..]
-    {
-        run_instance(url, kind, ledger);
+    if let Some((url, kind, journal)) = child_arguments::<(String, String, _)>() {
+        run_instance(&url, &kind, journal);
     }
 }
 
-fn start_instance(server: &Server, kind: &str, ledger: &Path) -> Process {
-    let mut command = test_command(thread::current().name().expect("a test's thread has its name"));
-    command.env(INSTANCE, format!("{} {kind} {}", server.url(), ledger.display()));
-    Process::capture(command.stdin(Stdio::piped()))
+fn start_instance(server: &Server, kind: &str, journal: &Journal<Entry>) -> Process {
+    Process::capture(&mut child_command(&this_test(), (server.url(), kind, journal.writer())))
 }
 
 /// Ends terms in turn by a stop, this order, a resignation and a drain.
 fn hand_over(kinds: &[&'static str], order: &str, handovers: usize) {
     act_as_instance();
-    let (server, ledger) = (Server::start(), NamedTempFile::new().expect("a temporary file"));
+    let (server, mut journal) = (Server::start(), Journal::new());
     let store = RedisStore::open(&server.url()).expect("a good url");
-    let instance = |kind: &'static str| (start_instance(&server, kind, ledger.path()), kind);
-    let mut instances = Vec::from_iter(kinds.iter().copied().map(instance));
+    let mut fleet = Fleet::new();
+    for kind in kinds {
+        fleet.add_with(start_instance(&server, kind, &journal), kind);
+    }
     let (stalls, from) = (Stalls::watch(), now_us());
     let mut last_token = 0;
     for handover in 0..=handovers {
         let job = eventually(CAP, || {
             let leader = inspect(&store, "job").expect("it answers").leader.and_then(|it| it.token);
-            let job = jobs(ledger.path()).pop().filter(|job| job.token > last_token);
+            let job = jobs(&mut journal).pop().filter(|job| job.token > last_token);
             job.filter(|job| Some(job.token) == leader).ok_or("no new job")
         });
         last_token = job.token;
-        let leader = instances.iter_mut().find(|(it, _)| it.pid() == job.pid).expect("one of them leads");
         match handover % 4 {
             _ if handover == handovers => {}
             0 => {
-                leader.0.close_stdin();
-                leader.0.finish();
-                *leader = instance(leader.1);
+                let kind = fleet.stop(job.pid);
+                fleet.add_with(start_instance(&server, kind, &journal), kind);
             }
-            1 => writeln!(leader.0.stdin(), "{order}").expect("it reads"),
+            1 => fleet.send(job.pid, order),
             2 => _ = resign(&store, "job").expect("it answers"),
-            _ => writeln!(leader.0.stdin(), "drain").expect("it reads"),
+            _ => fleet.send(job.pid, "drain"),
         }
     }
-    let jobs = jobs(ledger.path());
+    let jobs = jobs(&mut journal);
     let mut gaps = Vec::new();
     for (earlier, later) in jobs.iter().zip(&jobs[1..]) {
-        // A machine that stalls for long loses leases.
+        // A machine that stalls for long loses leases. This is a quarter of the shortest ttl, in microseconds.
         let has_stalled = stalls.within(earlier.started, later.started) > 200_000;
         let stopped = earlier.stopped.filter(|stopped| *stopped <= later.started);
         assert!(stopped.is_some() || has_stalled, "{earlier:?} overlaps {later:?}");
@@ -123,37 +116,36 @@ pub(super) struct Job {
 }
 
 /// The jobs in the order of their starts. Each writes one line when it starts, and another when it stops.
-pub(super) fn jobs(ledger: &Path) -> Vec<Job> {
+pub(super) fn jobs(journal: &mut Journal<Entry>) -> Vec<Job> {
     let mut jobs: Vec<Job> = Vec::new();
-    let text = fs::read_to_string(ledger).expect("readable");
-    for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
-        let numbers = line.split_whitespace().map(|word| word.parse().expect("a number"));
-        let [token, pid, at] = Vec::<u64>::from_iter(numbers).try_into().expect("three numbers");
+    for &(token, pid, at) in journal.entries() {
         match jobs.iter_mut().find(|job| job.token == token) {
             Some(job) => job.stopped = Some(at),
-            None => jobs.push(Job { token, pid: pid as u32, started: at, stopped: None }),
+            None => jobs.push(Job { token, pid, started: at, stopped: None }),
         }
     }
     jobs
 }
 
-fn record(mut ledger: &File, token: u64) -> io::Result<()> {
-    ledger.write_all(format!("{token} {} {}\n", process::id(), now_us()).as_bytes())
+pub(super) fn record(journal: &JournalWriter<Entry>, token: u64) {
+    journal.write((token, process::id(), now_us()));
 }
 
-fn with_service(builder: Builder, ledger: Arc<File>) -> Builder {
+fn with_service(builder: Builder, journal: JournalWriter<Entry>) -> Builder {
     builder.service(
         move |leadership| {
-            record(&ledger, leadership.token()).map(|()| (Arc::clone(&ledger), leadership.token()))
+            record(&journal, leadership.token());
+            io::Result::Ok((journal.clone(), leadership.token()))
         },
-        |(ledger, token)| {
+        |(journal, token)| {
             thread::sleep(1000 * MS);
-            record(&ledger, token)
+            record(&journal, token);
+            io::Result::Ok(())
         },
     )
 }
 
-fn with_callbacks(builder: Builder, kind: &str, ledger: Arc<File>) -> Builder {
+fn with_callbacks(builder: Builder, kind: &str, journal: JournalWriter<Entry>) -> Builder {
     let (started, running) = unbounded();
     let uses_guard = kind == "guard";
     let (builder, clean_up): (_, fn() -> Duration) = match kind {
@@ -167,12 +159,12 @@ fn with_callbacks(builder: Builder, kind: &str, ledger: Arc<File>) -> Builder {
     };
     let builder = builder.on_promote(move |leadership| {
         let Ok(guard) = uses_guard.then(|| leadership.hold_release()).transpose() else { return };
-        let (ledger, (stop, stopped)) = (Arc::clone(&ledger), unbounded::<()>());
+        let (journal, (stop, stopped)) = (journal.clone(), unbounded::<()>());
         let job = thread::spawn(move || {
-            record(&ledger, leadership.token()).expect("writable");
+            record(&journal, leadership.token());
             stopped.recv().ok();
             thread::sleep(clean_up());
-            record(&ledger, leadership.token()).expect("writable");
+            record(&journal, leadership.token());
             drop(guard);
         });
         started.send((stop, job)).expect("on_demote listens");
@@ -188,15 +180,14 @@ fn with_callbacks(builder: Builder, kind: &str, ledger: Arc<File>) -> Builder {
 }
 
 /// Follows the orders on its input, and stops when that closes.
-fn run_instance(url: &str, kind: &str, ledger: &str) -> ! {
+fn run_instance(url: &str, kind: &str, journal: JournalWriter<Entry>) -> ! {
     env_logger::builder().filter_level(log::LevelFilter::Warn).target(env_logger::Target::Stdout).init();
-    let ledger = Arc::new(File::options().append(true).open(ledger).expect("the ledger exists"));
     let builder = match kind {
-        "service" => with_service(Elector::builder(url, "job"), ledger),
-        _ => with_callbacks(Elector::builder(url, "job"), kind, ledger),
+        "service" => with_service(Elector::builder(url, "job"), journal),
+        _ => with_callbacks(Elector::builder(url, "job"), kind, journal),
     };
     let elector = builder.start().expect("valid options");
-    // After a stall these calls can report an overrun. Only the ledger counts.
+    // After a stall these calls can report an overrun. Only the journal counts.
     for order in io::stdin().lines() {
         match &*order.expect("text") {
             "step down" => _ = elector.step_down(TTL / 4),

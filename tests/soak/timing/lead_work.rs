@@ -8,31 +8,27 @@
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufRead, Read, Write};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::io::BufRead;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
-use std::{env, fmt, fs, io, process, thread};
+use std::{io, process, thread};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGTERM;
 use signal_hook::iterator::Signals;
 use taskrunner::election::{Elector, ErrorKind, Leadership, RedisStore, WorkResult};
 
 use crate::support::candidates::{ms, now_us, us};
+use crate::support::fleet::{child_arguments, child_command, this_test};
 use crate::support::process::{freeze, signal, thaw};
-use crate::support::{CAP, Process, Server, Stalls, eventually, rounds, test_command, unique_group};
-
-const TEST: &str = "timing::lead_work::across_three_processes_two_lead_works_are_never_under_way_at_once";
-
-/// Makes a process of this binary contend for leadership; the value is its [`Job`].
-const VARIABLE: &str = "TASKRUNNER_TEST_LEAD_WORK";
+use crate::support::{
+    CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds, unique_group,
+};
 
 const TTL: Duration = Duration::from_millis(400);
 const GRACE: Duration = TTL;
@@ -73,8 +69,8 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
     /// grace period.
     const EVERY: u32 = 20;
 
-    if let Ok(job) = env::var(VARIABLE) {
-        return contend(&Job::parse(&job));
+    if let Some(job) = child_arguments() {
+        return contend(&job);
     }
     let rounds = rounds(5 * EVERY, EVERY);
     let seed: u64 = rand::random();
@@ -82,34 +78,38 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
     let mut random = StdRng::seed_from_u64(seed);
     let (from, stalls) = (Instant::now(), Stalls::watch());
     let server = Server::start();
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let mut journal = Journal::new();
     let mut job = Job {
         url: server.url(),
         group: unique_group("lead-work"),
-        journal: dir.path().join("journal"),
+        journal: journal.writer(),
         seed: random.random(),
     };
-    let journal = Journal::open(&job.journal);
-    let mut reader = Reader::open(&job.journal);
     let mut start = || {
         job.seed = job.seed.wrapping_add(1);
-        start_worker(&job, &dir.path().join("output"))
+        // The panics are planned.
+        Process::capture(child_command(&this_test(), &job).env("RUST_BACKTRACE", "0"))
     };
-    let mut living: Vec<_> = (0..PROCESSES).map(|_| start()).collect();
-    let mut ending: Vec<Process> = Vec::new();
+    let mut fleet = Fleet::new();
+    for _ in 0..PROCESSES {
+        fleet.add(start());
+    }
+    // These have had a SIGTERM, and may still be cleaning up.
+    let mut ending = Fleet::new();
     let mut faults: BTreeMap<&str, u32> = BTreeMap::new();
     let mut token = 0;
     for round in 0..rounds {
-        let leader = reader.wait_for_work_after(token);
+        let leader = wait_for_work_after(&mut journal, token);
         token = leader.token;
-        let index = living.iter().position(|worker| worker.pid() == leader.pid);
-        let index = index.expect("the leader is one of those that live");
+        assert!(fleet.pids().contains(&leader.pid), "a process that was ended leads: {leader:?}");
         // At any time until shortly after the first renewal, which comes half a ttl after the start.
         thread::sleep(TTL.mul_f64(random.random_range(0.0..0.7)));
         let outlives = round % EVERY == EVERY / 4;
         if outlives {
-            send(&living[index], "Outlive");
-            reader.wait_for(|entry| entry.is("instruction", leader.pid) && entry.at_us > leader.at_us);
+            fleet.send(leader.pid, "Outlive");
+            journal.wait_for(|entry| {
+                entry.event == Event::Instructed && entry.pid == leader.pid && entry.at_us > leader.at_us
+            });
         }
         let fault = match random.random_range(0..100) {
             dice if outlives && dice < 50 => "step down",
@@ -124,42 +124,36 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
         };
         *faults.entry(fault).or_default() += 1;
         match fault {
-            "step down" => send(&living[index], "step down"),
+            "step down" => fleet.send(leader.pid, "step down"),
             "kill -9" => {
-                let mut killed = living.remove(index);
-                let killed_us = kill(&mut killed);
-                journal.write(format_args!("killed {} {token} {killed_us}", killed.pid()));
-                living.push(start());
+                signal(leader.pid, Signal::KILL);
+                // It does nothing from now on, though it may end later, for example because of a slow disk.
+                let at_us = now_us();
+                fleet.kill(leader.pid);
+                journal.write(Entry { event: Event::Killed, at_us, ..leader });
+                fleet.add(start());
             }
             "SIGSTOP" => {
-                journal.write(format_args!("stopped {} {token} {}", leader.pid, now_us()));
+                journal.write(Entry { event: Event::Frozen, at_us: now_us(), ..leader });
                 freeze(leader.pid);
-                reader.wait_for_work_after(token);
+                wait_for_work_after(&mut journal, token);
                 // At any time from the start of the other work on.
                 thread::sleep(TTL.mul_f64(random.random_range(0.0..0.2)));
                 thaw(leader.pid);
             }
             "SIGTERM" => {
-                let terminated = living.remove(index);
+                let (terminated, ()) = fleet.remove(leader.pid);
                 signal(terminated.pid(), Signal::TERM);
-                ending.push(terminated);
-                living.push(start());
+                ending.add(terminated);
+                fleet.add(start());
             }
-            "error" => send(&living[index], "Fail"),
-            _ => send(&living[index], "Panic"),
+            "error" => fleet.send(leader.pid, "Fail"),
+            _ => fleet.send(leader.pid, "Panic"),
         }
     }
-    ending.append(&mut living);
-    for worker in &mut ending {
-        worker.close_stdin();
-        let status = worker.wait();
-        assert!(
-            status.success(),
-            "{status}\n{}",
-            fs::read_to_string(dir.path().join("output")).unwrap_or_default()
-        );
-    }
-    let verdict = judge(reader.read(), &stalls);
+    ending.stop_all();
+    fleet.stop_all();
+    let verdict = judge(journal.entries(), &stalls);
     eprintln!(
         "leader work: {rounds} rounds in {:.0?} ({faults:?}): {} works; overlaps: {} after a grace period, \
          {} of paused processes and {} on a stalled machine, of {:.0} ms at most; the shortest time from an end to the next start {:.1} ms",
@@ -178,42 +172,23 @@ fn across_three_processes_two_lead_works_are_never_under_way_at_once() {
 }
 
 /// The group for which a process contends, and where it writes.
-#[derive(Debug)]
+#[derive(Deserialize, Serialize)]
 struct Job {
     url: String,
     group: String,
-    journal: PathBuf,
+    journal: JournalWriter<Entry>,
     seed: u64,
-}
-
-impl fmt::Display for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n{}\n{}\n{}", self.url, self.group, self.journal.display(), self.seed)
-    }
-}
-
-impl Job {
-    fn parse(text: &str) -> Self {
-        let fields: Vec<_> = text.lines().collect();
-        let [url, group, journal, seed] = fields[..] else { panic!("not a job: {text:?}") };
-        Self {
-            url: url.to_owned(),
-            group: group.to_owned(),
-            journal: journal.into(),
-            seed: seed.parse().expect("a number"),
-        }
-    }
 }
 
 /// The body of each process. It contends until it gets a SIGTERM, or until its input ends.
 fn contend(job: &Job) {
-    let journal = Arc::new(Journal::open(&job.journal));
+    let journal = job.journal.clone();
     let instruction = Arc::new(AtomicU8::new(Instruction::Nothing as u8));
     let mut random = StdRng::seed_from_u64(job.seed);
-    let (of_work, for_work) = (Arc::clone(&journal), Arc::clone(&instruction));
+    let (of_work, for_work) = (journal.clone(), Arc::clone(&instruction));
     // How long each work takes to end, drawn beforehand: up to half of the grace period.
     let takes: Vec<_> = (0..1000).map(|_| GRACE.mul_f64(random.random_range(0.0..0.5))).collect();
-    let of_demotion = Arc::clone(&journal);
+    let of_demotion = journal.clone();
     // The work holds a copy of this while it runs.
     let working = Arc::new(());
     let of_lead = Arc::clone(&working);
@@ -229,13 +204,7 @@ fn contend(job: &Job) {
         })
         .on_demote(move |demotion| {
             // For people who read the journal.
-            of_demotion.write(format_args!(
-                "demoted {} {} {} {}",
-                process::id(),
-                demotion.token,
-                now_us(),
-                demotion.reason
-            ));
+            of_demotion.write(Entry::now(Event::Demoted(demotion.reason.to_string()), demotion.token));
         })
         .start()
         .expect("good options");
@@ -250,7 +219,7 @@ fn contend(job: &Job) {
         for line in io::stdin().lock().lines().map_while(Result::ok) {
             if let Some(what) = Instruction::named(&line) {
                 instruction.store(what as u8, Ordering::Release);
-                journal.write(format_args!("instruction {} 0 {} {line}", process::id(), now_us()));
+                journal.write(Entry::now(Event::Instructed, 0));
             } else {
                 // If the work outlives its grace period this fails, as it must.
                 commanded.step_down(PAUSE).ok();
@@ -271,15 +240,19 @@ fn contend(job: &Job) {
 }
 
 /// The leader work. It records its start, its checks and its end.
-fn work(leadership: &Leadership, journal: &Journal, instruction: &AtomicU8, takes: Duration) -> WorkResult {
-    let start_us = now_us();
-    let (pid, token) = (process::id(), leadership.token());
-    journal.write(format_args!("start {pid} {token} {start_us}"));
+fn work(
+    leadership: &Leadership,
+    journal: &JournalWriter<Entry>,
+    instruction: &AtomicU8,
+    takes: Duration,
+) -> WorkResult {
+    let token = leadership.token();
+    journal.write(Entry::now(Event::Started, token));
     let current = || Instruction::ALL[usize::from(instruction.load(Ordering::Acquire))];
     let check = || {
         let before_us = now_us();
-        let valid = leadership.check().is_ok();
-        journal.write(format_args!("check {pid} {token} {before_us} {valid}"));
+        let event = Event::Checked { is_valid: leadership.check().is_ok() };
+        journal.write(Entry { event, pid: process::id(), token, at_us: before_us });
     };
     while leadership.lost().recv_timeout(CHECK) != Err(RecvTimeoutError::Disconnected) {
         check();
@@ -288,7 +261,7 @@ fn work(leadership: &Leadership, journal: &Journal, instruction: &AtomicU8, take
         }
     }
     let ending = Instant::now();
-    journal.write(format_args!("ending {pid} {token} {}", now_us()));
+    journal.write(Entry::now(Event::Ending, token));
     let takes = match current() {
         Instruction::Nothing => takes,
         Instruction::Outlive => GRACE + OVERRUN,
@@ -300,121 +273,42 @@ fn work(leadership: &Leadership, journal: &Journal, instruction: &AtomicU8, take
     }
     check();
     let given = instruction.swap(Instruction::Nothing as u8, Ordering::AcqRel);
-    journal.write(format_args!("end {pid} {token} {}", now_us()));
+    journal.write(Entry::now(Event::Ended, token));
     assert!(given != Instruction::Panic as u8, "as planned");
     if given == Instruction::Fail as u8 { Err("as planned".into()) } else { Ok(()) }
 }
 
-/// Starts the process of an instance. It ends when its input is closed.
-fn start_worker(job: &Job, output: &Path) -> Process {
-    let output = File::options().create(true).append(true).open(output).expect("a file can be written");
-    Process::spawn(
-        test_command(TEST)
-            .env(VARIABLE, job.to_string())
-            // The panics are planned.
-            .env("RUST_BACKTRACE", "0")
-            .stdin(Stdio::piped())
-            .stdout(output.try_clone().expect("a file can be shared"))
-            .stderr(output),
-    )
-}
-
-fn send(worker: &Process, what: &str) {
-    writeln!(worker.stdin(), "{what}").expect("the process lives");
-}
-
-/// Kills the process. Returns the time after which it does nothing; it may end later, for example because of a slow
-/// disk.
-fn kill(worker: &mut Process) -> u64 {
-    worker.signal(Signal::KILL);
-    let killed_us = now_us();
-    worker.wait();
-    killed_us
-}
-
-/// A line of the journal: the event, the process, the term, the time, and further details.
-#[derive(Debug, Clone)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 struct Entry {
-    fields: Vec<String>,
+    event: Event,
     pid: u32,
     token: u64,
     at_us: u64,
 }
 
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+enum Event {
+    Started,
+    Checked { is_valid: bool },
+    Ending,
+    Ended,
+    Demoted(String),
+    Instructed,
+    Killed,
+    Frozen,
+}
+
 impl Entry {
-    fn parse(line: &str) -> Self {
-        let fields: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-        let [Some(pid), Some(token), Some(at_us)] = [number(1), number(2), number(3)] else {
-            panic!("not an entry: {line:?}")
-        };
-        Self { pid: pid.try_into().expect("a process id"), token, at_us, fields }
-    }
-
-    fn is(&self, what: &str, pid: u32) -> bool {
-        self.fields[0] == what && self.pid == pid
-    }
-
-    fn last(&self) -> &str {
-        self.fields.last().map_or("", String::as_str)
+    /// An event in this process.
+    fn now(event: Event, token: u64) -> Self {
+        Self { event, pid: process::id(), token, at_us: now_us() }
     }
 }
 
-/// The file to which all processes append. Each line is a single write, so lines are complete.
-#[derive(Debug)]
-struct Journal {
-    file: File,
-}
-
-impl Journal {
-    fn open(path: &Path) -> Self {
-        let file = File::options().create(true).append(true).open(path).expect("a file can be written");
-        Self { file }
-    }
-
-    fn write(&self, line: fmt::Arguments<'_>) {
-        (&self.file).write_all(format!("{line}\n").as_bytes()).expect("a file can be written");
-    }
-}
-
-/// Reads the journal as it grows.
-#[derive(Debug)]
-struct Reader {
-    file: File,
-    /// The beginning of a line whose end is missing.
-    rest: String,
-    entries: Vec<Entry>,
-}
-
-impl Reader {
-    fn open(path: &Path) -> Self {
-        Self { file: File::open(path).expect("the file was made"), rest: String::new(), entries: Vec::new() }
-    }
-
-    fn read(&mut self) -> &[Entry] {
-        self.file.read_to_string(&mut self.rest).expect("a file can be read");
-        while let Some((line, rest)) = self.rest.split_once('\n') {
-            self.entries.push(Entry::parse(line));
-            self.rest = rest.to_owned();
-        }
-        &self.entries
-    }
-
-    #[track_caller]
-    fn wait_for(&mut self, fits: impl Fn(&Entry) -> bool) -> Entry {
-        // The newest entries are the most likely ones.
-        eventually(CAP, || {
-            let entries = self.read();
-            let found = entries.iter().rev().find(|entry| fits(entry));
-            found.cloned().ok_or_else(|| entries.last().cloned())
-        })
-    }
-
-    /// Waits for work in a term after this one, and returns the newest start.
-    #[track_caller]
-    fn wait_for_work_after(&mut self, token: u64) -> Entry {
-        self.wait_for(|entry| entry.fields[0] == "start" && entry.token > token)
-    }
+/// Waits for work in a term after this one, and returns the newest start.
+#[track_caller]
+fn wait_for_work_after(journal: &mut Journal<Entry>, token: u64) -> Entry {
+    journal.wait_for(|entry| entry.event == Event::Started && entry.token > token)
 }
 
 /// What the journal says about one work.
@@ -449,21 +343,21 @@ fn judge(entries: &[Entry], stalls: &Stalls) -> Verdict {
     let mut stops: Vec<(u32, u64)> = Vec::new();
     for entry in entries {
         let Entry { pid, token, at_us, .. } = *entry;
-        match entry.fields[0].as_str() {
-            "start" => {
+        match &entry.event {
+            Event::Started => {
                 works.insert(token, Work { pid, token, start_us: at_us, ..Work::default() });
             }
-            "killed" => {
+            Event::Killed => {
                 let of_it = works.values_mut().filter(|work| work.pid == pid && work.end_us.is_none());
                 of_it.for_each(|work| work.end_us = Some(at_us));
             }
-            "stopped" => stops.push((pid, at_us)),
+            Event::Frozen => stops.push((pid, at_us)),
             what => {
                 let Some(work) = works.get_mut(&token) else { continue };
                 match what {
-                    "check" if entry.last() == "true" => work.valid_us = at_us,
-                    "ending" => work.ending_us = Some(at_us),
-                    "end" => work.end_us = Some(at_us),
+                    Event::Checked { is_valid: true } => work.valid_us = at_us,
+                    Event::Ending => work.ending_us = Some(at_us),
+                    Event::Ended => work.end_us = Some(at_us),
                     _ => {}
                 }
             }

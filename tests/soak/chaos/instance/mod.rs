@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{env, thread};
+use std::thread;
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
@@ -26,10 +26,8 @@ pub(super) use self::work::SLOWEST_START;
 use super::SECOND;
 use super::record::{Event, Recorder};
 use super::resource::ResourceUrls;
+use crate::support::fleet::child_arguments;
 use crate::support::stalls::now_us;
-
-/// Holds the [`Settings`] as JSON.
-pub(super) const VARIABLE: &str = "CHAOS_INSTANCE";
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Settings {
@@ -99,8 +97,7 @@ pub(super) fn keys() -> impl Iterator<Item = (String, String)> {
 #[test]
 #[ignore = "the chaos run starts it"]
 fn main() {
-    let Ok(settings) = env::var(VARIABLE) else { return };
-    let settings: Settings = serde_json::from_str(&settings).expect("valid settings");
+    let Some(settings) = child_arguments::<Settings>() else { return };
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("warn"))
         .format(|out, record| writeln!(out, "{} {}", now_us(), record.args()))
         .init();

@@ -1,17 +1,16 @@
 //! The tasks of the workflows, and the process that runs them: this test binary again.
 
 use std::cell::RefCell;
-use std::io::{self, Read};
-use std::process::Stdio;
+use std::process::Command;
+use std::thread;
 use std::time::Duration;
-use std::{env, thread};
 
 use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
 
-use crate::support::{Admin, CAP, Process, Reply, Server, test_command};
+use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
+use crate::support::{Admin, CAP, Reply, Server};
 
 const ENTRY_POINT: &str = "tasks::workflows::worker::runs_workflows_if_asked_to";
-const VARIABLE: &str = "TASKRUNNER_TEST_WORKFLOW_WORKER";
 
 pub(super) const GROUP: &str = "flows";
 pub(super) const QUEUES: [&str; 2] = ["queue", "other"];
@@ -38,19 +37,15 @@ pub(super) fn final_task() -> Task<u32> {
 }
 
 /// The tasks note their runs on `ledger`.
-pub(super) fn start(url: &str, ledger: &Server) -> Process {
-    let mut command = test_command(ENTRY_POINT);
-    command.env(VARIABLE, format!("{url} {}", ledger.port()));
-    Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::null()))
+pub(super) fn command(url: &str, ledger: &Server) -> Command {
+    child_command(ENTRY_POINT, (url, ledger.port()))
 }
 
 /// The `main` of such a process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn runs_workflows_if_asked_to() -> TaskResult {
-    let Ok(arguments) = env::var(VARIABLE) else { return Ok(()) };
-    let (url, port) = arguments.split_once(' ').expect("a URL and a port");
-    let port = port.parse()?;
+    let Some((url, port)) = child_arguments::<(String, u16)>() else { return Ok(()) };
     // The streams keep every entry, so that the test can count them.
     let queue = |name| Queue::named(name).reclaim_delay(RECLAIM_DELAY).delete_on_ack(false);
     let runner = TaskRunner::builder(url, GROUP)
@@ -88,7 +83,7 @@ fn runs_workflows_if_asked_to() -> TaskResult {
             Ok(())
         })
         .start()?;
-    io::stdin().read_to_end(&mut Vec::new())?;
+    wait_for_stop();
     Ok(runner.stop(CAP)?)
 }
 
