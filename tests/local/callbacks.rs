@@ -98,31 +98,6 @@ fn an_error_hook_that_falls_behind_and_panics_is_not_called_with_its_own_panics(
     );
 }
 
-#[test]
-fn a_hook_may_step_down_and_stop() {
-    let cell: Arc<OnceLock<Elector>> = Arc::default();
-    let (sender, received) = unbounded();
-    let of_callback = Arc::clone(&cell);
-    let mut first = None;
-    let elector = steady(&MemoryStore::new())
-        .on_promote(move |leadership| {
-            let (elector, token) = (of_callback.wait(), leadership.token());
-            let done = if *first.get_or_insert(token) == token {
-                elector.step_down(Duration::ZERO)
-            } else {
-                elector.stop()
-            };
-            sender.send(done.is_ok()).expect("the receiver exists");
-        })
-        .start()
-        .expect("good options");
-    let elector = cell.get_or_init(|| elector);
-    assert_eq!(received.recv_timeout(CAP), Ok(true), "stepped down");
-    assert_eq!(received.recv_timeout(CAP), Ok(true), "stopped");
-    assert_eq!(elector.wait_for_leadership(CAP).expect_err("stopped").kind(), ErrorKind::Stopped);
-    elector.stop().expect("and its thread has ended");
-}
-
 fn recv(events: &Receiver<Event>) -> Event {
     events.recv_timeout(CAP).expect("an event comes")
 }
@@ -179,6 +154,7 @@ fn a_subscriber_that_slept_through_many_changes_hears_how_many_it_missed_and_the
     all.extend(reader);
     assert_eq!(all.iter().filter_map(promoted).count(), terms + 1);
     assert_eq!(all.len(), 2 + 4 * terms + 2 + 1);
+    // The last three events came after the sleeper had caught up.
     assert_eq!(before.len() as u64 + missed, all.len() as u64 - 3, "the events read and missed add up");
     for (slept, read) in before.iter().zip(&all) {
         assert_eq!(format!("{:?}", promoted(slept)), format!("{:?}", promoted(read)), "{slept:?} {read:?}");
@@ -453,6 +429,7 @@ fn listeners_that_never_read_cause_no_more_renewals() {
         .start()
         .expect("good options");
     let events = elector.events();
+    // Fill the subscription, which holds 256 events.
     while events.len() < 256 {
         elector.wait_for_leadership(CAP).expect("leads");
         elector.step_down(Duration::ZERO).expect("the memory store answers");

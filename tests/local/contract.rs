@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::election::{
-    Elector, Error, ErrorKind, Leadership, MemoryStore, Reason, Shards, WorkResult, inspect, inspect_shards,
+    Elector, Error, ErrorKind, Leadership, MemoryStore, Reason, Role, Shards, WorkResult, inspect,
+    inspect_shards,
 };
 
 use crate::support::electors::{MS, SAFE_TTL, side_by_side};
@@ -40,6 +41,7 @@ fn code(body: impl Fn(&Weak<Handle>, &Leadership) + Send + Sync + 'static) -> Op
     Some(Arc::new(body))
 }
 
+/// Code that blocks in each call, until the closure of one `gate.hold` has returned.
 fn gated(gate: &Gate) -> Option<Code> {
     let gate = gate.clone();
     code(move |_, _| _ = gate.pass())
@@ -189,6 +191,15 @@ impl Handle {
 
     fn drain(&self) -> Result<(), Error> {
         either!(self, set_candidate(false))
+    }
+
+    /// Only an elector takes a pause and waits for the release. A shard steps down through its term.
+    fn step_down(&self, pause: Duration) -> Result<(), Error> {
+        match self {
+            Self::Elector(elector) => elector.step_down(pause)?,
+            Self::Shards(_) => self.leadership().expect("it leads").step_down(),
+        }
+        Ok(())
     }
 
     fn health(&self) -> Result<(), ErrorKind> {

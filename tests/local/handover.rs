@@ -1,4 +1,5 @@
 //! A release waits for `on_demote` throughout the grace period if the program asks for that, and for guards.
+//! `contract/clean_ups.rs` has the cases that electors and shards share.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
@@ -50,26 +51,6 @@ fn reported(events: &Receiver<Event>, kind: ErrorKind) -> String {
         Event::Error(error) if error.kind() == kind => Some(error.to_string()),
         _ => None,
     })
-}
-
-#[test]
-fn a_stop_a_step_down_and_a_drain_release_the_lease_only_after_on_demote() {
-    side_by_side(ENDINGS, |end| {
-        let (store, gate) = (MemoryStore::new(), Gate::new());
-        let one = start(gated(job(&store), &gate));
-        let leadership = leads(&one);
-        let two = start(job(&store));
-        thread::scope(|scope| {
-            let ending = scope.spawn(|| end(&one));
-            gate.hold(|| {
-                keeps_lease(&one, &store);
-                assert!(!ending.is_finished() && !leadership.lease_remaining().is_zero());
-            });
-            ending.join().expect("no panic").expect("released");
-        });
-        leads(&two);
-        assert!(leadership.lease_remaining().is_zero());
-    });
 }
 
 #[test]
@@ -132,7 +113,7 @@ fn callbacks_that_have_missed_events_still_release_the_lease() {
     let blocked = gate.clone();
     let one = start(job(&store).wait_for_callbacks(true).on_promote(move |_| _ = blocked.pass()));
     gate.hold(|| {
-        // Every sixteenth subscription causes an event for all others.
+        // Every sixteenth subscription causes an event for all others. 300 events overflow a subscription, which holds 256.
         let unread = one.events();
         (0..16 * 300).for_each(|_| drop(one.events()));
         wait_until(|| unread.len() >= 256);
@@ -156,6 +137,8 @@ fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_re
     });
     wait_until(|| one.leadership().is_some_and(|it| it.token() > first.token()));
     one.health().expect("the callback has returned");
+
+    // The second term's `on_demote` overruns too, this time during a stop.
     thread::scope(|scope| {
         let stop = scope.spawn(|| one.stop());
         gate.hold(|| wait_until(|| one.status().role == Role::Stopped));
@@ -218,6 +201,7 @@ fn a_stop_right_after_the_start_does_not_start_the_shards_that_wait_behind_a_slo
             wait_until(|| shards.held().len() == 3);
             scope.spawn(|| shards.stop().expect("a clean stop"));
             wait_until(|| shards.held().is_empty());
+            // The call counts as slow after the safety margin.
             thread::sleep(LONG / 50);
         });
     });

@@ -4,26 +4,38 @@ use super::*;
 
 #[test]
 fn the_release_waits_for_on_demote_however_the_term_ends() {
-    let endings: [fn(&Handle, &Leadership); 4] = [
-        |handle, _| handle.stop().expect("a clean stop"),
-        |handle, _| handle.drain().expect("drained"),
-        |_, leadership| leadership.step_down(),
-        |_, leadership| leadership.fail("as planned"),
-    ];
-    side_by_side(endings, |ending| {
+    side_by_side(["stop", "drain", "step_down", "Leadership::step_down", "Leadership::fail"], |call| {
         for_both(&[None, Some(true)], |program| {
             let gate = Gate::new();
             let one = Program { wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
             let (leadership, two) = (one.promoted(), program.start());
+            let waits_for_release =
+                matches!((call, program.is_sharded), ("stop" | "drain", _) | ("step_down", false));
+
             thread::scope(|scope| {
-                scope.spawn(|| ending(&one.handle, &leadership));
+                let ending = scope.spawn(|| match call {
+                    "stop" => one.handle.stop().expect("a clean stop"),
+                    "drain" => one.handle.drain().expect("drained"),
+                    "step_down" => one.handle.step_down(HOUR).expect("released"),
+                    "Leadership::step_down" => leadership.step_down(),
+                    _ => leadership.fail("as planned"),
+                });
+                // While `on_demote` runs, the term is over but the lease is still held.
                 gate.hold(|| {
                     one.handle.health().expect("the driver has handled the demotion");
-                    assert!(!leadership.lease_remaining().is_zero());
-                    assert_eq!(program.lease(), Some(leadership.token()));
+                    if let Handle::Elector(elector) = &*one.handle {
+                        wait_until(|| elector.status().role == Role::Releasing);
+                        // Requests are answered in order, so this comes after a premature release.
+                        assert!(elector.current_leader().expect("it answers").remaining.is_some(), "{call}");
+                        assert!(!elector.is_leader(), "{call}");
+                    }
+                    assert!(!leadership.is_valid() && !leadership.lease_remaining().is_zero(), "{call}");
+                    assert_eq!(program.lease(), Some(leadership.token()), "{call}");
+                    assert!(!(waits_for_release && ending.is_finished()), "{call} has returned too early");
                 });
             });
             two.promoted();
+            assert!(leadership.lease_remaining().is_zero(), "{call}");
         });
     });
 }
@@ -57,6 +69,7 @@ fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings
             });
             one.handle.stop().expect("a clean stop");
             let report = one.next_error(ErrorKind::Overrun);
+            // 250 ms is the default safety margin, a twentieth of the ttl.
             for part in ["took", "250ms", "wait_for_callbacks(true)", "safety_margin"] {
                 assert!(report.contains(part), "{report}");
             }
@@ -88,7 +101,11 @@ fn slow_callbacks_that_may_only_notify_are_logged_and_do_not_reach_on_error() {
                 assert!(one.errors.is_empty() && one.handle.last_error().is_none());
             });
         });
-        assert_eq!(logged.with("wait_for_callbacks(false) if they only notify").len(), 4);
+        assert_eq!(
+            logged.with("wait_for_callbacks(false) if they only notify").len(),
+            4,
+            "once for each program and handle"
+        );
     });
 }
 
@@ -115,6 +132,7 @@ fn leader_work_that_outlasts_its_lease_is_logged_once_with_the_remedy_for_the_ca
                         "set grace_period to" => leadership.step_down(),
                         _ => {}
                     }
+                    // The work goes on until both callbacks have been called and the lease has run out.
                     wait_until(|| instance.calls.len() == 2 && leadership.lease_remaining().is_zero());
                     thread::sleep(SAFE_TTL / 10);
                 });

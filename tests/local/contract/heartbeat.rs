@@ -34,6 +34,7 @@ fn a_hang_is_noticed_beside_a_thread_that_waits_for_the_end_of_the_term() {
 fn a_first_term_logs_a_start_that_is_too_slow_for_later_terms() {
     in_own_process(|| {
         let logged = warnings();
+        // Only the first warm-up is longer than its heartbeat.
         side_by_side([(10 * MS, 50 * MS), (HOUR, Duration::ZERO)], |(heartbeat, warm_up)| {
             for_both(&[None], |program| {
                 let instance = Program { heartbeat, wait: HOUR, has_on_promote: false, ..program }.start();
@@ -100,6 +101,9 @@ fn a_job_is_watched_only_once_it_has_been_started() {
         let (gate, (unblock, on_demote)) = (Gate::new(), blocking());
         let program = Program { ttl: SAFE_TTL, heartbeat: HEARTBEAT, ..program };
         let instance = Program { on_promote: gated(&gate), on_demote, ..program }.start();
+
+        // A job that a callback starts is watched only if the program calls `alive()`. The first term does that,
+        // during its `on_promote`.
         let first = instance.leads();
         gate.hold(|| first.alive());
         first.step_down();
@@ -108,10 +112,18 @@ fn a_job_is_watched_only_once_it_has_been_started() {
             thread::sleep(HEARTBEAT + 200 * MS);
             assert!(instance.handle.health().is_ok() && second.is_valid());
         };
+
+        // The second term is not watched while its `on_promote` waits behind the blocked `on_demote`.
         outlasts_the_heartbeat();
+
+        // Nor is it watched while its `on_promote` runs.
         drop(unblock);
         gate.hold(outlasts_the_heartbeat);
+
+        // Once `on_promote` has returned, the same silence ends the term.
         while instance.next_call() != Call::Demote(second.token(), Reason::Silent) {}
+
+        // Let the third term's `on_promote` return, and prevent a fourth, which would block the final stop.
         gate.hold(|| instance.handle.drain().expect("drained"));
     });
 }

@@ -28,12 +28,36 @@ fn a_callback_or_the_leader_work_can_stop_its_instance() {
                 caller != "lead" && program.waits != Some(true),
                 "{caller}"
             );
+            if let Handle::Elector(elector) = &*instance.handle {
+                let error = elector.wait_for_leadership(CAP).expect_err("it is stopped");
+                assert_eq!(error.kind(), ErrorKind::Stopped, "{caller}");
+            }
             instance.handle.stop().expect("a clean stop");
             assert_eq!((instance.calls.len(), program.lease()), (2, None), "{caller}");
             if caller != "lead" && program.waits.is_none() {
                 assert!(instance.next_error(ErrorKind::Overrun).contains("a callback called stop()"));
             }
         });
+    });
+}
+
+#[test]
+fn a_callback_can_step_down_and_is_called_again_in_the_next_term() {
+    for_both(&WAITS, |program| {
+        let (sender, outcome) = unbounded();
+        let first_token = OnceLock::new();
+        let on_promote = code(move |own, leadership| {
+            if first_token.set(leadership.token()).is_ok() {
+                sender.send(own.upgrade().expect("the test keeps it").step_down(Duration::ZERO)).ok();
+            }
+        });
+        let instance = Program { ttl: SAFE_TTL, on_promote, ..program }.start();
+
+        outcome.recv_timeout(CAP).expect("step_down() returns").expect("it steps down");
+        let Call::Promote(token) = instance.next_call() else { panic!("a promotion comes first") };
+        assert_eq!(instance.next_call(), Call::Demote(token, Reason::SteppedDown));
+        instance.promoted();
+        instance.handle.stop().expect("a clean stop");
     });
 }
 
@@ -75,6 +99,7 @@ fn a_callback_can_drop_the_last_handle() {
         let program = Program { ttl: SAFE_TTL, on_promote, ..program };
         let instance = program.start();
         let token = instance.promoted().token();
+        // The callback holds a handle while it waits at the gate, so its handle becomes the last one.
         gate.hold(|| drop(instance.handle));
         assert_eq!(instance.calls.recv_timeout(CAP), Ok(Call::Demote(token, Reason::Stopped)));
         assert!(instance.errors.iter().count() <= 1, "the threads end");
@@ -85,6 +110,7 @@ fn a_callback_can_drop_the_last_handle() {
 #[test]
 fn a_stop_waits_for_a_clean_up_that_outlasts_its_call_limits() {
     for_both(&[None], |program| {
+        // A call limit is half the ttl, so the two that a stop allows itself end after 2 s.
         let on_demote = code(|_, _| thread::sleep(2500 * MS));
         let instance = Program { ttl: 2000 * MS, wait: HOUR, on_demote, ..program }.start();
         instance.next_call();
