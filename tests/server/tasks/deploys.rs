@@ -33,6 +33,7 @@ fn a_task_without_retries_survives_any_number_of_stops() {
     let bench = Bench::new("stops");
     bench.pour(5);
     let (mut runner, mut attempts) = sleeping(patient(&bench));
+    // If a stop counted as a crash, five would make the tasks dead letters.
     for _ in 0..8 {
         assert_eq!([(); 5].map(|()| attempts.recv_timeout(CAP)), [Ok(1); 5]);
         let next = sleeping(patient(&bench));
@@ -65,6 +66,7 @@ fn tasks_can_use_the_grace_period_and_are_interrupted_before_it_ends() {
         assert_eq!(was_cancelled.recv_timeout(CAP), Ok(false));
         runner.stop(Duration::from_secs(2)).expect("the sleeping task has returned in time");
     });
+    // Only the interrupted task is left, still pending.
     assert_eq!((bench.left(), bench.dead()), ((1, 1), vec![]));
 }
 
@@ -81,6 +83,7 @@ fn the_tasks_of_a_crashed_instance_do_not_wait_for_the_backlog() {
         context.sleep(Duration::from_millis(2))
     });
     let _runner = builder.start().expect("it starts");
+    // All 50 reclaimed tasks, which are at attempt 2, run before half of the backlog has.
     assert!((0..500).filter(|_| attempts.recv_timeout(CAP).expect("a task runs") == 2).nth(49).is_some());
 }
 
@@ -98,17 +101,26 @@ fn a_crash_uses_no_retry() {
     });
     let _runner = builder.start().expect("it starts");
     bench.tells(ErrorKind::Lost, "dead letter");
+    // Attempt 1 was the crash. The task still gets a first try and both retries.
     assert_eq!(Vec::from_iter(attempts.try_iter()), [2, 3, 4]);
 }
 
-/// The worst case of the guide's bound: Go uses all its tries on each entry before this version gets it.
+/// A failure in Go looks like a crash, and `Task::retries` documents that crashes end a task after `retries` plus
+/// `failed_task_tries` attempts. Go does not know that limit, and counts from zero after each retry that Rust schedules.
+/// In the worst case it starts on the last allowed attempt, and adds all its own retries.
 #[test]
 fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
     const RETRIES: u32 = 2;
+    /// The default.
+    const FAILED_TASK_TRIES: u32 = 5;
+    const MAX_ATTEMPTS: u32 = RETRIES + FAILED_TASK_TRIES;
+
     for go_runs in 1..=RETRIES + 1 {
         let bench = Bench::new("go-runs");
         bench.pour(1);
         bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+        // Moves a waiting retry into the stream. Then leaves the entry as Go would after ARGV[2] failed runs: pending,
+        // with that many deliveries, and idle for long enough to be reclaimed.
         let go_fails = "for _, task in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do \
               redis.call('XADD', KEYS[1], '*', unpack((select(2, cmsgpack.unpack(task))))) redis.call('DEL', KEYS[2]) end \
             local id = redis.call('XREADGROUP', 'GROUP', ARGV[1], 'go', 'STREAMS', KEYS[1], '>')[1][2][1][1] \
@@ -130,7 +142,7 @@ fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
             eventually(CAP, || (runner.activity().failed == 1).then_some(()).ok_or("it has not failed"));
             runner.stop(CAP).expect("it stops");
             runs += go_runs + rust_runs.try_iter().count() as u32;
-            assert!(runs <= 2 * RETRIES + 5, "{runs} runs, {go_runs} per entry by Go");
+            assert!(runs <= MAX_ATTEMPTS + RETRIES, "{runs} runs, {go_runs} per entry by Go");
         }
     }
 }
@@ -161,7 +173,7 @@ fn a_payload_that_nobody_could_read_for_an_hour_becomes_a_dead_letter() {
 /// One worker that has prefetched at full speed, and is then held at the task numbered `SLOW`.
 fn stalled(bench: &Bench) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Sender<()>) {
     let ((hold, held), (ran, numbers)) = (bounded::<()>(0), unbounded());
-    bench.pour(SLOW + 2000);
+    bench.pour(SLOW + BEHIND);
     let builder = patient(bench).workers(1).task("note", move |context: &Context, number: u32| {
         assert_eq!(context.attempt(), 1);
         if number == SLOW {
@@ -174,7 +186,10 @@ fn stalled(bench: &Bench) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Send
     (runner, numbers, hold)
 }
 
+/// Enough quick tasks come first for the worker to prefetch many at once.
 const SLOW: u32 = 5000;
+/// How many tasks follow the slow one.
+const BEHIND: u32 = 2000;
 
 #[test]
 fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle() {
@@ -182,7 +197,7 @@ fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle
     let _stalled = stalled(&bench);
     let (note, noted) = noting::<u32>();
     let _idle = patient(&bench).task("note", note).start().expect("it starts");
-    assert!((0..2000).all(|_| noted.recv_timeout(CAP).is_ok_and(|(_, attempt)| attempt == 1)));
+    assert!((0..BEHIND).all(|_| noted.recv_timeout(CAP).is_ok_and(|(_, attempt)| attempt == 1)));
 }
 
 #[test]
@@ -190,12 +205,13 @@ fn tasks_that_were_handed_back_run_before_newer_ones() {
     let bench = Bench::new("handed-back");
     let (_runner, numbers, hold) = stalled(&bench);
     let returned = ["XPENDING", STREAM, &bench.group, "-", "+", "9999", &format!("{}:returned", bench.group)];
+    // Wait until every pending entry except the slow task has been handed back.
     eventually(CAP, || match (bench.left().1, bench.server.command(&returned).list().len() as i64) {
         (pending, returned) if pending == returned + 1 => Ok(()),
         counts => Err(counts),
     });
     drop(hold);
-    (1..=SLOW + 2000).for_each(|number| assert_eq!(numbers.recv_timeout(CAP), Ok(number)));
+    (1..=SLOW + BEHIND).for_each(|number| assert_eq!(numbers.recv_timeout(CAP), Ok(number)));
 }
 
 #[test]

@@ -237,19 +237,25 @@ fn a_stop_hands_back_an_entry_that_is_delivered_after_its_first_look() {
     runner.dispatch("held", &()).expect("it is dispatched");
 
     thread::scope(|scope| {
+        // The stop cannot finish while the task waits at the gate, which leaves time for the late delivery.
         gate.hold(|| {
             bench.blocked_fetcher();
+            // That task's entry has the name of the runner's consumer.
             let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
             let consumer = pending.list()[0].list()[1].text();
+
+            // Wait until the stop has listed that consumer's entries for the first time.
             let mut commands = bench.server.monitor(CAP);
             scope.spawn(|| runner.stop(CAP).expect("it stops"));
             commands.find(|line| line.contains("\"XPENDING\"") && line.contains(consumer));
 
+            // Deliver task 1 to that consumer, as the closed read would. The runner never sees the reply.
             bench.pour(1);
             bench.server.command(&["XREADGROUP", "GROUP", &bench.group, consumer, "STREAMS", STREAM, ">"]);
         });
     });
 
+    // Task 1 runs as attempt 1. If it had been reclaimed instead of handed back, this would be attempt 2.
     let _next = bench.builder().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
 }

@@ -203,6 +203,7 @@ fn runners_with_different_main_queues_each_get_their_delayed_and_periodic_tasks(
 fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_with_a_warning() {
     in_own_process(|| {
         let (warnings, server) = (warnings(), Server::start());
+        // A bare elector stands in for an older leader, which moves delayed tasks only from the shared set.
         let older = Elector::builder(RedisStore::open(&server.url()).expect("a URL"), "shop")
             .start()
             .expect("it starts");
@@ -211,14 +212,15 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
             eventually(CAP, || older.status().leader.ok_or("no status yet")).id,
             UNIX_EPOCH.elapsed().expect("a clock").as_millis(),
         );
+        // Its record has the old format: the time, the number of workers and the host.
         server.command(&["HSET", "taskrunner:shop:instances", &id, &format!("{now} 10 host")]);
+
         let client = connect(&server.url(), "shop");
         let due = || note().prepare(&client).at(UNIX_EPOCH);
-        due()
-            .send(&1)
-            .and(due().header("a", "b").send(&2))
-            .and(due().queue("bulk").send(&4))
-            .expect("dispatched");
+        let [plain, with_header, bulk, other_bulk, other_plain] = [1, 2, 3, 4, 5];
+        due().send(&plain).expect("dispatched");
+        due().header("a", "b").send(&with_header).expect("dispatched");
+        due().queue("bulk").send(&bulk).expect("dispatched");
         let (_runner, runs) = start(TaskRunner::builder(server.url(), "shop").add_queue("bulk"));
         becomes(true, || {
             warnings
@@ -227,19 +229,24 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
                 .iter()
                 .any(|text| text.contains(&id) && text.contains("are waiting"))
         });
+
         // Once a runner has registered, a client's own idea of the main queue no longer counts.
         let other = Client::builder(server.url(), "shop")
             .queue(Queue::new("shop", "bulk"))
             .connect()
             .expect("valid options");
-        note()
-            .dispatch_at(&other, &8, UNIX_EPOCH)
-            .and(note().queue("queue").dispatch_at(&other, &16, UNIX_EPOCH))
-            .expect("dispatched");
-        let sets = [SHARED, "shop:queue:delayed:shop", "shop:bulk:delayed:shop"];
-        assert_eq!(sets.map(|key| server.command(&["ZCARD", key]).int()), [2, 1, 2]);
+        note().dispatch_at(&other, &other_bulk, UNIX_EPOCH).expect("dispatched");
+        note().queue("queue").dispatch_at(&other, &other_plain, UNIX_EPOCH).expect("dispatched");
+        let count = |set| server.command(&["ZCARD", set]).int();
+        assert_eq!(count(SHARED), 2, "the plain tasks of the main queue");
+        assert_eq!(count("shop:queue:delayed:shop"), 1, "the task with a header");
+        assert_eq!(count("shop:bulk:delayed:shop"), 2, "the tasks of the other queue");
+
         drop(older);
-        assert_eq!((0..5).map(|_| runs.recv_timeout(CAP)).sum::<Result<u32, _>>(), Ok(31));
+        let all = [plain, with_header, bulk, other_bulk, other_plain];
+        let mut ran = all.map(|_| runs.recv_timeout(CAP).expect("a task runs under the new leader"));
+        ran.sort_unstable();
+        assert_eq!(ran, all);
     });
 }
 
