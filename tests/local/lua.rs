@@ -52,8 +52,13 @@ fn luacheck_accepts_every_script_as_assembled() {
     // A script may leave a constant of an include unused (211, 231), and include files after naming its inputs (431).
     let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 431/queue 431/lease 431/term_key 431/caller 431/holder \
                    --read-globals redis cjson cmsgpack KEYS ARGV --";
-    let output = run(Command::new(luacheck).args(options.split(' ')).args(lua_files(Path::new(ASSEMBLED))));
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    let all = lua_files(Path::new(ASSEMBLED));
+    assert!(!all.is_empty(), "no scripts in {ASSEMBLED}");
+    // All scripts together take seconds of CPU time, so a busy machine could not check them within one time limit.
+    for scripts in all.chunks(8) {
+        let output = run(Command::new(&luacheck).args(options.split(' ')).args(scripts));
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    }
 }
 
 #[test]

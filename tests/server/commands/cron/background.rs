@@ -1,8 +1,11 @@
 //! Processes that outlive a job's shell.
 
+use std::time::Instant;
+
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use super::*;
+use crate::support::{BULK_CAP, median};
 
 pub(crate) const NOTIFY: [&str; 2] =
     ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
@@ -86,14 +89,36 @@ fn a_helper_that_outlasts_an_explicit_linger_is_no_problem() {
     });
 }
 
+/// The process gets up to a third of the interval before SIGTERM, and another third before SIGKILL. A machine that cannot
+/// start a run in the last third rightly skips due times, so there the test is repeated with an interval that fits its speed.
 #[test]
 fn a_background_process_costs_no_due_time_even_if_it_ignores_sigterm() {
-    let job =
-        JobFixture::every("1s", Mode::Cron, "missed=skip", &format!("trap '' TERM; sleep 600 & {LOG_DUE}"));
-    let _machine = job.lead(&["--grace", "1h"]);
-    // On a busy machine, the shell itself can outlast a due time.
-    wait_until(|| job.logged().windows(3).any(|times| times[2] == times[0] + Duration::from_secs(2)));
-    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+    let script = format!("trap '' TERM; sleep 600 & {LOG_DUE}");
+    let mut interval = Duration::from_secs(1);
+    eventually(BULK_CAP, || {
+        let job = JobFixture::every(format!("{interval:?}").leak(), Mode::Cron, "missed=skip", &script);
+        let _machine = job.lead(&["--grace", "1h"]);
+        // Three runs in a row show it. The other two allow for a slow start.
+        for runs in 1..=5 {
+            job.fleet.wait_for_lines("out", runs);
+            if job.logged().windows(3).any(|times| times[2] == times[0] + 2 * interval) {
+                assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+                return Ok(());
+            }
+        }
+        interval = shortest_interval(&job);
+        Err(("due times were skipped between", job.logged()))
+    });
+}
+
+/// An interval in a third of which this machine can start ten processes. It is 1 s unless the machine is very busy.
+fn shortest_interval(job: &JobFixture) -> Duration {
+    let starts = [(); 3].map(|()| {
+        let from = Instant::now();
+        job.fleet.exits(&["--version"], 0);
+        from.elapsed()
+    });
+    Duration::from_secs((30 * median(&starts)).as_secs() + 1).min(CAP / 4)
 }
 
 #[test]

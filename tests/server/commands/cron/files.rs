@@ -1,6 +1,7 @@
 //! Checking and reloading a crontab.
 
 use super::*;
+use crate::support::BULK_CAP;
 use crate::support::command_line::{nowhere, refused};
 use crate::support::procfs;
 
@@ -294,14 +295,17 @@ fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
 fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
     let memory_kb = |jobs: usize| {
         let fleet = Fleet::new();
-        // With this shell, no process is started to check each line.
-        let lines = (0..jobs).map(|job| format!("VARIABLE_{job}=1\n0 3 29 2 * echo {job}\n"));
+        // With this shell, no process is started to check each line. An interval loads three times as fast as a rare date.
+        let lines = (0..jobs).map(|job| format!("VARIABLE_{job}=1\n@every 1h echo {job}\n"));
         fleet.write("crontab", &format!("SHELL=/bin/true\n{}", String::from_iter(lines)));
         // Without Redis, the machine keeps the file and takes no lease.
         let machine = fleet.cron("first", &["--commands-differ", "--redis", &nowhere()]);
-        machine.prints("scheduling");
+        eventually(BULK_CAP, || {
+            machine.printed().contains("scheduling").then_some(()).ok_or("it is loading")
+        });
         procfs::memory_kb(machine.pid())
     };
+    // If each job had a copy of the variables above it, ten times the jobs would have a hundred times the copies.
     let [few, many] = [200, 2000].map(memory_kb);
     assert!(many <= 10 * few, "{few} kB, and {many} kB for ten times the jobs");
 }
