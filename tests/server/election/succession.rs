@@ -18,9 +18,9 @@ use crate::support::{
 const RESERVATION: Duration = Duration::from_millis(250);
 
 /// A group whose instances do nothing by themselves during a test.
-struct Fleet<S>(S, String);
+struct Electors<S>(S, String);
 
-impl<S: LeaseStore + Clone> Fleet<S> {
+impl<S: LeaseStore + Clone> Electors<S> {
     fn new(store: &S) -> Self {
         Self(store.clone(), unique_group("succession"))
     }
@@ -64,18 +64,18 @@ macro_rules! on_both_stores {
     ($case:ident) => {
         let server = Server::start();
         let store = as_user(&server, &rights());
-        wait_until(|| $case(&Fleet::new(&store)));
-        wait_until(|| $case(&Fleet::new(&MemoryStore::new())));
+        wait_until(|| $case(&Electors::new(&store)));
+        wait_until(|| $case(&Electors::new(&MemoryStore::new())));
     };
 }
 
 #[test]
 fn the_highest_priority_succeeds_even_from_behind_a_full_list_and_deposes_nobody() {
-    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
-        let leader = fleet.add(i64::MIN);
-        let others = Vec::from_iter((-16..16).chain([i64::MAX - 1]).map(|priority| fleet.add(priority)));
-        let best = fleet.add(i64::MAX);
-        let standbys = group_status(&fleet.0, &fleet.1).expect("it answers").standbys;
+    fn case(electors: &Electors<impl LeaseStore + Clone>) -> bool {
+        let leader = electors.add(i64::MIN);
+        let others = Vec::from_iter((-16..16).chain([i64::MAX - 1]).map(|priority| electors.add(priority)));
+        let best = electors.add(i64::MAX);
+        let standbys = group_status(&electors.0, &electors.1).expect("it answers").standbys;
         assert_eq!(standbys.iter().map(|it| it.priority).min(), Some(-14));
         assert!(leader.is_leader());
         succeeds(&best, &others, || stop(&leader))
@@ -85,9 +85,9 @@ fn the_highest_priority_succeeds_even_from_behind_a_full_list_and_deposes_nobody
 
 #[test]
 fn the_second_best_succeeds_if_the_best_does_not_answer() {
-    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
-        let [leader, stopped, drained, second] = [0, 9, 8, 0].map(|priority| fleet.add(priority));
-        let others = [-1, -2, -3].map(|priority| joined(fleet.builder(priority).wait(10 * MS)));
+    fn case(electors: &Electors<impl LeaseStore + Clone>) -> bool {
+        let [leader, stopped, drained, second] = [0, 9, 8, 0].map(|priority| electors.add(priority));
+        let others = [-1, -2, -3].map(|priority| joined(electors.builder(priority).wait(10 * MS)));
         stop(&stopped);
         drained.set_candidate(false).expect("drained");
         let from = Instant::now();
@@ -100,16 +100,20 @@ fn the_second_best_succeeds_if_the_best_does_not_answer() {
 
 #[test]
 fn an_instance_whose_job_has_failed_comes_last() {
-    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
-        let (broken, substitute) = (joined(fleet.builder(9).wait(10 * MS)), fleet.add(0));
+    fn case(electors: &Electors<impl LeaseStore + Clone>) -> bool {
+        let (broken, substitute) = (joined(electors.builder(9).wait(10 * MS)), electors.add(0));
         leads(&broken).fail("as planned");
         broken.set_candidate(false).expect("released");
         leads(&substitute);
         broken.set_candidate(true).expect("it runs");
         wait_until(|| {
-            group_status(&fleet.0, &fleet.1).expect("it answers").standbys.iter().any(|it| it.has_failed)
+            group_status(&electors.0, &electors.1)
+                .expect("it answers")
+                .standbys
+                .iter()
+                .any(|it| it.has_failed)
         });
-        succeeds(&fleet.add(-1), &[broken], || stop(&substitute))
+        succeeds(&electors.add(-1), &[broken], || stop(&substitute))
     }
     on_both_stores!(case);
 }
@@ -117,13 +121,13 @@ fn an_instance_whose_job_has_failed_comes_last() {
 #[test]
 fn a_better_standby_that_answers_but_never_wins_is_passed_over_after_two_reservations() {
     let server = Server::start();
-    let fleet = Fleet::new(&as_user(&server, &rights()));
+    let electors = Electors::new(&as_user(&server, &rights()));
     // By this time it has been seen since any reservation began.
     let seen = (UNIX_EPOCH.elapsed().expect("after 1970") + 2 * CAP).as_millis();
     let (entry, rank) = (format!("{seen} 600000 best"), format!("6553509223372036854775809 {seen} best"));
     server.command(&[
         "HSET",
-        &term_of(&key_of(&fleet.1)),
+        &term_of(&key_of(&electors.1)),
         "standby:0",
         &entry,
         "standby:0:rank",
@@ -132,16 +136,16 @@ fn a_better_standby_that_answers_but_never_wins_is_passed_over_after_two_reserva
         "1",
     ]);
     let from = Instant::now();
-    leads(&fleet.add(0));
+    leads(&electors.add(0));
     assert!(from.elapsed() >= 2 * RESERVATION - MS);
 }
 
 #[test]
 fn a_preferred_instance_that_fails_after_each_restart_does_not_keep_the_job_from_the_others() {
-    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
-        let (mut broken, healthy) = (fleet.add(1), fleet.add(0));
+    fn case(electors: &Electors<impl LeaseStore + Clone>) -> bool {
+        let (mut broken, healthy) = (electors.add(1), electors.add(0));
         wait_until(|| {
-            let restarted = fleet.add(1);
+            let restarted = electors.add(1);
             leads(&broken).fail("as planned");
             wait_until(|| restarted.is_leader() || healthy.is_leader());
             broken = restarted;
@@ -154,10 +158,10 @@ fn a_preferred_instance_that_fails_after_each_restart_does_not_keep_the_job_from
 
 #[test]
 fn a_preferred_instance_that_exits_after_each_promotion_does_not_keep_the_job_from_the_others() {
-    fn case(fleet: &Fleet<impl LeaseStore + Clone>) -> bool {
-        let (mut broken, healthy) = (fleet.add(1), fleet.add(0));
+    fn case(electors: &Electors<impl LeaseStore + Clone>) -> bool {
+        let (mut broken, healthy) = (electors.add(1), electors.add(0));
         wait_until(|| {
-            broken = fleet.add(1);
+            broken = electors.add(1);
             wait_until(|| broken.is_leader() || healthy.is_leader());
             healthy.is_leader()
         });
@@ -204,10 +208,10 @@ fn a_failed_command_counts_as_a_failed_term() {
 fn after_an_expiry_the_first_to_notice_wakes_the_best() {
     let server = Server::start();
     wait_until(|| {
-        let fleet = Fleet::new(&as_user(&server, &rights()));
-        let key = key_of(&fleet.1);
+        let electors = Electors::new(&as_user(&server, &rights()));
+        let key = key_of(&electors.1);
         server.command(&["SET", &key, "a Go instance", "PX", "120000"]);
-        let (best, eager) = (fleet.add(1), joined(fleet.builder(0).wait(10 * MS)));
+        let (best, eager) = (electors.add(1), joined(electors.builder(0).wait(10 * MS)));
         expect_listeners(&mut server.admin(), &key, 2);
         succeeds(&best, &[eager], || _ = server.command(&["PEXPIRE", &key, "1"]))
     });
@@ -216,8 +220,8 @@ fn after_an_expiry_the_first_to_notice_wakes_the_best() {
 #[test]
 fn a_release_wakes_a_listening_standby_first_and_then_publishes_the_bare_token() {
     let server = Server::start();
-    let fleet = Fleet::new(&as_user(&server, &rights()));
-    let [leader, next, gone] = [0; 3].map(|priority| fleet.add(priority));
+    let electors = Electors::new(&as_user(&server, &rights()));
+    let [leader, next, gone] = [0; 3].map(|priority| electors.add(priority));
     stop(&gone);
     let (mut admin, key, token) = (server.admin(), leader.key(), leads(&leader).token().to_string());
     let channels = [format!("{key}:{}:wake", next.id()), format!("{key}:wake")];
@@ -235,9 +239,9 @@ fn a_release_wakes_a_listening_standby_first_and_then_publishes_the_bare_token()
 #[test]
 fn an_acl_that_allows_only_the_release_channel_still_hands_over() {
     let (server, key) = (Server::start(), key_of("job"));
-    let fleet =
-        Fleet(as_user(&server, &["~*", "+@all", "resetchannels", &format!("&{key}:wake")]), "job".into());
-    let [leader, next] = [0, 1].map(|priority| fleet.add(priority));
+    let electors =
+        Electors(as_user(&server, &["~*", "+@all", "resetchannels", &format!("&{key}:wake")]), "job".into());
+    let [leader, next] = [0, 1].map(|priority| electors.add(priority));
     expect_listeners(&mut server.admin(), &key, 2);
     stop(&leader);
     leads(&next);
@@ -247,14 +251,14 @@ fn an_acl_that_allows_only_the_release_channel_still_hands_over() {
 #[test]
 fn a_rolling_deploy_with_a_rising_priority_changes_the_leader_once() {
     let (server, mut random) = (Server::start(), StdRng::seed_from_u64(1));
-    let fleet = Fleet::new(&as_user(&server, &rights()));
-    let mut instances = [0; 5].map(|priority| fleet.add(priority));
-    let terms = || history(&fleet.0, &fleet.1).expect("it answers").terms.len();
+    let electors = Electors::new(&as_user(&server, &rights()));
+    let mut instances = [0; 5].map(|priority| electors.add(priority));
+    let terms = || history(&electors.0, &electors.1).expect("it answers").terms.len();
     for build in 1..=20 {
         let (before, mut longest) = (terms(), Duration::ZERO);
         instances.shuffle(&mut random);
         for at in 0..5 {
-            let (old, from) = (std::mem::replace(&mut instances[at], fleet.add(build)), Instant::now());
+            let (old, from) = (std::mem::replace(&mut instances[at], electors.add(build)), Instant::now());
             stop(&old);
             wait_until(|| instances.iter().any(Elector::is_leader));
             longest = longest.max(from.elapsed());
@@ -271,16 +275,16 @@ fn a_rolling_deploy_with_a_rising_priority_changes_the_leader_once() {
 fn resign_hands_over_to_the_named_standby_or_says_who_has_won() {
     let server = Server::start();
     let resign = |stops_first: bool| {
-        let fleet = Fleet::new(&as_user(&server, &rights()));
+        let electors = Electors::new(&as_user(&server, &rights()));
         let [leader, best, named] = [("old", 0), ("best", 9), ("named", -9)]
-            .map(|(name, priority)| joined(fleet.builder(priority).name(name)));
+            .map(|(name, priority)| joined(electors.builder(priority).name(name)));
         if stops_first {
             stop(&named);
         }
         let mut command = Process::capture(&mut taskrunner(&[
             "resign",
             "--group",
-            &fleet.1,
+            &electors.1,
             "--redis",
             &server.url(),
             "--to",
@@ -305,9 +309,10 @@ fn resign_hands_over_to_the_named_standby_or_says_who_has_won() {
 #[test]
 fn resign_refuses_an_unknown_or_ambiguous_name_and_lists_the_standbys() {
     let server = Server::start();
-    let fleet = Fleet::new(&as_user(&server, &rights()));
-    let [leader, one, two] = ["web", "web", "other"].map(|name| joined(fleet.builder(0).name(name)));
-    let resign = |name| taskrunner(&["resign", "--group", &fleet.1, "--redis", &server.url(), "--to", name]);
+    let electors = Electors::new(&as_user(&server, &rights()));
+    let [leader, one, two] = ["web", "web", "other"].map(|name| joined(electors.builder(0).name(name)));
+    let resign =
+        |name| taskrunner(&["resign", "--group", &electors.1, "--redis", &server.url(), "--to", name]);
     for name in ["web", "we", ""] {
         let message = refused(resign(name));
         assert!(message.contains(one.id()) && message.contains(two.id()), "{message}");
@@ -320,14 +325,17 @@ fn resign_refuses_an_unknown_or_ambiguous_name_and_lists_the_standbys() {
 #[test]
 fn the_priorities_of_campaign_and_run_are_listed() {
     let server = Server::start();
-    let fleet = Fleet::new(&as_user(&server, &rights()));
-    let (_leader, url) = (fleet.add(0), server.url());
-    let campaign = Campaign::start(&fleet.1, &url, &["--priority", "-3"]);
+    let electors = Electors::new(&as_user(&server, &rights()));
+    let (_leader, url) = (electors.add(0), server.url());
+    let campaign = Campaign::start(&electors.1, &url, &["--priority", "-3"]);
     wait_until_following(&campaign);
-    let command =
-        |args: &[&str]| taskrunner(&[&[args[0], "--group", &fleet.1, "--redis", &url], &args[1..]].concat());
+    let command = |args: &[&str]| {
+        taskrunner(&[&[args[0], "--group", &electors.1, "--redis", &url], &args[1..]].concat())
+    };
     let _run = Process::capture(&mut command(&["run", "--priority", "7", "--", "true"]));
-    wait_until(|| group_status(&url, &fleet.1).expect("it answers").metrics().contains(",priority=\"7\"} 1"));
+    wait_until(|| {
+        group_status(&url, &electors.1).expect("it answers").metrics().contains(",priority=\"7\"} 1")
+    });
     for (format, expected) in [("text", "(priority -3, seen"), ("json", "\"priority\":-3")] {
         let output = run(&mut command(&["status", "--format", format]));
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");

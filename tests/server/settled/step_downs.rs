@@ -15,7 +15,7 @@ use crate::support::{CAP, Gate, Server, eventually, unique_group, wait_until};
 const RESERVATION: Duration = Duration::from_millis(250);
 
 /// Instances whose terms the test ends. Each contends again at once.
-struct Fleet<S> {
+struct Electors<S> {
     store: S,
     group: String,
     instances: Vec<Elector>,
@@ -23,7 +23,7 @@ struct Fleet<S> {
     leaders: Arc<Mutex<Vec<usize>>>,
 }
 
-impl<S: LeaseStore + Clone> Fleet<S> {
+impl<S: LeaseStore + Clone> Electors<S> {
     fn start(store: &S, priorities: &[i64]) -> Self {
         let (group, leaders) = (unique_group("rounds"), Arc::<Mutex<Vec<usize>>>::default());
         let start = |(number, priority): (usize, &i64)| {
@@ -74,7 +74,9 @@ fn store_on(server: &Server) -> RedisStore {
 fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem() {
     fn case(store: &(impl LeaseStore + Clone)) {
         let leaders = eventually(4 * CAP, || {
-            Fleet::start(store, &[1, 1, 0, 0, -1]).play(|leaders| leaders.len() == 27).ok_or("it has stalled")
+            Electors::start(store, &[1, 1, 0, 0, -1])
+                .play(|leaders| leaders.len() == 27)
+                .ok_or("it has stalled")
         });
         let lost = leaders.iter().enumerate().filter(|(_, leader)| **leader > 1).map(|(term, _)| term);
         assert_eq!(Vec::from_iter(lost), [5, 25]);
@@ -83,12 +85,12 @@ fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem
     case(&store_on(&server));
     case(&MemoryStore::new());
 
-    let fleet = eventually(4 * CAP, || {
-        let fleet = Fleet::start(&store_on(&server), &[1, 1, 0]);
-        fleet.play(|leaders| leaders.len() == 12).map(|_| fleet).ok_or("it has stalled")
+    let electors = eventually(4 * CAP, || {
+        let electors = Electors::start(&store_on(&server), &[1, 1, 0]);
+        electors.play(|leaders| leaders.len() == 12).map(|_| electors).ok_or("it has stalled")
     });
     let monitor = Monitor::new(RedisStore::open(&server.url()).expect("a good URL"));
-    let problems = monitor.snapshot_of(&fleet.group).expect("it answers").problems();
+    let problems = monitor.snapshot_of(&electors.group).expect("it answers").problems();
     assert!(problems.iter().all(|problem| problem.group.is_none()), "{problems:?}");
 }
 
@@ -101,8 +103,9 @@ fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_w
         {
             let healthy = priorities.len() - 1;
             let is_last = |leaders: &[usize]| leaders.contains(&healthy) || leaders.len() > 9;
-            let leaders =
-                eventually(4 * CAP, || Fleet::start(store, priorities).play(is_last).ok_or("it has stalled"));
+            let leaders = eventually(4 * CAP, || {
+                Electors::start(store, priorities).play(is_last).ok_or("it has stalled")
+            });
             assert!(terms.contains(&(leaders.len() - 1)), "{priorities:?}: {leaders:?}");
         }
     }
@@ -114,13 +117,13 @@ fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_w
 #[test]
 fn a_deploy_that_drains_each_leader_gives_no_term_to_a_lower_priority() {
     fn case(store: &(impl LeaseStore + Clone)) -> bool {
-        let mut fleet = Fleet::start(store, &[1, 1, 1, 1, 1, 1, 0]);
-        let backup = fleet.instances.pop().expect("the last one");
+        let mut electors = Electors::start(store, &[1, 1, 1, 1, 1, 1, 0]);
+        let backup = electors.instances.pop().expect("the last one");
         let from = Instant::now();
-        for _ in 1..fleet.instances.len() {
-            let leader = fleet.instances.iter().position(Elector::is_leader).expect("a leader");
-            fleet.instances.swap_remove(leader).set_candidate(false).expect("it is drained");
-            wait_until(|| fleet.instances.iter().chain([&backup]).any(Elector::is_leader));
+        for _ in 1..electors.instances.len() {
+            let leader = electors.instances.iter().position(Elector::is_leader).expect("a leader");
+            electors.instances.swap_remove(leader).set_candidate(false).expect("it is drained");
+            wait_until(|| electors.instances.iter().chain([&backup]).any(Elector::is_leader));
             if backup.is_leader() {
                 assert!(from.elapsed() >= RESERVATION, "the backup leads");
                 return false;

@@ -46,13 +46,14 @@ impl Run {
     }
 }
 
-struct Fleet {
+/// Runners in this process, whose runs last until the test ends them.
+struct LimitFixture {
     bench: Bench,
     client: Client,
     runs: (Sender<Run>, Receiver<Run>),
 }
 
-impl Fleet {
+impl LimitFixture {
     fn new() -> Self {
         let bench = Bench::new("limits");
         let client = bench.client().connect().expect("a client");
@@ -134,7 +135,7 @@ impl Fleet {
 
 #[test]
 fn each_key_runs_in_dispatch_order_through_retries_and_postponements_and_delays_no_other() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let _runners = [fleet.start(&task), fleet.start(&task)];
     let ids = fleet.send(&task, "a1 a2 a3 a4 b1 b2");
     let [a1, b1] = fleet.starts(["a1", "b1"]);
@@ -158,7 +159,7 @@ fn each_key_runs_in_dispatch_order_through_retries_and_postponements_and_delays_
 
 #[test]
 fn a_dead_or_cancelled_task_lets_the_next_go_and_a_requeued_one_waits_its_turn() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, "a0 a1 a2 a3 a4 a5");
     let cancel = |index: usize| fleet.client.cancel(&ids[index]).expect("cancelled");
     assert_eq!(
@@ -184,7 +185,7 @@ fn a_dead_or_cancelled_task_lets_the_next_go_and_a_requeued_one_waits_its_turn()
 
 #[test]
 fn a_failing_key_keeps_its_order_but_frees_the_limit_of_the_whole_task() {
-    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(2));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(2));
     let _runner = fleet.start(&task);
     fleet.send(&task, "a1 a2 b1 c1 d1");
     let [a1, _b1] = fleet.starts(["a1", "b1"]);
@@ -201,7 +202,7 @@ fn a_failing_key_keeps_its_order_but_frees_the_limit_of_the_whole_task() {
 
 #[test]
 fn keys_take_turns_at_a_limit_of_the_whole_task() {
-    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(1));
     fleet.send(&task, "a1 a2 a3 b1 b2 c1");
     let _runner = fleet.start(&task);
     assert_eq!([(); 6].map(|()| fleet.next().payload), ["a1", "b1", "c1", "a2", "b2", "a3"]);
@@ -209,7 +210,7 @@ fn keys_take_turns_at_a_limit_of_the_whole_task() {
 
 #[test]
 fn tasks_whose_producer_knows_no_limit_and_delayed_ones_are_held_back_without_using_an_attempt() {
-    let (fleet, task) = (Fleet::new(), per_key(1).retries(0));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).retries(0));
     let _runner = fleet.start(&task);
     fleet.send(&plain(), "a1");
     let first = fleet.starts(["a1"]);
@@ -228,7 +229,7 @@ fn tasks_whose_producer_knows_no_limit_and_delayed_ones_are_held_back_without_us
 
 #[test]
 fn keys_are_independent_whatever_they_contain() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let long = "ü".repeat(5000);
     let keys =
         ["", "a", "a0", "a\"", "a\"0 x", "a\n1 0 1 hook\t3", "\0", "~", "{x}", &long, &format!("{long}!")];
@@ -249,7 +250,7 @@ fn keys_are_independent_whatever_they_contain() {
 
 #[test]
 fn a_key_function_that_panics_fails_the_dispatch_or_makes_a_dead_letter() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let results = task.dispatch_many(&fleet.client, ["a1", "", "b1"].map(str::to_owned));
     let kinds = Vec::from_iter(results.iter().map(|result| result.as_ref().err().map(|error| error.kind())));
     assert_eq!(kinds, [None, Some(ErrorKind::Panicked), None]);
@@ -264,7 +265,7 @@ fn a_key_function_that_panics_fails_the_dispatch_or_makes_a_dead_letter() {
 
 #[test]
 fn invalid_limits_are_refused_by_producers_and_workers() {
-    let fleet = Fleet::new();
+    let fleet = LimitFixture::new();
     for (task, problem) in [
         (per_key(0), "a concurrency_by of 0"),
         (plain().rate_limit(0, HOUR), "a rate_limit of 0"),
@@ -286,7 +287,7 @@ fn invalid_limits_are_refused_by_producers_and_workers() {
 
 #[test]
 fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() {
-    let (fleet, task, (work, runs)) = (Fleet::new(), per_key(1), super::noting::<u8>());
+    let (fleet, task, (work, runs)) = (LimitFixture::new(), per_key(1), super::noting::<u8>());
     fleet.bench.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     let runner = fleet.start_with(fleet.bench.builder().task("free", work), &task);
     fleet.send(&task, "a1 a2");
@@ -305,7 +306,7 @@ fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() 
 
 #[test]
 fn a_full_server_refuses_new_tasks_and_still_drains_those_held_back() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
     let _runner = fleet.start(&task);
     fleet.send(&task, "a1 a2 a3");
     let first = fleet.starts(["a1"]);

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, Retry, TaskRunner, TaskState};
 
-use super::{Fleet, HOUR, per_key, plain};
+use super::{HOUR, LimitFixture, per_key, plain};
 use crate::support::{CAP, eventually};
 use crate::tasks::STREAM;
 
 #[test]
 fn removing_a_limit_releases_what_it_held_back() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(1, HOUR));
     let before = fleet.start(&task);
     // More keys than one script revisits.
     fleet.send(&task, &Vec::from_iter((0..600).map(|n| format!("{}{}", n / 2, n % 2))).join(" "));
@@ -25,7 +25,7 @@ fn removing_a_limit_releases_what_it_held_back() {
 
 #[test]
 fn admitting_all_moves_each_held_back_task_to_the_queue_once_and_in_the_order_of_its_key() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(1, HOUR));
     // More than one step takes, and one that is stored apart.
     let mut payloads = Vec::from_iter((0..2500).map(|number| format!("{number:04}")));
     payloads.push("x".repeat(5000));
@@ -50,7 +50,7 @@ fn admitting_all_moves_each_held_back_task_to_the_queue_once_and_in_the_order_of
 
 #[test]
 fn admitting_all_is_refused_until_the_workers_that_have_the_limit_are_gone() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(1, HOUR));
     let (runner, inspector) = (fleet.start(&task), fleet.client.inspector());
     fleet.send(&task, "a1 a2 a3");
     fleet.starts(["a1"]);
@@ -63,7 +63,7 @@ fn admitting_all_is_refused_until_the_workers_that_have_the_limit_are_gone() {
 #[test]
 fn the_strictest_limit_of_a_live_instance_applies() {
     let (fleet, [slow, fast]) =
-        (Fleet::new(), [HOUR, Duration::from_millis(1)].map(|period| plain().rate_limit(1, period)));
+        (LimitFixture::new(), [HOUR, Duration::from_millis(1)].map(|period| plain().rate_limit(1, period)));
     let old = fleet.start(&slow);
     fleet.send(&fast, "a1 a2 a3");
     fleet.starts(["a1"]);
@@ -77,7 +77,7 @@ fn the_strictest_limit_of_a_live_instance_applies() {
 #[test]
 fn a_workers_limit_and_key_override_those_of_an_outdated_producer() {
     for outdated in [per_key(3), plain().concurrency_by(1, String::clone), plain().concurrency(9)] {
-        let fleet = Fleet::new();
+        let fleet = LimitFixture::new();
         fleet.send(&outdated, "a1 a2 a3");
         fleet.holds_back(0);
         let _runner = fleet.start(&per_key(1));
@@ -105,7 +105,7 @@ const OLDER_WORKER: &str = r#"
 
 #[test]
 fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, "a1 b1 c1 a2 b2 c2");
     let bench = &fleet.bench;
     bench.server.command(&["EVAL", OLDER_WORKER, "2", STREAM, &bench.retries(), &bench.group, &ids[1]]);
@@ -124,7 +124,7 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 
 #[test]
 fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.hand_over_once(&task, "a1 a2 a3");
     fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let _runner = fleet.start(&task);
@@ -134,7 +134,7 @@ fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() 
 
 #[test]
 fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
-    let fleet = Fleet::new();
+    let fleet = LimitFixture::new();
     let _old = fleet.start(&per_key(2));
     fleet.send(&per_key(2), "a1 a2 a3");
     let [_a1, a2] = fleet.starts(["a1", "a2"]);
@@ -150,7 +150,7 @@ fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
 
 #[test]
 fn what_an_older_worker_has_run_is_charged_to_the_rate() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(1, HOUR));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1, HOUR));
     fleet.send(&task, "a1 a2");
     fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let _runner = fleet.start(&task);
@@ -162,7 +162,7 @@ fn what_an_older_worker_has_run_is_charged_to_the_rate() {
 
 #[test]
 fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
-    let fleet = Fleet::new();
+    let fleet = LimitFixture::new();
     fleet.send(&per_key(1), "a1 a2 a3");
     let _runner = fleet.start(&per_key(2));
     let _running = fleet.next();
@@ -171,7 +171,7 @@ fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
 
 #[test]
 fn a_worker_that_was_taken_over_admits_no_successor() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let bench = &fleet.bench;
     let runner = fleet.start(&task);
     fleet.send(&task, "a1 a2");
@@ -191,7 +191,7 @@ fn a_worker_that_was_taken_over_admits_no_successor() {
 
 #[test]
 fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permission() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let run = |count| (0..count).for_each(|_| assert_eq!(fleet.send(&task, "a1")[0], fleet.next().id));
     let command = |line: &str| fleet.bench.server.command(&Vec::from_iter(line.split(' ')));
     let runner = fleet.start(&task);
@@ -213,7 +213,7 @@ fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permis
 
 #[test]
 fn a_call_that_may_not_write_records_changes_nothing() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let (ids, inspector) = (fleet.send(&task, "a1 a2 a3 a4"), fleet.client.inspector());
     fleet.bench.server.command(&["ACL", "SETUSER", "default", "-hset"]);
     fleet.client.cancel(&ids[1]).expect_err("denied");
@@ -227,7 +227,7 @@ fn a_call_that_may_not_write_records_changes_nothing() {
 
 #[test]
 fn limits_need_only_the_documented_permissions() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
     let (bench, guide) = (&fleet.bench, include_str!("../../../../src/guide/redis.md"));
     let rights =
         |from: &str| guide.split_once(from).and_then(|(_, rest)| rest.split('`').next()).expect("documented");

@@ -2,12 +2,12 @@
 
 use taskrunner::runner::{ErrorKind, TaskQuery, TaskState};
 
-use super::{Fleet, HOUR, per_key};
+use super::{HOUR, LimitFixture, per_key};
 use crate::tasks::STREAM;
 
 #[test]
 fn held_back_tasks_are_counted_listed_and_found_with_their_limit() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(5, HOUR));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(5, HOUR));
     let sent = task
         .prepare(&fleet.client)
         .header("trace", "7")
@@ -37,7 +37,7 @@ fn held_back_tasks_are_counted_listed_and_found_with_their_limit() {
 
 #[test]
 fn a_purge_deletes_held_back_tasks_with_their_permits_and_unique_locks() {
-    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(5).unique_by(HOUR, String::clone));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(5).unique_by(HOUR, String::clone));
     let payloads = Vec::from_iter((0..2500).map(|number| number.to_string())).join(" ");
     fleet.send(&task, &payloads);
     assert_eq!(task.dispatch(&fleet.client, "777").expect_err("unique").kind(), ErrorKind::Duplicate);

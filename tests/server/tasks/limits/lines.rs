@@ -6,18 +6,18 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::runner::{Cancellation, TaskQuery, TaskState};
 
-use super::{Fleet, per_key, plain};
+use super::{LimitFixture, per_key, plain};
 use crate::support::electors::side_by_side;
 use crate::support::wait_until;
 use crate::tasks::STREAM;
 
 /// The ids on a page of held-back tasks, and the query for the next page.
-fn page(fleet: &Fleet, query: TaskQuery) -> (Vec<String>, Option<TaskQuery>) {
+fn page(fleet: &LimitFixture, query: TaskQuery) -> (Vec<String>, Option<TaskQuery>) {
     let page = fleet.client.inspector().list(STREAM, &query).expect("a page");
     (page.tasks.into_iter().map(|task| task.id).collect(), page.next.map(|next| query.after(next)))
 }
 
-fn held_back(fleet: &Fleet) -> Vec<String> {
+fn held_back(fleet: &LimitFixture) -> Vec<String> {
     let (mut ids, mut next) = (Vec::new(), Some(TaskQuery::new(TaskState::Limited).limit(3)));
     while let Some(query) = next {
         let listed;
@@ -33,7 +33,7 @@ fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_li
     for (seed, task, limit) in
         [(1, by_initial(1), 1), (2, by_initial(2), 2), (3, by_initial(1).concurrency(3), 1)]
     {
-        let (fleet, mut random) = (Fleet::new(), StdRng::seed_from_u64(seed));
+        let (fleet, mut random) = (LimitFixture::new(), StdRng::seed_from_u64(seed));
         let _runner = fleet.start(&task);
         let (mut line, mut running) = (VecDeque::new(), Vec::new());
         for step in 0.. {
@@ -70,7 +70,7 @@ fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_li
 
 #[test]
 fn a_task_that_reaches_its_line_late_takes_its_place_by_its_dispatch() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.send(&task, "a0");
     // They wait in the stream while the others join the line: before all, near each end, out of reach, and after all.
     let mut ids = Vec::new();
@@ -93,7 +93,7 @@ fn a_task_that_reaches_its_line_late_takes_its_place_by_its_dispatch() {
 #[test]
 fn a_list_goes_on_after_the_tasks_at_its_cursor_have_left() {
     for (cancelled, expected) in [(2..3, 3..6), (3..4, 4..7), (0..5, 5..8)] {
-        let fleet = Fleet::new();
+        let fleet = LimitFixture::new();
         let ids = fleet.send(&per_key(1), "a0 a1 a2 a3 a4 a5 a6 b0 b1 b2");
         let ids = [&ids[1..7], &ids[8..]].concat();
         let (first, next) = page(&fleet, TaskQuery::new(TaskState::Limited).limit(3));
@@ -105,7 +105,7 @@ fn a_list_goes_on_after_the_tasks_at_its_cursor_have_left() {
 
 #[test]
 fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let (ids, inspector) = (fleet.hand_over_once(&task, "a1 a2 a3"), fleet.client.inspector());
     let find = |id: &String| inspector.task(STREAM, id).expect("looked up").expect("found");
     assert_eq!(find(&ids[1]).state, TaskState::Waiting);
@@ -116,7 +116,7 @@ fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
 
 #[test]
 fn a_large_task_is_not_found_under_the_name_of_its_fields() {
-    let (fleet, task) = (Fleet::new(), per_key(1).concurrency(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(1));
     let sent = task.prepare(&fleet.client).header("trace", "7").send_many(["a1".into(), "b".repeat(2000)]);
     let name = format!("{} ", sent[1].as_ref().expect("dispatched").id());
     assert_eq!(fleet.client.inspector().task(STREAM, &name).expect("looked up"), None);
@@ -138,7 +138,7 @@ fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
         "limits limit-lanes limit-held limit-checks",
     ];
     side_by_side(cases, |lost: &str| {
-        let (fleet, task) = (Fleet::new(), per_key(1));
+        let (fleet, task) = (LimitFixture::new(), per_key(1));
         let large = "b".repeat(2000);
         fleet.send(&task, &format!("a1 a2 a3 {large}1 {large}2"));
         for name in lost.split(' ') {
@@ -158,7 +158,7 @@ fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
 
 #[test]
 fn a_long_line_that_has_lost_only_its_checks_keeps_its_order() {
-    let (fleet, task) = (Fleet::new(), per_key(1));
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, &["a1"; 3000].join(" "));
     let key = |name| {
         fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]).list()[0].text().to_owned()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use taskrunner::runner::{Task, TaskQuery, TaskState};
 
-use super::{Fleet, HOUR, plain};
+use super::{HOUR, LimitFixture, plain};
 
 /// A payload is a customer, a vendor and a number.
 fn paired(count: u32, period: Duration) -> Task<String> {
@@ -18,7 +18,7 @@ fn paired(count: u32, period: Duration) -> Task<String> {
 #[test]
 fn tasks_that_wait_for_a_slow_vendor_leave_their_customers_permits_to_others() {
     for producer in [paired(1, HOUR), plain()] {
-        let fleet = Fleet::new();
+        let fleet = LimitFixture::new();
         let _runner = fleet.start(&paired(1, HOUR));
         fleet.send(&producer, "as1");
         drop(fleet.starts(["as1"]));
@@ -43,7 +43,7 @@ fn tasks_that_wait_for_a_slow_vendor_leave_their_customers_permits_to_others() {
 
 #[test]
 fn a_task_whose_vendor_becomes_free_while_its_customer_is_busy_leaves_the_vendor_to_others() {
-    let (fleet, task) = (Fleet::new(), paired(1, Duration::from_millis(300)));
+    let (fleet, task) = (LimitFixture::new(), paired(1, Duration::from_millis(300)));
     fleet.send(&task, "bs1 as1 as2 as3 ax1 ay1 cs1");
     let _runner = fleet.start(&task);
     let [x, _y, _b, c] = fleet.starts(["ax1", "ay1", "bs1", "cs1"]);
@@ -55,7 +55,7 @@ fn a_task_whose_vendor_becomes_free_while_its_customer_is_busy_leaves_the_vendor
 
 #[test]
 fn a_backlog_drains_at_a_cost_that_does_not_grow_with_it_and_leaves_nothing() {
-    let (fleet, task) = (Fleet::new(), paired(2000, Duration::from_secs(1)).burst(1));
+    let (fleet, task) = (LimitFixture::new(), paired(2000, Duration::from_secs(1)).burst(1));
     let payloads = Vec::from_iter((0..600).map(|number| format!("{}{}{number}", number % 2, number % 3)));
     fleet.send(&task, &payloads.join(" "));
     let _runner = fleet.start(&task);
@@ -69,7 +69,7 @@ fn a_backlog_drains_at_a_cost_that_does_not_grow_with_it_and_leaves_nothing() {
 
 #[test]
 fn a_purge_finds_every_task_of_a_pair() {
-    let (fleet, task) = (Fleet::new(), paired(1, HOUR).burst(2));
+    let (fleet, task) = (LimitFixture::new(), paired(1, HOUR).burst(2));
     fleet.send(&task, &Vec::from_iter((0..2500).map(|number| format!("as{number}"))).join(" "));
     let purged = fleet.client.inspector().purge("tests:queue", TaskState::QUEUED, drop);
     assert_eq!(purged.expect("a purge"), 2500);

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{ErrorKind, Retry};
 
-use super::{Fleet, HOUR, key, per_key, plain};
+use super::{HOUR, LimitFixture, key, per_key, plain};
 use crate::support::CAP;
 use crate::tasks::{RECLAIM, STREAM, noting};
 
 #[test]
 fn a_backlog_drains_no_faster_than_its_rate_and_does_not_pile_up_while_no_worker_runs() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(20, Duration::from_secs(1)));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(20, Duration::from_secs(1)));
     for _ in 0..8 {
         fleet.send(&task, "a1");
         std::thread::sleep(Duration::from_millis(50));
@@ -29,7 +29,7 @@ fn a_backlog_drains_no_faster_than_its_rate_and_does_not_pile_up_while_no_worker
 #[test]
 fn each_key_has_its_own_rate_and_burst() {
     let (fleet, task) =
-        (Fleet::new(), plain().rate_limit_by(1, HOUR, |payload| key(payload)).burst(2).concurrency(1));
+        (LimitFixture::new(), plain().rate_limit_by(1, HOUR, |payload| key(payload)).burst(2).concurrency(1));
     let _runner = fleet.start(&task);
     fleet.send(&task, "a1 a2 a3 b1 b2 b3 c1");
     ["a1", "a2", "b1", "b2", "c1"].into_iter().for_each(|payload| drop(fleet.starts([payload])));
@@ -38,7 +38,7 @@ fn each_key_has_its_own_rate_and_burst() {
 
 #[test]
 fn retries_and_restarts_count_as_starts() {
-    let (fleet, task) = (Fleet::new(), per_key(1).rate_limit(1, HOUR).burst(3));
+    let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(1, HOUR).burst(3));
     let runner = fleet.start(&task);
     fleet.send(&task, "a1");
     fleet.next().fail(Retry::after(Duration::ZERO, "no luck"));
@@ -51,7 +51,7 @@ fn retries_and_restarts_count_as_starts() {
 
 #[test]
 fn a_fast_rate_counts_each_start_without_a_script_for_each() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(1000, Duration::from_secs(1)).burst(400));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1000, Duration::from_secs(1)).burst(400));
     fleet.send(&task, &["a1"; 800].join(" "));
     let ((note, noted), from) = (noting::<String>(), Instant::now());
     let _runner = fleet.bench.builder().task(&task, note).start().expect("it starts");
@@ -66,7 +66,7 @@ fn a_fast_rate_counts_each_start_without_a_script_for_each() {
 
 #[test]
 fn long_tasks_do_not_keep_the_burst_of_a_fast_rate() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(1));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(1));
     let _runner = fleet.start(&task);
     fleet.send(&task, "a1 a2 a3");
     drop(fleet.starts(["a1", "a2", "a3"]));
@@ -75,7 +75,7 @@ fn long_tasks_do_not_keep_the_burst_of_a_fast_rate() {
 
 #[test]
 fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(100));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(100));
     fleet.send(&task, &["a1"; 100].join(" "));
     let (server, group, from) = (&fleet.bench.server, &*fleet.bench.group, Instant::now());
     server.command(&["XGROUP", "CREATE", STREAM, group, "0-0"]);
@@ -89,7 +89,7 @@ fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
 
 #[test]
 fn a_fast_rate_starts_no_further_task_while_the_server_refuses_to_count_them() {
-    let (fleet, task) = (Fleet::new(), plain().rate_limit(100, Duration::from_secs(1)));
+    let (fleet, task) = (LimitFixture::new(), plain().rate_limit(100, Duration::from_secs(1)));
     fleet.send(&task, "a1 a2 a3 a4 a5");
     let allow = |rule| fleet.bench.server.command(&["ACL", "SETUSER", "default", rule]);
     // The fifth waits for a worker, and each of the others may or may not start before the first refusal.
