@@ -30,12 +30,12 @@ const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> out";
 const WAIT_FOR_GO: &str = "until [ -e go ]; do sleep 0.05; done";
 
 /// A server, and the working directory of all machines. Their group is `shop`, and their jobs write to the file `out`.
-pub(crate) struct Fleet {
+pub(crate) struct CronFixture {
     pub(crate) server: Server,
     pub(crate) dir: TempDir,
 }
 
-impl Fleet {
+impl CronFixture {
     fn new() -> Self {
         Self { server: Server::start(), dir: tempfile::tempdir().expect("a temporary directory") }
     }
@@ -124,7 +124,7 @@ pub(crate) fn in_both_modes(test: impl Fn(Mode) + Sync) {
 
 /// One shell script on a schedule, under either command.
 pub(crate) struct JobFixture {
-    pub(crate) fleet: Fleet,
+    pub(crate) fleet: CronFixture,
     pub(crate) group: &'static str,
     mode: Mode,
     every: &'static str,
@@ -139,7 +139,7 @@ impl JobFixture {
     }
 
     fn every(every: &'static str, mode: Mode, options: &'static str, script: &str) -> Self {
-        let fleet = Fleet::new();
+        let fleet = CronFixture::new();
         fleet.write("job.sh", script);
         fleet.write("crontab", &format!("# taskrunner: name=backup {options}\n@every {every} sh job.sh\n"));
         Self { fleet, group: if mode == Mode::Run { "backup" } else { "shop/backup" }, mode, every, options }

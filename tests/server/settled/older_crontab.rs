@@ -9,7 +9,7 @@ use taskrunner::runner::{Monitor, Problem, ProblemKind, Severity};
 use crate::commands::cron::stale::{
     MISSING, edited, expire_entry, newest_jobs, start, start_with, stop, two_files, wait_for_critical,
 };
-use crate::commands::cron::{Fleet, assert_has};
+use crate::commands::cron::{CronFixture, assert_has};
 use crate::support::{CAP, Process, eventually, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -116,7 +116,7 @@ fn a_reload_a_clean_stop_or_a_newer_file_removes_a_job_without_a_warning() {
 }
 
 /// Kills the machine `new`, and waits until the group has noticed.
-fn kill(fleet: &Fleet, mut new: Process) {
+fn kill(fleet: &CronFixture, mut new: Process) {
     new.kill();
     expire_entry(fleet, "new");
     let monitor = Monitor::new(fleet.store());
@@ -127,7 +127,7 @@ fn kill(fleet: &Fleet, mut new: Process) {
     });
 }
 
-fn backdate_removals(fleet: &Fleet, by: Duration) {
+fn backdate_removals(fleet: &CronFixture, by: Duration) {
     let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
     eventually(CAP, || {
         let mut record = log.read_crontab(true)?;
@@ -140,7 +140,7 @@ fn backdate_removals(fleet: &Fleet, by: Duration) {
 
 /// Waits until the only problem is the warning about the job `new`.
 #[track_caller]
-fn wait_for_warning(fleet: &Fleet) {
+fn wait_for_warning(fleet: &CronFixture) {
     eventually(CAP, || match &problems(fleet)[..] {
         [only]
             if (only.kind, only.severity) == (ProblemKind::UnheldShards, Severity::Warning)
@@ -153,7 +153,7 @@ fn wait_for_warning(fleet: &Fleet) {
 }
 
 #[track_caller]
-fn wait_for_no_problem(fleet: &Fleet) {
+fn wait_for_no_problem(fleet: &CronFixture) {
     eventually(CAP, || match problems(fleet) {
         none if none.is_empty() => Ok(()),
         some => Err(some),
@@ -161,7 +161,7 @@ fn wait_for_no_problem(fleet: &Fleet) {
 }
 
 /// The test server always has a warning about its persistence, which is left out.
-fn problems(fleet: &Fleet) -> Vec<Problem> {
+fn problems(fleet: &CronFixture) -> Vec<Problem> {
     let snapshot = eventually(CAP, || Monitor::new(fleet.store()).snapshot_of("shop"));
     let mut problems = snapshot.stuck_after(Duration::ZERO).problems();
     problems.retain(|problem| problem.group.is_some());

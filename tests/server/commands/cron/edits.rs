@@ -5,19 +5,19 @@ use taskrunner::election::RunOutcome::{Failed, Running, Skipped, Succeeded};
 use super::*;
 
 /// The group of the line `sh job.sh` without a name.
-fn unnamed(fleet: &Fleet) -> String {
+fn unnamed(fleet: &CronFixture) -> String {
     let listing = fleet.exits(&["cron", "--check", "crontab"], 0);
     format!("shop/{}", listing.split_whitespace().find(|word| word.starts_with("sh-")).expect(&listing))
 }
 
 /// Waits until the job's record has left this name.
-fn wait_for_move(fleet: &Fleet, group: &str) -> GroupStatus {
+fn wait_for_move(fleet: &CronFixture, group: &str) -> GroupStatus {
     let log = taskrunner::election::RunLog::open(&fleet.store(), "shop").expect("a valid name");
     let log = log.of_job(group.trim_start_matches("shop/"));
     eventually(CAP, || log.status().ok().filter(|it| it.schedule.is_none()).ok_or("it has not moved"))
 }
 
-fn reload(fleet: &Fleet, machine: &Process, text: &str) {
+fn reload(fleet: &CronFixture, machine: &Process, text: &str) {
     let reloads = || machine.stderr().matches("reloaded; ").count();
     let before = reloads();
     fleet.write("crontab", text);
@@ -27,7 +27,7 @@ fn reload(fleet: &Fleet, machine: &Process, text: &str) {
 
 #[test]
 fn a_line_that_a_rollback_restores_waits_for_its_next_due_time() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let line = |file| format!("# taskrunner: name={file}\n@every 300ms echo $TASKRUNNER_DUE >> {file}\n");
     fleet.write("crontab", &line("old"));
     let machine = fleet.cron("first", &[]);
@@ -106,7 +106,7 @@ fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
 
 #[test]
 fn a_machine_that_has_missed_a_reload_is_named_after_a_minute() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let file = |database| format!("DB={database}\n0 3 29 2 * true\n");
     fleet.write("crontab", &file("old"));
     let [stale, current] = ["stale", "current"].map(|name| {

@@ -216,7 +216,7 @@ fn a_pause_that_ends_the_retries_of_a_run_is_notified() {
 
 #[test]
 fn a_restarted_command_goes_on_in_its_input() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("input", "a\nb\n");
     let mut command =
         fleet.command(&["run", "--group", "g", "--restart", "--", "sh", "-c", "read x; echo $x >> out"]);
@@ -227,7 +227,7 @@ fn a_restarted_command_goes_on_in_its_input() {
 
 #[test]
 fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
-    let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
+    let (fleet, names) = (CronFixture::new(), ["a", "b", "c", "d"]);
     // The delay outlasts the ttl, after which a machine is owed its share.
     let line =
         |name| format!("# taskrunner: name={name} retries=1 retry-delay=4s\n@every 1s test -z \"$BROKEN\"\n");
@@ -299,7 +299,7 @@ fn a_hung_run_is_logged_notified_and_critical() {
 
 #[test]
 fn a_database_that_is_down_for_all_machines_is_no_fault_of_one() {
-    let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
+    let (fleet, names) = (CronFixture::new(), ["a", "b", "c", "d"]);
     fleet.write(
         "crontab",
         &names.map(|name| format!("# taskrunner: name={name}\n0 3 29 2 * test -e up # {name}\n")).concat(),

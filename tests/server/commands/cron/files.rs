@@ -7,7 +7,7 @@ use crate::support::procfs;
 
 #[test]
 fn sighup_adds_changes_and_removes_jobs() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let job = |name, every, word| format!("# taskrunner: name={name}\n@every {every} echo {word}\n");
     fleet.write("crontab", &(job("changed", rarely()[1], "old") + &job("removed", "300ms", "runs")));
     let machine = fleet.cron("first", &[]);
@@ -53,7 +53,7 @@ fn a_reload_with_an_error_names_its_line_and_the_old_jobs_go_on() {
 fn a_reload_follows_the_link_in_which_cron_was_started() {
     // A shell names the link in PWD. Under systemd, only the crontab's path does.
     for is_in_shell in [true, false] {
-        let fleet = Fleet::new();
+        let fleet = CronFixture::new();
         let current = fleet.dir.path().join("current");
         let deploy = |release: &str, times: &str| {
             fs::create_dir(fleet.dir.path().join(release)).expect("a writable directory");
@@ -87,7 +87,7 @@ fn a_reload_follows_the_link_in_which_cron_was_started() {
 
 #[test]
 fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let current = fleet.dir.path().join("current");
     for release in ["old", "new"] {
         fs::create_dir(fleet.dir.path().join(release)).expect("a writable directory");
@@ -110,7 +110,7 @@ fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
 
 #[test]
 fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let check = |text: &str| {
         fleet.write("crontab", text);
         fleet.exits(&["cron", "--check", "--zone", "UTC", "--redis", &nowhere(), "crontab"], 0)
@@ -131,7 +131,7 @@ fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
 
 #[test]
 fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let header = "# /etc/cron.d/shop\nSHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/sbin:/bin:/usr/sbin:/usr/bin\n\n";
     for (line, advice) in [
         ("17 *\t* * *\troot\tcd / && run-parts --report /etc/cron.hourly", "remove that column"),
@@ -152,7 +152,7 @@ fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
 
 #[test]
 fn a_crontab_can_start_empty_and_become_empty_again() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "# Nothing yet.\n");
     let mut machine = fleet.cron("first", &[]);
     machine.prints("scheduling 0 jobs");
@@ -173,7 +173,7 @@ fn a_crontab_can_start_empty_and_become_empty_again() {
 
 #[test]
 fn a_reload_works_under_nohup() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "@yearly true\n");
     let mut command = Command::new("env");
     command.args([
@@ -192,7 +192,7 @@ fn a_reload_works_under_nohup() {
 
 #[test]
 fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     // An empty warning stands for none.
     let mut cases = vec![
         ("bash", "source ./env.sh; [[ -e a ]] &> out", ""),
@@ -230,7 +230,7 @@ fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
 
 #[test]
 fn check_warns_of_a_notify_command_whose_program_is_missing() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fs::create_dir(fleet.dir.path().join("bin")).expect("a writable directory");
     std::os::unix::fs::symlink("/bin/sh", fleet.dir.path().join("bin/alert")).expect("a writable directory");
     fleet.write("crontab", "PATH=bin\n@daily true\n@hourly false\n");
@@ -260,7 +260,7 @@ fn an_edit_that_nobody_reloads_is_logged() {
 
 #[test]
 fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let check = |tz: &str, crontab: &str, flags: &[&str]| {
         fleet.write("crontab", crontab);
         let mut process =
@@ -294,7 +294,7 @@ fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
 #[test]
 fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
     let memory_kb = |jobs: usize| {
-        let fleet = Fleet::new();
+        let fleet = CronFixture::new();
         // With this shell, no process is started to check each line. An interval loads three times as fast as a rare date.
         let lines = (0..jobs).map(|job| format!("VARIABLE_{job}=1\n@every 1h echo {job}\n"));
         fleet.write("crontab", &format!("SHELL=/bin/true\n{}", String::from_iter(lines)));
@@ -312,7 +312,7 @@ fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
 
 #[test]
 fn checking_the_commands_leaves_no_process_behind() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "0 3 29 2 * echo leap day\n");
     let machine = fleet.cron("first", &[]);
     machine.prints("scheduling");

@@ -28,7 +28,7 @@ fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
 }
 
 /// Starts a machine after this `ulimit`, with jobs that are due together and hold on to their open files.
-fn crowded(fleet: &Fleet, limit: &str, jobs: usize) -> Process {
+fn crowded(fleet: &CronFixture, limit: &str, jobs: usize) -> Process {
     let line =
         |number| format!("# taskrunner: name={number:03}\n@every 1s echo {number} >> out; exec sleep 600\n");
     fleet.write("crontab", &String::from_iter((0..jobs).map(line)));
@@ -41,7 +41,7 @@ fn crowded(fleet: &Fleet, limit: &str, jobs: usize) -> Process {
 #[test]
 fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
     for (limit, jobs) in [("-n 1024", 200), ("-S -n 64", 30)] {
-        let fleet = Fleet::new();
+        let fleet = CronFixture::new();
         let machine = crowded(&fleet, limit, jobs);
         // Every job is planned before the first one runs, which takes long on a busy machine.
         for number in (0..jobs).step_by(10) {
@@ -72,7 +72,7 @@ fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
 
 #[test]
 fn jobs_beyond_the_hard_limit_on_open_files_wait_for_their_turn() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let machine = crowded(&fleet, "-n 72", 30);
     machine.prints("only 2 jobs run at once");
     fleet.wait_for_lines("out", 2);

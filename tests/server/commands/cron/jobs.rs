@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn each_due_time_of_each_job_runs_once_on_one_of_two_machines() {
-    let (fleet, names) = (Fleet::new(), ["a", "b", "c", "d"]);
+    let (fleet, names) = (CronFixture::new(), ["a", "b", "c", "d"]);
     let line =
         |name| format!("# taskrunner: name={name} missed=all\n@every 500ms echo $TASKRUNNER_DUE >> {name}\n");
     fleet.write("crontab", &names.map(line).concat());
@@ -26,7 +26,7 @@ fn each_due_time_of_each_job_runs_once_on_one_of_two_machines() {
 
 #[test]
 fn a_job_gets_its_variables_shell_and_input_but_no_credentials() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.server.command(&["ACL", "SETUSER", "app", "on", ">hunter2", "~*", "&*", "+@all"]);
     fleet.write(
         "crontab",
@@ -51,7 +51,7 @@ fn a_job_gets_its_variables_shell_and_input_but_no_credentials() {
 
 #[test]
 fn a_job_keeps_its_history_when_its_line_moves() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "0 3 29 2 * true\n0 4 29 2 * false\n");
     let listing = fleet.exits(&["cron", "--check", "crontab"], 0);
     let groups = ["true-", "false-"].map(|start| {
@@ -88,7 +88,7 @@ fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
 
 #[test]
 fn a_machine_with_another_zone_is_reported() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "# taskrunner: name=backup\n0 3 29 2 * true\n");
     let _first = fleet.cron("first", &["--zone", "Europe/Berlin"]);
     fleet.wait_for_leader("shop/backup", "first");
@@ -99,7 +99,7 @@ fn a_machine_with_another_zone_is_reported() {
 
 #[test]
 fn a_job_starts_in_the_home_that_its_file_sets() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     fleet.write("crontab", "HOME=/usr\n@every 200ms pwd\nHOME=/nowhere\n@every 200ms true\n");
     let machine = fleet.cron("first", &[]);
     machine.prints(": /usr\n");

@@ -77,7 +77,7 @@ fn a_job_whose_machines_have_all_stopped_becomes_overdue() {
 
 #[test]
 fn a_machine_with_many_runs_stops_although_redis_hangs() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let line = |number| format!("@every 300ms echo {number} >> out; sleep 600\n");
     fleet.write("crontab", &String::from_iter((0..30).map(line)));
     let mut machine = fleet.cron("first", &["--ttl", "8s"]);
@@ -104,7 +104,7 @@ fn a_pause_survives_a_redis_that_restarts_empty() {
 
 #[test]
 fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_afterwards() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let line = |job| format!("# taskrunner: name={job}\n0 3 29 2 * echo >> out; {WAIT_FOR_GO} # {job}\n");
     fleet.write("crontab", &String::from_iter((0..8).map(line)));
     let proxy = Proxy::to(&fleet.server);
@@ -148,7 +148,7 @@ fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
 
 #[test]
 fn jobs_that_the_system_refuses_to_start_share_one_warning_and_record_the_reason() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     // With a stack of 8 MiB, a program's environment can have 2 MiB.
     let variables = (0..40).map(|number| format!("VARIABLE_{number}={}\n", "x".repeat(60_000)));
     let jobs = (0..8).map(|job| format!("# taskrunner: name=job-{job}\n@every 1s echo {job}\n"));

@@ -9,7 +9,7 @@ use crate::support::server::free_port;
 const LAST_SUCCESS: &str = "taskrunner_job_last_success_timestamp_seconds";
 
 /// Starts a machine, and returns it with its HTTP port.
-fn serving(fleet: &Fleet, name: &str) -> (Process, u16) {
+fn serving(fleet: &CronFixture, name: &str) -> (Process, u16) {
     let port = free_port();
     let machine = fleet.cron(name, &["--http", &format!("127.0.0.1:{port}")]);
     machine.prints("scheduling");
@@ -77,7 +77,7 @@ fn a_machine_is_live_while_it_lets_a_run_finish() {
 
 #[test]
 fn the_metrics_follow_each_job_in_the_file() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let job = |name, command| format!("# taskrunner: name={name}\n@every 500ms {command}\n");
     fleet.write("crontab", &(job("fails", "false") + &job("works", "true")));
     let (machine, port) = serving(&fleet, "first");

@@ -11,7 +11,7 @@ const JOBS: usize = 100;
 
 #[test]
 fn the_jobs_of_a_crontab_are_read_together() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let mut machine = start_jobs(&fleet, JOBS);
     assert_few_round_trips(&fleet, "idle");
 
@@ -30,7 +30,7 @@ fn the_jobs_of_a_crontab_are_read_together() {
 
 #[test]
 fn a_job_without_a_recorded_schedule_does_not_hide_the_problems_of_later_ones() {
-    let fleet = Fleet::new();
+    let fleet = CronFixture::new();
     let mut machine = start_jobs(&fleet, 2);
     fleet.exits(&["job", "run", "--group", "shop/job1"], 0);
     wait_for_jobs(&fleet, 1, has_failed);
@@ -43,7 +43,7 @@ fn a_job_without_a_recorded_schedule_does_not_hide_the_problems_of_later_ones() 
 }
 
 /// Starts a machine whose jobs run only on request, and then fail.
-fn start_jobs(fleet: &Fleet, count: usize) -> Process {
+fn start_jobs(fleet: &CronFixture, count: usize) -> Process {
     let line = |job| format!("# taskrunner: name=job{job}\n@every {} false {job}\n", rarely()[1]);
     fleet.write("crontab", &String::from_iter((0..count).map(line)));
     let machine = fleet.cron("first", &["--ttl", "2m"]);
@@ -56,7 +56,7 @@ fn has_failed(job: &GroupStatus) -> bool {
 }
 
 #[track_caller]
-fn wait_for_jobs(fleet: &Fleet, count: usize, is_ready: fn(&GroupStatus) -> bool) {
+fn wait_for_jobs(fleet: &CronFixture, count: usize, is_ready: fn(&GroupStatus) -> bool) {
     let counts = |job: &&GroupStatus| job.lease.leader.is_some() && is_ready(job);
     eventually(BULK_CAP, || {
         thread::sleep(Duration::from_millis(200));
@@ -65,7 +65,7 @@ fn wait_for_jobs(fleet: &Fleet, count: usize, is_ready: fn(&GroupStatus) -> bool
     });
 }
 
-fn assert_few_round_trips(fleet: &Fleet, state: &str) {
+fn assert_few_round_trips(fleet: &CronFixture, state: &str) {
     let proxy = Proxy::to(&fleet.server);
     let dashboard = Dashboard::start(&proxy.url(), None, &[]);
     let run = |command, code| fleet.exits(&[command, "--group", "shop", "--redis", &proxy.url()], code);

@@ -154,8 +154,8 @@ fn the_jobs_of_a_crontab_may_be_without_machines_for_a_handover() {
 }
 
 /// The files `old` and `new`, each with a job of that name.
-pub(crate) fn two_files() -> Fleet {
-    let fleet = Fleet::new();
+pub(crate) fn two_files() -> CronFixture {
+    let fleet = CronFixture::new();
     for (name, hours) in [("old", 2), ("new", 1)] {
         fleet.write(name, &format!("# taskrunner: name={name}\n0 3 29 2 * echo runs {name}\n"));
         let file = fs::File::open(fleet.dir.path().join(name)).expect("a file");
@@ -165,7 +165,7 @@ pub(crate) fn two_files() -> Fleet {
 }
 
 /// The machine `new` has gone from the old file to the new one.
-pub(crate) fn edited() -> (Fleet, Process) {
+pub(crate) fn edited() -> (CronFixture, Process) {
     let fleet = two_files();
     stop(start_with(&fleet, "new", "old", "old"));
     let new = start(&fleet, "new");
@@ -173,11 +173,11 @@ pub(crate) fn edited() -> (Fleet, Process) {
 }
 
 /// A machine has the same name as its file and its job.
-pub(crate) fn start(fleet: &Fleet, name: &str) -> Process {
+pub(crate) fn start(fleet: &CronFixture, name: &str) -> Process {
     start_with(fleet, name, name, name)
 }
 
-pub(crate) fn start_with(fleet: &Fleet, name: &str, file: &str, job: &str) -> Process {
+pub(crate) fn start_with(fleet: &CronFixture, name: &str, file: &str, job: &str) -> Process {
     let machine = Process::capture(
         &mut fleet.command(&["cron", "--group", "shop", "--ttl", "4s", "--name", name, file]),
     );
@@ -191,7 +191,7 @@ pub(crate) fn stop(mut machine: Process) {
 }
 
 /// The entry of a machine that is gone would stay for 30 s.
-pub(crate) fn expire_entry(fleet: &Fleet, name: &str) {
+pub(crate) fn expire_entry(fleet: &CronFixture, name: &str) {
     let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
     eventually(CAP, || {
         let mut record = log.read_crontab(false)?;
@@ -200,14 +200,14 @@ pub(crate) fn expire_entry(fleet: &Fleet, name: &str) {
     });
 }
 
-pub(crate) fn newest_jobs(fleet: &Fleet) -> Vec<String> {
+pub(crate) fn newest_jobs(fleet: &CronFixture) -> Vec<String> {
     let log = RunLog::open(&fleet.store(), "shop").expect("a valid name");
     let catalog = log.read_crontab(true).expect("the server answers").catalog.expect("a catalog");
     catalog.into_iter().filter(|it| it.removed_at.is_none()).map(|it| it.line.name).collect()
 }
 
 #[track_caller]
-pub(crate) fn wait_for_critical(fleet: &Fleet, expected: &[&str]) {
+pub(crate) fn wait_for_critical(fleet: &CronFixture, expected: &[&str]) {
     let monitor = Monitor::new(fleet.store());
     eventually(CAP, || {
         let snapshot = monitor.snapshot_of("shop").expect("the server answers");
