@@ -1,8 +1,13 @@
 #!/usr/bin/env bash
-# Runs the tests, with and without a server. tests/soak.sh runs those that measure time or take long.
+# Runs the tests, with and without a server.
 #
-#   tests/run.sh             all but the generated ones of `tests/soak.sh endings`
-#   tests/run.sh FILTER...   those whose path contains one of the filters
+#   tests/run.sh             the quick tests: every feature, and every guarantee of the election
+#   tests/run.sh --heavy     the others, which tests/heavy.txt lists
+#   tests/run.sh --all       both
+#   tests/run.sh FILTER...   those whose path contains one of the filters, quick or heavy
+#
+# `--list` after any of these prints the names instead. Other options after a filter, such as `--show-output`, go to the
+# test programs. tests/soak.sh has the simulation, the generated `endings`, and the tests that measure time.
 #
 # Each test starts its own servers. tests/servers.sh finds the program, or installs it. A test that needs another tool
 # is skipped if that is missing, unless CI is set.
@@ -10,37 +15,132 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+fail() {
+    printf 'tests/run.sh: %s\n' "$*" >&2
+    exit 2
+}
+
+# Takes a suite, and arguments for its program.
+cargo_test() {
+    case $1 in
+    doc) cargo test --doc -- "${@:2}" ;;
+    lib) cargo test --lib -- --include-ignored "${@:2}" ;;
+    *) cargo test --test "$1" -- --include-ignored "${@:2}" ;;
+    esac
+}
+
+# Takes a suite and filters, and prints `SUITE PATH` for each test.
+list() {
+    CARGO_TERM_QUIET=true cargo_test "$@" --list | sed -n "s/^\(.*\): test$/$1 \1/p"
+}
+
+# Puts `quick` or `heavy` before each `SUITE PATH`. Fails if an entry of the list changes no test's tier.
+add_tiers() {
+    awk '
+        NR == FNR {
+            if (NF && !/^#/) { tiers[FNR] = sub(/^ *but /, "") ? "quick" : "heavy"; prefixes[FNR] = $0; last = FNR }
+            next
+        }
+        {
+            tier = "quick"
+            for (line = 1; line <= last; line++) {
+                if (line in prefixes && tiers[line] != tier && index($0, prefixes[line]) == 1) {
+                    tier = tiers[line]
+                    used[line]
+                }
+            }
+            print tier, $0
+        }
+        END {
+            for (line in prefixes) {
+                if (line in used) continue
+                print "tests/heavy.txt:" line ": this entry has no effect; correct or remove it: " prefixes[line] | "cat >&2"
+                stale = 2
+            }
+            exit stale
+        }' tests/heavy.txt -
+}
+
+# Prints how many tests have passed, failed and been skipped in these logs. A skipped test reports that it has passed.
+counts() {
+    local skipped
+    skipped=$(skips "$@" | awk '!seen[$2]++' | wc -l)
+    # A failed test can show the result of a child process, so only the last one counts. Doctests have several programs.
+    awk -v skipped="$skipped" '
+        /^test result: / { program = FILENAME ~ /doc.log$/ ? NR : FILENAME; results[program] = $0 }
+        END {
+            for (program in results) { split(results[program], words); passed += words[4]; failed += words[6] }
+            printf "%d passed, %d failed, %d skipped", passed - skipped, failed, skipped
+        }' "$@"
+}
+
+skips() { { grep -aho 'skipped: .* needs .*' "$@" || true; } | sort -u; }
+
+# Takes a suite and arguments for its program. Prints its counts, and before them whatever explains a failure.
+run() {
+    local log=$work/$1.log from=$SECONDS
+    if ((is_verbose)); then
+        cargo_test "$@" 2>&1 | tee "$log" || status=$?
+    else
+        cargo_test "$@" >"$log" 2>&1 || {
+            status=$?
+            # After a crash, cargo repeats the command line with the name of every test.
+            sed -e '/^test .* \.\.\. ok$/d' -e 's/ --exact [^`]*`/`/' "$log"
+        }
+    fi
+    printf '%-7s %s in %d s\n' "$1" "$(counts "$log")" "$((SECONDS - from))"
+}
+
+case ${1:-} in
+'' | --list) tier=quick ;;
+--heavy | --all) tier=${1#--} && shift ;;
+-*) fail "unknown option $1; see the head of this file" ;;
+*) tier= ;;
+esac
+action=run is_verbose=0 filters=(--skip simulation::)
+for argument in "$@"; do
+    if [ "$argument" = --list ]; then
+        action=list
+    else
+        [ "$tier" != heavy ] || fail "--heavy takes no filter; a filter by itself finds quick and heavy tests"
+        tier=
+        [[ $argument != -* ]] || is_verbose=1
+        filters+=("$argument")
+    fi
+done
+
 REDIS_SERVER=$(tests/servers.sh)
 # An earlier `tests/servers.sh --promtool` may have put it there.
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers
-output=$(mktemp)
-trap 'rm -f "$output"' EXIT
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
 
-run() {
-    local status=0 skip=(--skip simulation::)
-    [ "$#" -gt 0 ] || skip+=(--skip tasks::endings::)
-    cargo test --no-fail-fast --lib --test local --test server --test compat -- \
-        --include-ignored "${skip[@]}" "$@" || status=$?
-    cargo test --doc -- "$@" || status=$?
-    return "$status"
-}
+suites=(lib local compat server) status=0
+cargo test --no-run --lib --test local --test compat --test server
+if [ -z "$tier" ]; then
+    for suite in "${suites[@]}" doc; do "$action" "$suite" "${filters[@]}"; done
+else
+    for suite in "${suites[@]}"; do list "$suite" "${filters[@]}" --skip tasks::endings::; done | add_tiers >"$work/tiers"
+    for suite in "${suites[@]}"; do
+        names=$(awk -v tier="$tier" -v suite="$suite" '(tier == "all" || $1 == tier) && $2 == suite { print $3 }' "$work/tiers")
+        [ -z "$names" ] || "$action" "$suite" --exact $names
+    done
+    [ "$tier" = heavy ] || "$action" doc
+fi
+[ "$action" = run ] || exit 0
 
-status=0
-run "$@" 2>&1 | tee "$output" || status=$?
-
-total() { awk -v column="$1" '/^test result: / { sum += $column } END { print sum + 0 }' "$output"; }
-passed=$(total 4) failed=$(total 6)
-skipped=$(grep -o 'skipped: .* needs .*' "$output" | sort -u || true)
-skips=$(grep -c . <<<"$skipped" || true)
-[ -z "$skipped" ] || printf '\n%s\n' "$skipped"
+skips "$work"/*.log
+total=$(counts "$work"/*.log)
 if [ "$status" -ne 0 ]; then
     printf '\n== failures\n'
-    grep -E '^test .*FAILED$|^error' "$output" | head -n 50 || true
+    grep -ahE '^test .*FAILED$|^error' "$work"/*.log | head -n 50 || true
     # The output has no panics of tests that passed.
-    grep -A 3 -E '^thread .* panicked at ' "$output" | head -n 100 || true
-elif [ "$passed" -eq 0 ]; then
-    printf '\nno test matches: %s\n' "$*"
-    status=2
+    grep -ah -A 3 -E '^thread .* panicked at ' "$work"/*.log | head -n 100 || true
+elif [ "$total" = '0 passed, 0 failed, 0 skipped' ]; then
+    fail "no test matches: $*"
 fi
-printf '\n== %d passed, %d failed, %d skipped in %d s\n' "$((passed - skips))" "$failed" "$skips" "$SECONDS"
+printf '\n== %s in %d s\n' "$total" "$SECONDS"
+if [ "$tier" = quick ]; then
+    printf '== %d heavy tests were left out; `tests/run.sh --all` runs them too\n' "$(grep -c '^heavy ' "$work/tiers")"
+fi
 exit "$status"

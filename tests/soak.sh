@@ -43,7 +43,7 @@ models       9  every interleaving of the threads that share the proof of leader
 bugs         4  bugs planted on purpose, each of which a test must notice
 mutants     60  changes to the pure code, each of which a test must notice; needs cargo-mutants
 tools        1  tests of the test tools
-loops       15  tests/run.sh with all rounds of its loops, and new random cases
+loops       15  `tests/run.sh --all` with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 benchmarks   8  builds every benchmark, and runs none
 features     6  a program that turns on other features of the dependencies; needs a network
@@ -167,7 +167,7 @@ run() {
         SIMULATION_SEED=1 CARGO_TARGET_DIR=$PWD/target/mutants cargo mutants --output target "${slice[@]}"
         ;;
     tools) cargo test --test tools ;;
-    loops) RUST_TEST_THREADS=2 tests/run.sh ;;
+    loops) RUST_TEST_THREADS=2 tests/run.sh --all ;;
     speed) cargo bench --bench runner -- --check $( ((!short)) || echo --quick) ;;
     benchmarks)
         cargo bench --no-run --bench '*'
