@@ -19,8 +19,8 @@ pub(crate) use redis::Redis;
 use serde_json::Value;
 
 pub(crate) use crate::support::calendar::distant_interval;
-pub(crate) use crate::support::wait_until;
 use crate::support::{CAP, eventually};
+pub(crate) use crate::support::{in_own_process, wait_until};
 
 /// How long to wait for something that is certain to happen.
 pub(crate) const LIMIT: Duration = CAP;
