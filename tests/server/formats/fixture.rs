@@ -7,10 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use redis::{Cmd, Connection};
 use taskrunner::election::RedisStore;
-use taskrunner::runner::Client;
+use taskrunner::runner::{Client, Monitor, Problem};
 use tempfile::TempDir;
 
 use super::CAP;
+use super::tasks::DAY;
 use super::timestamps::{Shift, backdate_consumers};
 use crate::support::{Server, eventually};
 
@@ -33,6 +34,13 @@ pub(super) struct Loaded {
 impl Fixture {
     pub(super) fn load(self) -> Loaded {
         self.load_as_written_at(SystemTime::now() - self.age)
+    }
+
+    /// Dates the data to the day before yesterday. A shift by whole days keeps the due times on their schedules.
+    pub(super) fn load_two_days_later(self) -> Loaded {
+        let (recorded, day) = (self.read().0.cast_unsigned(), DAY.as_secs());
+        let today = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() / day;
+        self.load_as_written_at(UNIX_EPOCH + Duration::from_secs((today - 2) * day + recorded % day))
     }
 
     pub(super) fn load_as_written_at(self, time: SystemTime) -> Loaded {
@@ -82,6 +90,16 @@ impl Loaded {
     /// The id or text that the writer has left under this name.
     pub(super) fn id(&self, name: &str) -> String {
         self.server.command(&["HGET", super::tasks::IDS, name]).text().to_owned()
+    }
+
+    /// Waits until the group has such a problem.
+    #[track_caller]
+    pub(super) fn problem(&self, group: &str, is_wanted: impl Fn(&Problem) -> bool) -> Problem {
+        let monitor = Monitor::new(self.store());
+        eventually(CAP, || {
+            let problems = eventually(CAP, || monitor.snapshot_of(group)).problems();
+            problems.iter().find(|it| is_wanted(it)).cloned().ok_or(problems)
+        })
     }
 
     /// Waits until no key matches the pattern.

@@ -1,14 +1,14 @@
 //! The jobs of a crontab, and a scheduled command. A job's name says how the release left it.
 
 use std::fs;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use taskrunner::election::{History, JobControl, RunOutcome, control_job, groups, history};
-use taskrunner::runner::{Monitor, ProblemKind};
+use taskrunner::runner::ProblemKind;
 
 use super::fixture::Loaded;
 use super::tasks::{CRONTAB, renamed_job};
-use super::{CAP, Fixture, HOUR};
+use super::{CAP, Fixture};
 use crate::support::command_line::taskrunner;
 use crate::support::{Process, eventually, wait_until};
 
@@ -21,7 +21,8 @@ pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
     let spent = Duration::from_secs(match fixture.format {
         ..=5 => 12,
         6 => 20,
-        _ => 28,
+        7 => 28,
+        _ => 34,
     });
     let redis = fixture.load_as_written_at(SystemTime::now() + spent);
     let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
@@ -57,11 +58,8 @@ pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
 }
 
 pub(super) fn each_job_continues_with_its_first_open_due_time(fixture: Fixture) {
-    // A shift by whole days keeps the due times on their schedules. After a day, every job has missed one.
-    let (recorded, day) = (fixture.read().0.cast_unsigned(), 24 * HOUR.as_secs());
-    let today = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() / day;
-    let redis =
-        fixture.load_as_written_at(UNIX_EPOCH + Duration::from_secs((today - 2) * day + recorded % day));
+    // After a day, every job has missed a due time.
+    let redis = fixture.load_two_days_later();
     let due = read(&redis, "cron/succeeded").runs[0].due.expect("a scheduled run");
     let expected = [
         ("mirror", Some(due + INTERVAL)),
@@ -129,13 +127,7 @@ pub(super) fn a_renamed_job_keeps_its_record_through_another_rename(fixture: Fix
 pub(super) fn a_failing_machine_and_leftover_processes_are_still_problems(fixture: Fixture) {
     // A machine's entry lasts 30 s, and the writer has spent 12 of them before its dump.
     let redis = fixture.load_as_written_at(SystemTime::now() + Duration::from_secs(12));
-    let monitor = Monitor::new(redis.store());
-    let find = |group, kind| {
-        eventually(CAP, || {
-            let problems = eventually(CAP, || monitor.snapshot_of(group)).problems();
-            problems.iter().find(|it| it.kind == kind).cloned().ok_or(problems)
-        })
-    };
+    let find = |group, kind| redis.problem(group, |it| it.kind == kind);
 
     let machine = find("fleet", ProblemKind::FailingInstance);
     assert!(machine.summary.contains("broken"), "{machine:?}");
