@@ -14,7 +14,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # The last release, and its data format.
-release=0.1.2 format=7
+release=0.1.3 format=8
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -35,7 +35,7 @@ cron         7  `taskrunner cron` with 50 jobs on three machines that are killed
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     18  each of six releases and this build in one group, rolled forward and back; needs the git history
+upgrade     21  each of seven releases and this build in one group, rolled forward and back; needs the git history
 released    14  the tests of the last two releases, on this library and command line; needs the git history
 versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
@@ -118,6 +118,7 @@ run() {
         local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
         upgrade_from "$release" "$format" instance "${skip[@]}"
         ((!short)) || return 0
+        upgrade_from 0.1.2 7 services "${skip[@]}"
         upgrade_from 0.1.1 6 bulk "${skip[@]}" --skip suspects::
         upgrade_from aed8c8dc 5 priorities "${skip[@]}" --skip dead_letters:: --skip suspects::
         upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays:: --skip dead_letters:: --skip suspects::
@@ -126,7 +127,7 @@ run() {
         ;;
     released)
         local tested status=0
-        for tested in "$release" 0.1.1; do
+        for tested in "$release" 0.1.2; do
             SOAK_FULL=0 tests/released/run.sh "$tested" || status=1
         done
         return "$status"

@@ -49,6 +49,7 @@ unpack_release() {
     mkdir -p "$package/release"
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
+    sed -i 's|env!("CARGO_MANIFEST_DIR")|concat!(&, "/release")|' "$package/release/tests/server/guide/examples.rs"
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }

@@ -1,54 +1,43 @@
-//! The instance with bulk dispatches, plus a service and a task that becomes a suspect.
+//! The instance with a service, plus a job of `every` that spawns its work.
 //!
 //! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
 //! only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
-#[path = "bulk.rs"]
-pub(crate) mod bulk;
+#[path = "services.rs"]
+pub(crate) mod services;
 
+use std::env;
 use std::error::Error as StdError;
 use std::time::Duration;
-use std::{env, io, process, thread};
 
-use basic::{Payload, log, log_task, now};
-pub(crate) use bulk::basic;
-use taskrunner::election::Elector;
-use taskrunner::runner::{Builder, Context, Task, TaskResult};
+use basic::{log, now};
+#[allow(unused_imports, reason = "only the test uses both")]
+pub(crate) use services::{basic, bulk};
+use taskrunner::election::{Elector, Leadership, WorkResult};
 
-/// This task runs until its instance is killed.
-pub(crate) const ENDLESS: &str = "endless";
+/// The group that runs the job of `every`.
+pub(crate) const DIGEST: &str = "digest";
+/// Long enough that a handover usually falls into a period whose run is done.
+const PERIOD: Duration = Duration::from_secs(2);
 
 pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
-    // A runner's election takes no service. The long ttl lets a stop finish in time on a busy machine.
-    let gateway = Elector::builder(env::var("REDIS_URL")?, "gateway")
+    // The long ttl lets a stop finish in time on a busy machine.
+    let digest = Elector::builder(env::var("REDIS_URL")?, DIGEST)
         .ttl(Duration::from_secs(10))
-        .service(
-            |leadership| io::Result::Ok(leadership.token()).inspect(|token| log_service(*token)),
-            log_service,
-        )
+        .every(PERIOD, |leadership| {
+            leadership.spawn(log_run);
+            Ok(())
+        })
         .start()?;
-    bulk::main_with(register)?;
-    Ok(gateway.stop()?)
+    services::main()?;
+    Ok(digest.stop()?)
 }
 
-/// The host name of the instance in this process.
-pub(crate) fn host(pid: u32) -> String {
-    format!("host-{pid}")
-}
-
-fn register(builder: Builder) -> Builder {
-    builder.host(host(process::id())).task(Task::new(ENDLESS).retries(10), run_endless)
-}
-
-/// Logs a moment at which this term's service runs.
-fn log_service(token: u64) {
-    log(format!("serves {token} {}", now().as_micros()));
-}
-
-fn run_endless(_: &Context, payload: Payload) -> TaskResult {
-    log_task("began", ENDLESS, payload);
-    loop {
-        thread::park();
-    }
+/// Logs a moment of a run at which this instance certainly led.
+fn log_run(leadership: Leadership) -> WorkResult {
+    let at = now();
+    leadership.check()?;
+    log(format!("runs {} {}", leadership.token(), at.as_micros()));
+    Ok(())
 }

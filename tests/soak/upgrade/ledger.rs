@@ -27,6 +27,8 @@ pub(super) struct Ledger {
     terms: Terms,
     /// The terms of the group that runs a service, from its start to its stop.
     services: Terms,
+    /// The terms of the group with the job of `every`, from their first run to their last.
+    runs: Terms,
     pub(super) killed: Vec<InstanceId>,
     pub(super) timeline: Timeline,
 }
@@ -57,8 +59,12 @@ impl Ledger {
                 }
             }
             ["page", page, id, at] => self.timeline.record_page(by, id, number(page), number(at)),
-            [event @ ("leads" | "serves"), token, at] => {
-                let terms = if event == "leads" { &mut self.terms } else { &mut self.services };
+            [event @ ("leads" | "serves" | "runs"), token, at] => {
+                let terms = match event {
+                    "leads" => &mut self.terms,
+                    "serves" => &mut self.services,
+                    _ => &mut self.runs,
+                };
                 let at = number(at);
                 let term = Term { leader: by, first: at, last: at };
                 terms.entry((number(token), by.pid)).or_insert(term).last = at;
@@ -82,6 +88,11 @@ impl Ledger {
         self.services.last_key_value().is_some_and(|(_, term)| term.leader.build == build)
     }
 
+    /// Whether this build has made the latest run of `every`.
+    pub(super) fn has_latest_run(&self, build: Build) -> bool {
+        self.runs.last_key_value().is_some_and(|(_, term)| term.leader.build == build)
+    }
+
     pub(super) fn has_worked(&self, instance: InstanceId) -> bool {
         self.finished.values().flatten().any(|by| *by == instance)
     }
@@ -102,7 +113,8 @@ impl Ledger {
 
     /// Each term ended before the one with the next token began.
     pub(super) fn check_terms(&self) {
-        let pairs = [&self.terms, &self.services].map(|terms| terms.iter().zip(terms.iter().skip(1)));
+        let pairs =
+            [&self.terms, &self.services, &self.runs].map(|terms| terms.iter().zip(terms.iter().skip(1)));
         for (earlier, later) in pairs.into_iter().flatten() {
             let (((token, _), term), ((next_token, _), next)) = (earlier, later);
             assert!(token < next_token && term.last < next.first, "two leaders: {earlier:?} and {later:?}");

@@ -25,7 +25,7 @@ use instance::basic::{self, GROUP};
 use instance::bulk::dispatch::{self, workflows};
 use instance::bulk::{self, priorities};
 use ledger::{Build, Ledger};
-use taskrunner::election::{RedisStore, Standby, group_status, resign_to};
+use taskrunner::election::{RedisStore, RunOutcome, Standby, group_status, history, resign_to};
 use taskrunner::runner::{Client, Task};
 
 use crate::support::{Server, cluster, rounds, run};
@@ -94,6 +94,7 @@ fn run_instance() -> Result<(), Box<dyn Error>> {
         4 => dispatch::main(),
         5 => priorities::main(),
         6 => bulk::main(),
+        7 => instance::services::main(),
         _ => instance::main(),
     })
 }
@@ -151,6 +152,9 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
             if format() >= 7 {
                 fleet.wait(|ledger| ledger.is_serving(to).then_some(()).ok_or("the service has not moved"));
             }
+            if format() >= 8 {
+                check_periods(&mut fleet, &store, to);
+            }
         }
     }
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
@@ -165,6 +169,14 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
             .for_each(|kind| println!("{}", fleet.ledger.timeline.check_coalescing(kind)));
     }
     println!("{}", fleet.ledger.summary());
+}
+
+/// Waits until this build runs the job of `every`, and checks that no period has had a second success.
+fn check_periods(fleet: &mut Fleet, store: &RedisStore, build: Build) {
+    fleet.wait(|ledger| ledger.has_latest_run(build).then_some(()).ok_or("the job of `every` has not moved"));
+    let mut runs = fleet.wait(|_| history(store, instance::DIGEST)).runs;
+    runs.retain(|run| run.outcome == RunOutcome::Succeeded);
+    assert!(!runs.is_empty() && runs.is_sorted_by(|later, earlier| later.due > earlier.due), "{runs:#?}");
 }
 
 /// Waits until all instances but the leader are listed, while the group has one more than usual.

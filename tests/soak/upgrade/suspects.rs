@@ -6,7 +6,7 @@ use taskrunner::runner::{Client, Task, TaskResult};
 
 use super::fleet::Fleet;
 use super::instance::basic::Payload;
-use super::instance::{ENDLESS, host};
+use super::instance::services::{ENDLESS, host};
 use super::ledger::Build;
 use super::{GROUP, create_users};
 use crate::support::command_line::taskrunner;
