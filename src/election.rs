@@ -46,7 +46,7 @@ pub use store::Tls;
 pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore, Switch};
 
 // For `records` and `jobs`.
-pub(crate) use elector::{RetryBackoff, StartEvery};
+pub(crate) use elector::{EverySetup, GroupAddress, JobSignature, RetryBackoff};
 pub(crate) use leadership::{RunScope, Setback};
 pub(crate) use model::{Group, UNUSED, instance_name, parse_token};
 

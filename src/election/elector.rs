@@ -2,6 +2,7 @@
 
 mod builder;
 mod inspect;
+mod neighbours;
 mod observer;
 
 use std::fmt;
@@ -21,8 +22,10 @@ use super::runtime::{
 use super::store::IntoLeaseStore;
 use crate::base::locked;
 pub use builder::Builder;
-pub(crate) use builder::{RetryBackoff, StartEvery};
+pub(crate) use builder::{EverySetup, RetryBackoff};
 pub use inspect::{inspect, resign, resign_to};
+use neighbours::JobListing;
+pub(crate) use neighbours::{GroupAddress, JobSignature};
 pub use observer::Observer;
 
 /// One instance of a group. It tries to win the group's lease, and leads while it can prove that it holds the lease.
@@ -81,8 +84,8 @@ pub struct Elector {
     runtime: Arc<Runtime>,
     election: Arc<ElectionHandle>,
     receivers: EventReceivers,
-    /// Keeps the job of `every` on this process's list of running jobs, until it is dropped.
-    every: Mutex<Option<Box<dyn Send>>>,
+    /// `None` without leader work, and after a stop.
+    listing: Mutex<Option<JobListing>>,
 }
 
 impl Elector {
@@ -362,7 +365,7 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
     pub fn stop(&self) -> Result<(), Error> {
-        locked(&self.every).take();
+        locked(&self.listing).take();
         self.stopper.stop()
     }
 

@@ -5,7 +5,6 @@
 
 mod job;
 mod ledger;
-mod neighbours;
 mod period;
 mod term;
 
@@ -14,11 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::job::EveryJob;
-use self::neighbours::JobListing;
 use self::period::Period;
 use self::term::EveryTerm;
 use crate::base::locked;
-use crate::election::{Builder, Leadership, StartEvery, WorkResult};
+use crate::election::{Builder, EverySetup, JobSignature, Leadership, WorkResult};
 
 impl Builder {
     /// Sets a job that the group runs once in each period, however often its leader changes. For several jobs, cron
@@ -80,18 +78,13 @@ impl Builder {
         // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
         let function = Mutex::new(job);
         self.every_with(|store, group| {
-            let job = Arc::new(EveryJob::new(store, group, Period::new(period)?));
-            let starting = Arc::clone(&job);
-            let start: Box<StartEvery> = Box::new(move |backoff| {
-                if let Some(backoff) = backoff {
-                    starting.backoff.get_or_init(|| backoff);
-                }
-                Box::new(JobListing::new(&starting, function_type))
-            });
+            let job = EveryJob::new(store, group, Period::new(period)?);
+            let signature = JobSignature { schedule: job.period.text(), function: function_type };
+            let setup = EverySetup { signature, backoff: Arc::clone(&job.backoff) };
             let work = move |leadership: Leadership| {
                 EveryTerm::new(&job, &leadership)?.run_each_period(|of_run| locked(&function)(of_run))
             };
-            Ok((work, start))
+            Ok((work, setup))
         })
     }
 

@@ -1,10 +1,11 @@
 //! Configures and starts an elector.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use super::Elector;
+use super::neighbours::{GroupAddress, JobListing, JobSignature};
 use crate::election::leadership::Leadership;
 use crate::election::model::{
     Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult,
@@ -23,14 +24,18 @@ pub struct Builder {
     kind: GroupKind,
     priority: i64,
     retry_backoff: Option<RetryBackoff>,
-    start_every: Option<Box<StartEvery>>,
+    every: Option<EverySetup>,
 }
 
 /// What is given to `retry_backoff`.
 pub(crate) type RetryBackoff = Box<dyn Fn(u32) -> Duration + Send + Sync>;
 
-/// Tells the job of `every` that its elector starts. The elector drops the result when it stops.
-pub(crate) type StartEvery = dyn FnOnce(Option<RetryBackoff>) -> Box<dyn Send> + Send;
+/// What `start` needs of the job of `every`.
+pub(crate) struct EverySetup {
+    pub(crate) signature: JobSignature,
+    /// Where the job finds its backoff, which the builder takes before or after `every`.
+    pub(crate) backoff: Arc<OnceLock<RetryBackoff>>,
+}
 
 impl Builder {
     pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
@@ -39,7 +44,7 @@ impl Builder {
             kind: GroupKind::Election,
             priority: 0,
             retry_backoff: None,
-            start_every: None,
+            every: None,
         }
     }
 
@@ -428,16 +433,16 @@ impl Builder {
     /// Sets the leader work of [`every`](Self::every), which `make` builds for the store and the group.
     pub(crate) fn every_with<W>(
         mut self,
-        make: impl FnOnce(&dyn LeaseStore, &str) -> Result<(W, Box<StartEvery>), Error>,
+        make: impl FnOnce(&dyn LeaseStore, &str) -> Result<(W, EverySetup), Error>,
     ) -> Self
     where
         W: Fn(Leadership) -> WorkResult + Send + Sync + 'static,
     {
         let store = self.settings.store.as_ref().map_err(Error::clone);
         match store.and_then(|store| make(&**store, &self.settings.group)) {
-            Ok((work, start)) => {
+            Ok((work, setup)) => {
                 self.settings.add_work(WorkKind::Every, Ok(Arc::new(move |_, leadership| work(leadership))));
-                self.start_every = Some(start);
+                self.every = Some(setup);
             }
             Err(error) => self.settings.add_work(WorkKind::Every, Err(error)),
         }
@@ -450,7 +455,7 @@ impl Builder {
 
     fn check_work(&self) -> Result<(), Error> {
         self.settings.work()?;
-        if self.retry_backoff.is_some() && self.start_every.is_none() {
+        if self.retry_backoff.is_some() && self.every.is_none() {
             return Err(Error::options(
                 "retry_backoff() is set without every(), whose runs it delays; add every(), or remove retry_backoff()",
             ));
@@ -498,13 +503,21 @@ impl Builder {
     pub fn start(self) -> Result<Elector, Error> {
         self.check_work()?;
         let is_candidate = self.settings.is_candidate;
-        let Started { runtime, stopper, .. } = Runtime::start(self.settings)?;
-        let every = Mutex::new(self.start_every.map(|start| start(self.retry_backoff)));
+        let has_work = self.settings.work_kind().is_some();
+        if let (Some(every), Some(backoff)) = (&self.every, self.retry_backoff) {
+            every.backoff.get_or_init(|| backoff);
+        }
+
+        let Started { runtime, stopper, store, .. } = Runtime::start(self.settings)?;
+        let signature = self.every.map(|every| every.signature);
+        let listing =
+            has_work.then(|| JobListing::new(GroupAddress::new(&*store, runtime.group.name()), signature));
+
         let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
         let (senders, receivers) = EventSenders::new();
         let election = runtime
             .add(group, Arc::default(), senders, |it| it.candidate(is_candidate).priority(self.priority));
-        Ok(Elector { stopper, runtime, election, receivers, every })
+        Ok(Elector { stopper, runtime, election, receivers, listing: Mutex::new(listing) })
     }
 }
 

@@ -1,13 +1,13 @@
 //! What an instance keeps about its job from one term to the next.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use super::period::Period;
 use crate::base::log::{self, WarningLimit};
 use crate::base::{Instant, locked};
 use crate::election::store::{Backend, LeaseStore};
-use crate::election::{Error, MemoryStore, RedisStore, RetryBackoff};
+use crate::election::{Error, GroupAddress, MemoryStore, RedisStore, RetryBackoff};
 use crate::jobs::run_log::RunLog;
 use crate::records::RunRecord;
 
@@ -15,8 +15,9 @@ pub(super) struct EveryJob {
     store: JobStore,
     pub(super) group: String,
     pub(super) period: Period,
-    /// Set when the elector starts, since the builder takes it before or after `every`.
-    pub(super) backoff: OnceLock<RetryBackoff>,
+    pub(super) address: GroupAddress,
+    /// Set when the elector starts.
+    pub(super) backoff: Arc<OnceLock<RetryBackoff>>,
     /// This instance's last successful run. The record may lack it, after an outage or a loss of data.
     pub(super) last_success: Mutex<Option<RunRecord>>,
     skipped: Mutex<SkippedPeriods>,
@@ -34,6 +35,7 @@ struct SkippedPeriods {
 
 impl EveryJob {
     pub(super) fn new(store: &dyn LeaseStore, group: &str, period: Period) -> Self {
+        let address = GroupAddress::new(store, group);
         let store = match store.backend() {
             Backend::Redis(store) => JobStore::Redis(Box::new(store.clone())),
             Backend::Memory(store) => JobStore::Memory(store.clone()),
@@ -42,7 +44,8 @@ impl EveryJob {
             store,
             group: group.to_owned(),
             period,
-            backoff: OnceLock::new(),
+            address,
+            backoff: Arc::default(),
             last_success: Mutex::default(),
             skipped: Mutex::new(SkippedPeriods { total: 0, warnings: WarningLimit::new(Duration::MAX) }),
         }
@@ -61,14 +64,6 @@ impl EveryJob {
         match &self.store {
             JobStore::Memory(store) if store.has_manual_clock() => Some(store),
             _ => None,
-        }
-    }
-
-    /// A text that is equal for jobs on the same store.
-    pub(super) fn location(&self) -> String {
-        match &self.store {
-            JobStore::Redis(store) => store.endpoint().location(),
-            JobStore::Memory(store) => store.location(),
         }
     }
 

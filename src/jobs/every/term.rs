@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use super::job::EveryJob;
 use super::ledger::{Ledger, Next, NextRun};
-use super::neighbours;
 use crate::base::{Backoff, Instant, defer_on_this_thread, locked, log, message_of, with_causes};
-use crate::election::{Error, Leadership, RunScope, Setback, WorkResult};
+use crate::election::{Error, GroupAddress, Leadership, RunScope, Setback, WorkResult};
 use crate::records::{RunOutcome, RunRecord};
 
 /// The pause after a call that has failed. During a term, it doubles with each further failure.
@@ -42,7 +41,6 @@ impl<'a> EveryTerm<'a> {
                     self.record_success(&success)?
                 }
             };
-            neighbours::warn_if_shared(self.job);
             self.wait_for(next_run)?;
             next = self.retry_during_term(|| self.ledger.start_if_due())?;
         }
@@ -69,7 +67,11 @@ impl<'a> EveryTerm<'a> {
                 self.leadership.sleep(MANUAL_CLOCK_POLL)?;
             }
         } else {
-            self.leadership.sleep(next_run.pause)?;
+            // The warning for a daily job should not have to wait for tomorrow.
+            let end = Instant::now() + next_run.pause;
+            self.leadership.sleep(next_run.pause.min(GroupAddress::RECHECK_AFTER))?;
+            self.job.address.warn_if_shared();
+            self.leadership.sleep(end.time_left())?;
         }
         self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(false));
         Ok(())

@@ -27,6 +27,18 @@ fn each_further_job_in_a_group_is_warned_of_once() {
 }
 
 #[test]
+fn other_leader_work_is_warned_of_only_if_it_shares_its_group_with_every() {
+    in_own_process(|| {
+        let logged = warnings();
+        let store = MemoryStore::new();
+        let _loops = [(); 2].map(|()| builder(&store).lead(succeeds).start().expect("valid options"));
+        assert_eq!(logged.with(""), [""; 0]);
+        let _hourly = start(builder(&store), HOUR, succeeds);
+        assert_eq!(logged.with("(other leader work and every 1h)").len(), 1);
+    });
+}
+
+#[test]
 fn instances_of_one_job_and_jobs_of_other_groups_or_stores_get_no_warning() {
     in_own_process(|| {
         let logged = warnings();

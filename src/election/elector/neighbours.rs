@@ -1,0 +1,141 @@
+//! Warns if one process puts the job of `every` and another job into the same group. A group has one leader, so only one of
+//! them would run.
+
+use std::any::TypeId;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::base::{Instant, defer_on_this_thread, locked, log};
+use crate::election::store::{Backend, LeaseStore};
+
+/// A test may start instances of one job with different closures, but it rarely lasts this long.
+const LONGER_THAN_A_TEST: Duration = Duration::from_secs(60);
+
+/// The leader work of this process's running electors, the oldest first.
+static JOBS: Mutex<BTreeMap<GroupAddress, Vec<ListedJob>>> = Mutex::new(BTreeMap::new());
+
+/// A group on one store.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupAddress {
+    store: String,
+    group: String,
+}
+
+/// What tells one job of `every` from another.
+pub(crate) struct JobSignature {
+    /// Such as `every 1h`.
+    pub(crate) schedule: String,
+    pub(crate) function: TypeId,
+}
+
+/// Keeps a job on the list until it is dropped.
+pub(super) struct JobListing {
+    address: GroupAddress,
+    id: u64,
+}
+
+struct ListedJob {
+    id: u64,
+    /// `None` for other leader work.
+    signature: Option<JobSignature>,
+    since: Instant,
+    has_warned: bool,
+}
+
+impl GroupAddress {
+    /// A call of [`warn_if_shared`](Self::warn_if_shared) this long after the start sees the jobs that started at about that time.
+    pub(crate) const RECHECK_AFTER: Duration = LONGER_THAN_A_TEST.saturating_add(Duration::from_secs(10));
+
+    pub(crate) fn new(store: &dyn LeaseStore, group: &str) -> Self {
+        let store = match store.backend() {
+            Backend::Redis(store) => store.endpoint().location(),
+            Backend::Memory(store) => store.location(),
+        };
+        Self { store, group: group.to_owned() }
+    }
+
+    /// Warns of a job in this group that differs from the first, unless it has done so before.
+    pub(crate) fn warn_if_shared(&self) {
+        let mut jobs = locked(&JOBS);
+        let Some([first, others @ ..]) = jobs.get_mut(self).map(Vec::as_mut_slice) else { return };
+        let now = Instant::now();
+        let Some(other) = others.iter_mut().find(|job| !job.has_warned && job.differs_from(first, now))
+        else {
+            return;
+        };
+        other.has_warned = true;
+        let both = format!("{} and {}", first.description(), other.description());
+        drop(jobs);
+
+        // A blocked logger must not hold up the next run.
+        let _defers = defer_on_this_thread();
+        log::warn!(
+            "group {:?}: this process has different jobs in the group ({both}), but only the leader's job runs; \
+             give each job a group of its own, or use periodic tasks",
+            self.group
+        );
+    }
+}
+
+impl JobListing {
+    pub(super) fn new(address: GroupAddress, signature: Option<JobSignature>) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let job = ListedJob { id, signature, since: Instant::now(), has_warned: false };
+        locked(&JOBS).entry(address.clone()).or_default().push(job);
+        address.warn_if_shared();
+        Self { address, id }
+    }
+}
+
+impl Drop for JobListing {
+    fn drop(&mut self) {
+        let mut jobs = locked(&JOBS);
+        let Some(of_group) = jobs.get_mut(&self.address) else { return };
+        of_group.retain(|job| job.id != self.id);
+        if of_group.is_empty() {
+            jobs.remove(&self.address);
+        }
+    }
+}
+
+impl ListedJob {
+    fn description(&self) -> &str {
+        self.signature.as_ref().map_or("other leader work", |job| &job.schedule)
+    }
+
+    fn differs_from(&self, earlier: &Self, now: Instant) -> bool {
+        match (&self.signature, &earlier.signature) {
+            (None, None) => false,
+            (Some(one), Some(other)) if one.schedule == other.schedule => {
+                one.function != other.function && now >= self.since + LONGER_THAN_A_TEST
+            }
+            _ => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job<Function: 'static>(schedule: &str) -> ListedJob {
+        let signature = JobSignature { schedule: schedule.to_owned(), function: TypeId::of::<Function>() };
+        ListedJob { id: 0, signature: Some(signature), since: Instant::from_millis(0), has_warned: false }
+    }
+
+    #[test]
+    fn another_period_differs_at_once_and_another_function_after_a_minute() {
+        struct Billing;
+        struct Report;
+        let first = job::<Billing>("every 1d");
+        let differs = |later: ListedJob| {
+            [0, 59_999, 60_000].map(|now| later.differs_from(&first, Instant::from_millis(now)))
+        };
+        assert_eq!(differs(job::<Billing>("every 1d")), [false, false, false]);
+        assert_eq!(differs(job::<Billing>("every 1h")), [true, true, true]);
+        assert_eq!(differs(job::<Report>("every 1d")), [false, false, true]);
+    }
+}
