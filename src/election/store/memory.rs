@@ -5,7 +5,7 @@ mod record;
 mod standbys;
 mod terms;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
@@ -59,8 +59,8 @@ impl MemoryStore {
     ///
     /// Leases expire by this clock, while electors use the real one.
     ///
-    /// The store's date is the real one plus all that you have advanced. The runs of [`every`](crate::election::Builder::every)
-    /// and [`once_per`](crate::election::once_per) follow that date, so a test can [skip to tomorrow](crate::guide::testing#a-job-on-a-timer).
+    /// In a group that uses [`every`](crate::election::Builder::every), the date is the real one plus all that you have
+    /// advanced. So a test can [skip to tomorrow](crate::guide::testing#a-job-on-a-timer). Other groups keep the real date.
     #[must_use]
     pub fn with_manual_clock() -> Self {
         let state = MemoryState { manual_clock: Some(Duration::ZERO), ..MemoryState::default() };
@@ -113,9 +113,14 @@ impl MemoryStore {
         self.lock().manual_clock.is_some()
     }
 
+    /// Lets a manual clock move this group's date.
+    pub(crate) fn shift_date_of(&self, lease: &str) {
+        self.lock().shifted_leases.insert(lease.to_owned());
+    }
+
     /// See [`MemoryState::date`].
-    pub(crate) fn date(&self) -> SystemTime {
-        self.lock().date()
+    pub(crate) fn date(&self, lease: &str) -> SystemTime {
+        self.lock().date(lease)
     }
 
     /// A text that is equal for stores that share their leases.
@@ -235,6 +240,8 @@ pub(crate) struct MemoryState {
     listeners: Vec<ReleaseQueue>,
     /// The time of a store with a manual clock.
     manual_clock: Option<Duration>,
+    /// The groups whose date follows that clock. Tests of the others advance it only to expire a lease.
+    shifted_leases: HashSet<String>,
 }
 
 impl MemoryState {
@@ -243,14 +250,17 @@ impl MemoryState {
         self.manual_clock.unwrap_or_else(|| Duration::from_nanos(Instant::now().as_nanos()))
     }
 
-    /// The date and time of the records. Tokens and succession keep to the real clock, as the electors do.
-    pub(crate) fn date(&self) -> SystemTime {
-        SystemTime::now() + self.date_shift()
+    /// The date and time of a group's record. Tokens and succession keep to the real clock, as the electors do.
+    pub(crate) fn date(&self, lease: &str) -> SystemTime {
+        SystemTime::now() + self.date_shift(lease)
     }
 
-    /// How far the records' date is ahead of the real one.
-    pub(crate) fn date_shift(&self) -> Duration {
-        self.manual_clock.unwrap_or_default().min(LONGEST_DATE_SHIFT)
+    /// How far a group's date is ahead of the real one.
+    pub(crate) fn date_shift(&self, lease: &str) -> Duration {
+        match self.manual_clock {
+            Some(advanced) if self.shifted_leases.contains(lease) => advanced.min(LONGEST_DATE_SHIFT),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Wakes the listeners that use this connection, because it has changed.
@@ -276,7 +286,7 @@ impl MemoryState {
         // All leases of a process are in one data set.
         let server = ServerState { now, time_us, data_set: &DataSetId::default(), replicas: 0, wake };
         let reply = keys.execute(operation, server)?;
-        self.records.note(operation, &reply.answer, unix_us(time + self.date_shift()));
+        self.records.note(operation, &reply.answer, unix_us(time + self.date_shift(lease)));
         match (operation.action, &reply.answer) {
             (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
                 self.listeners.iter().for_each(|listener| listener.push(lease, token, None));

@@ -7,13 +7,13 @@ use super::period::Period;
 use crate::base::log::{self, WarningLimit};
 use crate::base::{Instant, locked};
 use crate::election::store::{Backend, LeaseStore};
-use crate::election::{Error, GroupAddress, MemoryStore, RedisStore, RetryBackoff};
+use crate::election::{Error, Group, GroupAddress, MemoryStore, RedisStore, RetryBackoff};
 use crate::jobs::run_log::RunLog;
 use crate::records::RunRecord;
 
 pub(super) struct EveryJob {
     store: JobStore,
-    pub(super) group: String,
+    pub(super) group: Group,
     pub(super) period: Period,
     pub(super) address: GroupAddress,
     /// Set when the elector starts.
@@ -34,15 +34,18 @@ struct SkippedPeriods {
 }
 
 impl EveryJob {
-    pub(super) fn new(store: &dyn LeaseStore, group: &str, period: Period) -> Self {
-        let address = GroupAddress::new(store, group);
+    pub(super) fn new(store: &dyn LeaseStore, group: Group, period: Period) -> Self {
+        let address = GroupAddress::new(store, group.name());
         let store = match store.backend() {
             Backend::Redis(store) => JobStore::Redis(Box::new(store.clone())),
-            Backend::Memory(store) => JobStore::Memory(store.clone()),
+            Backend::Memory(store) => {
+                store.shift_date_of(group.lease());
+                JobStore::Memory(store.clone())
+            }
         };
         Self {
             store,
-            group: group.to_owned(),
+            group,
             period,
             address,
             backoff: Arc::default(),
@@ -54,8 +57,8 @@ impl EveryJob {
     /// Each term opens its own log, so that a follower keeps no connection for it.
     pub(super) fn open_log(&self) -> Result<RunLog, Error> {
         match &self.store {
-            JobStore::Redis(store) => RunLog::open(&**store, &self.group),
-            JobStore::Memory(store) => RunLog::open(store, &self.group),
+            JobStore::Redis(store) => RunLog::open(&**store, self.group.name()),
+            JobStore::Memory(store) => RunLog::open(store, self.group.name()),
         }
     }
 
@@ -85,7 +88,7 @@ impl EveryJob {
             log::warn!(
                 "group {:?}: skipped {count} {periods} ({total} so far on this instance), because a run took {took:.1?} \
                  and one is due {}; shorten the runs, or lengthen the period",
-                self.group,
+                self.group.name(),
                 self.period.text()
             );
         }

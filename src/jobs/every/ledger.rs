@@ -178,7 +178,7 @@ impl<'a> Ledger<'a> {
     ) -> Result<T, Error> {
         let left = self.leadership.lease_remaining();
         if left.is_zero() {
-            return Err(Error::run_unrecorded(&self.job.group, "its lease has ended"));
+            return Err(Error::run_unrecorded(self.job.group.name(), "its lease has ended"));
         }
 
         // A call that outlasted the lease would be reported as a job that may have run twice.
@@ -196,7 +196,10 @@ impl<'a> Ledger<'a> {
             self.leadership.renew_now();
             self.leadership.wait_until_ended();
         }
-        Error::run_unrecorded(&self.job.group, "the store no longer has this term, as after a loss of data")
+        Error::run_unrecorded(
+            self.job.group.name(),
+            "the store no longer has this term, as after a loss of data",
+        )
     }
 }
 

@@ -55,7 +55,7 @@ impl<'a> EveryTerm<'a> {
         };
         log::info!(
             "group {:?}: this period's run {state}, and the next is due in {pause:.0?}",
-            self.job.group
+            self.job.group.name()
         );
     }
 
@@ -63,7 +63,7 @@ impl<'a> EveryTerm<'a> {
     fn wait_for(&self, next_run: NextRun) -> Result<(), Error> {
         self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(true));
         if let Some(clock) = self.job.manual_clock() {
-            while clock.date() < next_run.at {
+            while clock.date(self.job.group.lease()) < next_run.at {
                 self.leadership.sleep(MANUAL_CLOCK_POLL)?;
             }
         } else {
@@ -117,7 +117,7 @@ impl<'a> EveryTerm<'a> {
     fn log_end(&self, run: &RunRecord, took: Duration) {
         // A blocked logger must not keep the outcome from the store.
         let _defers = defer_on_this_thread();
-        log::debug!("group {:?}: the run has ended: {}", self.job.group, run.outcome);
+        log::debug!("group {:?}: the run has ended: {}", self.job.group.name(), run.outcome);
         self.job.warn_of_skipped_periods(run.started_at, took);
     }
 

@@ -81,11 +81,11 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     let mut keys = state.groups.get(lease).cloned().unwrap_or_default();
     keys.expire(|end| end <= now);
     let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
-    fields.extend(keys.standbys.fields(state.date_shift()));
+    fields.extend(keys.standbys.fields(state.date_shift(lease)));
     if let Some(term) = keys.term {
         fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
     let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
-    let time = Some(unix_us(state.date()));
+    let time = Some(unix_us(state.date(lease)));
     RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

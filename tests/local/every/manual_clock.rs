@@ -57,11 +57,12 @@ fn runs_also_come_due_while_nobody_advances_the_clock() {
 }
 
 #[test]
-fn once_per_runs_again_after_an_advance() {
+fn a_group_without_every_keeps_the_real_date() {
     let store = MemoryStore::with_manual_clock();
-    for advance in [Duration::ZERO, Duration::ZERO, DECADE] {
+    for advance in [DECADE, DECADE] {
         store.advance(advance);
         once_per(&store, "report", DECADE, |_| Ok(())).expect("the store answers");
     }
-    expect_history(&store, &[Succeeded; 2]);
+    expect_history(&store, &[Succeeded]);
+    assert!(history(&store, "report").expect("it answers").terms[0].started_at <= SystemTime::now());
 }
