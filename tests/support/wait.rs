@@ -19,12 +19,15 @@ pub(crate) const BULK_CAP: Duration = Duration::from_secs(150);
 pub(crate) fn eventually<T, S: Debug>(cap: Duration, mut look: impl FnMut() -> Result<T, S>) -> T {
     let from = Instant::now();
     loop {
+        let looked_at = Instant::now();
         match look() {
             Ok(found) => return found,
             Err(seen) => assert!(from.elapsed() < cap, "not within {cap:?}; seen last: {seen:?}"),
         }
-        // Long waits poll less often, so that they leave the cores to what they wait for.
-        thread::sleep((from.elapsed() / 20).clamp(Duration::from_millis(1), Duration::from_millis(10)));
+        // Long waits poll less often, so that they leave the cores to what they wait for. A slow look, such as one
+        // that runs a program, may be followed by an equally long pause.
+        let longest_pause = looked_at.elapsed().clamp(Duration::from_millis(10), Duration::from_millis(100));
+        thread::sleep((from.elapsed() / 20).clamp(Duration::from_millis(1), longest_pause));
     }
 }
 
