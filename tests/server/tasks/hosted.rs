@@ -116,6 +116,11 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
     from.executes("xclaim", 20);
     assert_eq!(runner.stats().expect("it needs no script with two keys").running, 1);
     assert!(attempts.is_empty());
+
+    // During a migration, the runner's stop would retry its scripts for two call limits.
+    for node in [from, to] {
+        assert_eq!(node.command(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]).text(), "OK");
+    }
 }
 
 #[test]
