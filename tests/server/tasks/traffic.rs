@@ -51,11 +51,11 @@ impl<'a> Meter<'a> {
         Self { server, admin: server.admin(), paths, repeated: Vec::new() }
     }
 
-    /// Runs `operation` twice with new numbers, and measures the second time.
+    /// Runs `operation` twice with new numbers: to warm up the connections, and then to measure.
     fn measure(&mut self, name: &str, count: u32, operation: impl Fn(Range<u32>)) {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let first = NEXT.fetch_add(2 * count, Ordering::Relaxed);
-        operation(first..first + count);
+        operation(first..first + count.min(SINGLE));
 
         let commands = self.server.monitor(BULK_CAP);
         let before = self.admin.bytes_received();
@@ -172,7 +172,6 @@ fn start_runner(url: &str) -> Result<(TaskRunner, Receiver<(u32, u32)>), Error> 
     let dies = noting(|_, _| Ok(()));
     let runner = runner_at(url)
         .queue(Queue::default().reclaim_delay(NO_RECLAIM))
-        .add_queue(Queue::named(WATCHED).reclaim_delay(Duration::from_millis(150)))
         .task(plain(), noting(|_, _| Ok(())))
         .task(unique(), noting(|_, _| Ok(())))
         .task(limited(), noting(|_, _| Ok(())))
@@ -191,7 +190,6 @@ fn start_runner(url: &str) -> Result<(TaskRunner, Receiver<(u32, u32)>), Error> 
         .task_with_result(returning(), move |context: &Context, number| {
             returns(context, number).map(|()| number)
         })
-        .task("long", |context: &Context, _: u32| context.sleep(HOUR))
         .start()?;
     Ok((runner, runs))
 }
@@ -248,7 +246,12 @@ fn runs_and_chores_do_not_repeat_their_scripts() {
             }
         });
 
-        client.prepare("long").queue(WATCHED).send(&0)?;
+        // This runner starts last, since it polls all the time.
+        let watcher = runner_at(url)
+            .add_queue(Queue::named(WATCHED).reclaim_delay(Duration::from_millis(150)))
+            .task("long", |context: &Context, _: u32| context.sleep(HOUR))
+            .start()?;
+        watcher.client().prepare("long").queue(WATCHED).send(&0)?;
         meter.measure("heartbeat", SINGLE, |numbers| server.executes("xclaim", numbers.len() as u64));
         assert_eq!(meter.repeated, [""; 0]);
         Ok(())
