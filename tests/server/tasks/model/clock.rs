@@ -55,6 +55,9 @@ impl Clock<'_> {
             for _, key in ipairs({lease, search}) do
                 if is_its(redis.call('GET', key)) then redis.call('DEL', key) end
             end
+            if redis.call('EXISTS', lease) == 0 then
+                redis.call('PUBLISH', lease .. ':wake', redis.call('HGET', '{' .. lease .. '}:term', 'token') or '0')
+            end
             for _, id in ipairs(redis.call('HKEYS', instances)) do
                 if is_its(id) then
                     redis.call('HDEL', instances, id)

@@ -14,7 +14,7 @@ use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
 use super::process::{Instance, Order, Report, host};
-use crate::support::{CAP, Server, eventually};
+use crate::support::{Admin, CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
 /// How often an unreadable payload is offered again. Redis serves the instance that has blocked longest, and one with a paused
@@ -250,15 +250,19 @@ impl<'a> Group<'a> {
     }
 
     fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
-        QUEUES.iter().map(|queue| self.snapshot(queue)).collect()
+        let schedules = self.client.for_queue(TICKS)?.schedules()?;
+        let schedules = schedules.iter().filter(|one| one.next.is_some());
+        let schedules = Vec::from_iter(schedules.map(|one| one.payload.as_str()));
+        let mut admin = self.server.admin();
+        QUEUES.iter().map(|queue| self.snapshot(&mut admin, queue, &schedules)).collect()
     }
 
-    fn snapshot(&self, queue: &'a str) -> Result<Snapshot, Error> {
+    /// `schedules` has the payloads of the group's active schedules.
+    fn snapshot(&self, admin: &mut Admin, queue: &'a str, schedules: &[&str]) -> Result<Snapshot, Error> {
         let (client, clock) = (self.client.for_queue(queue)?, self.clock(queue));
         // In one step, because a task that is passed on keeps moving between the two keys.
         let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
-        let unfinished =
-            self.server.command(&["EVAL", count, "2", &clock.stream(), &clock.of_stream("retries")]);
+        let unfinished = admin.command(&["EVAL", count, "2", &clock.stream(), &clock.of_stream("retries")]);
         let mut failing: Vec<_> = client
             .failing(u32::MAX)?
             .into_iter()
@@ -275,17 +279,13 @@ impl<'a> Group<'a> {
         let stats = client.stats()?;
         let limited = client.inspector().list(queue, &TaskQuery::new(TaskState::Limited))?.tasks;
         let instances = stats.instances as usize;
-        let schedules = client
-            .for_queue(TICKS)?
-            .schedules()?
-            .into_iter()
-            .filter(|one| instances > 0 && one.next.is_some());
+        let schedules = if instances > 0 { schedules } else { &[] };
         let schedules: BTreeMap<_, _> =
-            schedules.map(|one| serde_json::from_str(&one.payload).expect("JSON")).collect();
-        let cancelled = self.server.command(&["ZRANGE", &clock.of_stream("cancelled"), "0", "-1"]);
+            schedules.iter().map(|payload| serde_json::from_str(payload).expect("JSON")).collect();
+        let cancelled = admin.command(&["ZRANGE", &clock.of_stream("cancelled"), "0", "-1"]);
         Ok(Snapshot {
             // A periodic task that is not acknowledged yet would run again after a kill.
-            unfinished: (unfinished.int() + self.server.command(&["XLEN", &self.clock(TICKS).stream()]).int())
+            unfinished: (unfinished.int() + admin.command(&["XLEN", &self.clock(TICKS).stream()]).int())
                 as usize,
             delayed: client.delayed(u32::MAX)?.into_iter().map(|one| self.number(one.payload)).collect(),
             limited: limited.into_iter().map(|one| self.number(one.payload)).collect(),

@@ -104,7 +104,7 @@ pub(super) fn serve(arguments: &str) {
         .host(host(number))
         .workers(16)
         .call_limit(CAP)
-        .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(50)))
+        .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(500)))
         .task(final_task(), |context: &Context, number| {
             let batch = context.finished_batch().unwrap_or_default();
             report(context, Event::BatchFinished(number, [batch.succeeded, batch.dead, batch.cancelled]))
