@@ -21,6 +21,7 @@ mod dashboard;
 mod http;
 mod output;
 mod process;
+mod release_link;
 mod search;
 
 use std::env;

@@ -19,6 +19,7 @@ use crate::cli::output::{io_error, report};
 use crate::cli::process::{
     EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
 };
+use crate::cli::release_link::LinkWatch;
 use crate::election::RunLog;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{Definition, RunEnding, Timetable};
@@ -43,6 +44,7 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
+    let _link = LinkWatch::start("restart taskrunner to use the new one");
 
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;

@@ -118,7 +118,7 @@ impl CronJob {
         self.variables.get("PATH", self.line)
     }
 
-    fn variable(&self, name: &str) -> Option<&str> {
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.variables.get(name, self.line).filter(|value| !value.is_empty())
     }
 }
@@ -172,7 +172,7 @@ impl Crontab {
             {
                 break;
             }
-            parser.line(number, line).map_err(|error| (number, error))?;
+            parser.line(number, line).map_err(|error| (number, with_invisible_character(error, line)))?;
         }
         match parser.options {
             Some((line, _)) => Err((
@@ -411,6 +411,23 @@ impl JobOptions {
         };
         set.map_err(|error| format!("invalid {name}: {error}"))
     }
+}
+
+/// A line that was copied from a web page can look right, so its error names the first character that an editor does not show.
+fn with_invisible_character(error: String, line: &[u8]) -> String {
+    let found = str::from_utf8(line).unwrap_or_default().chars().find_map(|character| {
+        let name = match character {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => "a no-break space",
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "an invisible character",
+            _ if character.is_whitespace() && !character.is_ascii() => "an unusual space",
+            _ => return None,
+        };
+        Some(format!(
+            "; this line has {name} (U+{:04X}), so type it again with plain spaces",
+            u32::from(character)
+        ))
+    });
+    error + &found.unwrap_or_default()
 }
 
 /// What follows `# taskrunner:` in a comment, also without the colon if that has an option.

@@ -14,6 +14,7 @@ use super::lint::report_warnings;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, io_error, report};
 use crate::cli::process::Reaper;
+use crate::cli::release_link::LinkWatch;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
@@ -27,11 +28,18 @@ pub(super) struct CrontabFile<'a> {
     link: Option<PathBuf>,
     /// Dropping it ends the thread that watches the file.
     watching: Option<Sender<()>>,
+    link_watch: Option<LinkWatch>,
 }
 
 impl<'a> CrontabFile<'a> {
     pub(super) fn new(options: &'a CronOptions, reaper: Arc<Reaper>) -> Self {
-        Self { options, reaper, link: link_to_working_directory(&options.file), watching: None }
+        Self {
+            options,
+            reaper,
+            link: link_to_working_directory(&options.file),
+            watching: None,
+            link_watch: None,
+        }
     }
 
     /// Like [`load`](Self::load), but first follows a switched link that leads to the crontab. After an error, the old directory stays.
@@ -87,6 +95,11 @@ impl<'a> CrontabFile<'a> {
         linted.recv_timeout(if self.options.check { Duration::MAX } else { LINT_WAIT }).ok();
         let mut crontab = crontab?;
         crontab.changed_at = changed_at;
+
+        self.link_watch = None;
+        if !self.options.check && crontab.jobs.iter().any(|job| job.variable("HOME").is_none()) {
+            self.link_watch = LinkWatch::start("restart taskrunner, or set HOME to the link in the crontab");
+        }
         Ok(crontab)
     }
 }

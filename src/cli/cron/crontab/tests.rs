@@ -219,3 +219,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_refusal_names_an_invisible_character_but_a_command_may_have_one() {
+    for (line, name) in [
+        ("0\u{a0}3 * * * true", "no-break space (U+00A0)"),
+        ("\u{a0}0 3 * * * true", "no-break space (U+00A0)"),
+        ("@daily\u{3000}true", "unusual space (U+3000)"),
+        ("0 3\u{200b} * * * true", "invisible character (U+200B)"),
+    ] {
+        let (_, error) = parse(line).err().expect(line);
+        assert!(error.contains(name), "{error}");
+    }
+    assert_eq!(jobs("0 3 * * * echo 5\u{a0}km").len(), 1);
+}
