@@ -97,7 +97,7 @@ fn is_scheduled(status: &GroupStatus) -> bool {
 }
 
 /// How long a run may take before it counts as hung.
-pub(super) fn hang_limit(history: &[RunRecord]) -> Duration {
+pub(crate) fn hang_limit(history: &[RunRecord]) -> Duration {
     longest_success(history).map_or(HUNG_WITHOUT_SUCCESS, |longest| HUNG_AT_LEAST.max(longest * HUNG_FACTOR))
 }
 

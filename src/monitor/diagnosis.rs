@@ -61,9 +61,12 @@ impl Snapshot {
     /// - The work has failed at least twice, and has gone on for five minutes without a success. For this rule, a
     ///   coalescing key needs five failures, and leader work that runs for five minutes before it fails needs three.
     ///
+    /// Tasks that no instance can run have no streak. Their name keeps failing if one became a dead letter, and none has
+    /// run in the hour that it waited or since. A name that has never run needs two such letters.
+    ///
     /// A command runs rarely, so its first failure is enough. That is only a warning while the due time has a retry left
-    /// and fewer than ten failures, if an operator has started and aborted the run, or while a command without a
-    /// schedule runs again after one failure, or after two of which the second took five minutes.
+    /// and fewer than ten failures, while the job is paused, if an operator has started and aborted the run, or while a command
+    /// without a schedule runs again after one failure, or after two of which the second took five minutes.
     ///
     /// | Work | A failure is | Its streak ends with |
     /// |---|---|---|

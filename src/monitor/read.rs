@@ -37,7 +37,8 @@ impl Monitor {
     pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
         let mut groups = Vec::from_iter(self.groups()?.into_iter().map(GroupSnapshot::of));
         let deadline = Instant::now() + SNAPSHOT_LIMIT;
-        let mut unread = Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished()));
+        let mut unread =
+            Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished() || group.may_be_daemon()));
         // Those that are in use must not wait behind any number of old ones.
         unread.sort_by_key(|group| !group.may_be_live());
 
@@ -223,6 +224,9 @@ impl GroupSnapshot {
     fn add_history(&mut self, store: &RedisStore, name: &str) -> Result<(), election::Error> {
         if self.needs_history() {
             self.set_history(records::recent_history(store, name, &self.status, self.needs_runs())?);
+        }
+        if self.status.kind == Some(GroupKind::Queue) && self.status.unstable_terms.is_some() {
+            self.terms = election::history(store, name)?.terms;
         }
         Ok(())
     }

@@ -49,6 +49,8 @@ pub struct GroupSnapshot {
     pub(crate) is_skipped: bool,
     /// Read only if nobody leads, or with the runs.
     pub(super) last_term: Option<TermRecord>,
+    /// The newest first. Read only for a task queue whose terms are short.
+    pub(super) terms: Vec<TermRecord>,
     /// The newest first. Read only if [needed](Self::needs_runs).
     pub(super) runs: Vec<RunRecord>,
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
@@ -71,6 +73,7 @@ impl GroupSnapshot {
             queues,
             error,
             last_term: None,
+            terms: Vec::new(),
             runs: Vec::new(),
             unheld_since: None,
             failed_shards: Vec::new(),
@@ -85,11 +88,16 @@ impl GroupSnapshot {
     pub(super) fn needs_runs(&self) -> bool {
         let status = &self.status;
         let Some(run) = &status.last_run else { return status.job.entries > 0 };
-        let may_be_daemon = status.schedule.is_none() && run.detail.contains(RunRecord::LEFTOVERS);
         run.outcome != RunOutcome::Succeeded
             || run.number < status.job.entries
             || status.is_in_background(run)
-            || may_be_daemon
+            || self.may_be_daemon()
+    }
+
+    /// Whether it has no schedule, and its last run has left processes behind.
+    pub(super) fn may_be_daemon(&self) -> bool {
+        let has_leftovers = |run: &RunRecord| run.detail.contains(RunRecord::LEFTOVERS);
+        self.status.schedule.is_none() && self.status.last_run.as_ref().is_some_and(has_leftovers)
     }
 
     pub(crate) fn is_crontab(&self) -> bool {

@@ -5,6 +5,9 @@ use crate::base::text::{excerpt, shell_option};
 /// How the error of a payload that does not fit its handler begins.
 pub(crate) const UNREADABLE_PAYLOAD: &str = "could not read the payload";
 
+/// How the error of a task without a handler ends.
+pub(crate) const NOT_REGISTERED: &str = "which is not registered on this instance";
+
 /// What follows the name of an attempt that an error kept from starting.
 pub(crate) const COULD_NOT_START: &str = "could not start: ";
 

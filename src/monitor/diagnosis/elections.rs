@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::streaks::failing_terms;
 use super::{jobs, services};
 use crate::base::text::relative;
-use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, instance_name};
+use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, TermRecord, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
@@ -14,6 +14,8 @@ use crate::runner::{Problem, ProblemKind};
 
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
+/// As many as make an election unstable.
+const JUDGED_TERMS: usize = 5;
 
 pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let term = group.last_term.as_ref();
@@ -53,7 +55,7 @@ fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 /// The election's scripts decide what is unstable, so this is reported when priorities yield. A job is judged by its runs.
 fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let terms = group.status.unstable_terms.as_ref().filter(|_| group.status.kind != Some(GroupKind::Job))?;
-    if check.age(terms.last) > check.stuck_after.max(2 * terms.lasted) {
+    if check.age(terms.last) > check.stuck_after.max(2 * terms.lasted) || works_in_bursts(group, check) {
         return None;
     }
     let summary = format!("Group {} keeps changing its leader", group.name());
@@ -71,6 +73,9 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         Some(failed) => {
             (problem.error(&commonest_error(&failed.errors)), "Fix the cause of the job's error.")
         }
+        None if group.status.kind == Some(GroupKind::Queue) => {
+            (problem, "Look for workers that crash, or that are stopped before their tasks are done.")
+        }
         None => (
             problem,
             "Look for instances that exit and are restarted; a program that is meant to be short should use once_per.",
@@ -78,6 +83,17 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     };
     let advice = format!("{remedy} A term that lasts clears this. See who has led:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// Whether a task queue's short terms were successes: each worker has stopped cleanly, and the last has left no task undone.
+fn works_in_bursts(group: &GroupSnapshot, check: Check) -> bool {
+    let ended = Vec::from_iter(group.terms.iter().filter(|term| term.end.is_some()).take(JUDGED_TERMS));
+    let Some(latest) = ended.first() else { return false };
+    let is_clean =
+        |term: &&TermRecord| matches!(term.end, Some(TermEnd::Released(Reason::Stopped) | TermEnd::Unused));
+    // A task that arrived during that term may have come too late for it.
+    let has_older_task = |queue: &QueueSnapshot| queue.stats.oldest > Some(check.age(latest.started_at));
+    ended.iter().all(is_clean) && !group.queues.values().flatten().any(has_older_task)
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{relative, span};
 use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
-use crate::jobs::undone::UndoneWork;
+use crate::jobs::undone::{UndoneWork, hang_limit};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::{FailedRuns, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
@@ -17,6 +17,8 @@ use crate::runner::{Problem, ProblemKind, Severity};
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
+/// A supervisor starts a service again sooner than this.
+const BETWEEN_RUNS: Duration = Duration::from_secs(30);
 /// A deploy rarely interrupts one run this often.
 const MANY_INTERRUPTIONS: usize = 5;
 
@@ -95,7 +97,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let ending = if is_given_up { "was given up".to_owned() } else { format!("{verb} on {machine}") };
     let summary = format!("Job {} {ending}", group.name());
     let mut problem = check.problem(ProblemKind::JobFailed, summary, &streak, "run");
-    if is_handled(status, &failed, check) {
+    if is_paused(status) || is_handled(status, &failed, check) {
         problem.severity = Severity::Warning;
     }
     if first.outcome == RunOutcome::Abandoned && first.due.is_none() {
@@ -121,7 +123,14 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         true => &format!("Read its output on {machine}, and fix the cause"),
         false => "Read its output, and fix the cause",
     };
-    let sooner = if retry_at.is_some() { "; taskrunner job run then retries it at once" } else { "" };
+    let sooner = match retry_at {
+        Some(_) => "; taskrunner job run then retries it at once",
+        None if is_paused(status) => "; taskrunner job run then tries it despite the pause",
+        None if is_scheduled && takes_requests(status) && running(status).is_none() => {
+            "; taskrunner job run then runs it without waiting for its next due time"
+        }
+        None => "",
+    };
     // A command without a schedule may be a service, which never succeeds.
     let recovery = if is_scheduled { "The next success" } else { "A run that lasts or succeeds" };
     let advice = format!("{remedy}{sooner}. {recovery} clears this. See its last runs:");
@@ -191,9 +200,32 @@ fn is_handled(status: &GroupStatus, failed: &[&RunRecord], check: Check) -> bool
     is_taken_over && (count == 1 || may_be_chance(count, latest.duration().unwrap_or_default()))
 }
 
-/// The time since the previous due time stands in for the interval. Whether the run hangs is for its leader to say.
+/// How long is too long is a guess, so this is a warning until the leader finds that the run blocks a due time.
 pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, run) = (&group.status, running(&group.status)?);
+    if !status.job.is_hung && check.age(run.started_at) <= longest_expected(group, run)? {
+        return None;
+    }
+
+    // The record does not say whether the job has a timeout or a heartbeat.
+    let remedy = match status.schedule {
+        _ if status.job.is_embedded() => "restart that instance, or wait for its heartbeat to expire",
+        Some(_) => "stop this run with taskrunner job abort, or wait for its timeout",
+        None => "stop this run with taskrunner resign, or wait for its timeout",
+    };
+    let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
+    let problem = Problem::warning(ProblemKind::LongRun, summary)
+        .critical_if(status.job.is_hung && !is_paused(status))
+        .since(run.started_at)
+        .cause("No later run can start until it ends.")
+        .advice(format!("If it hangs, {remedy} if it has one. See how long its runs take:"));
+    Some(problem.command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// How long the run in progress may take. `None` for a service, which need not end.
+fn longest_expected(group: &GroupSnapshot, run: &RunRecord) -> Option<Duration> {
+    let status = &group.status;
+    // The time since the previous due time stands in for the interval.
     let (from, to) = match status.job.is_embedded() {
         // Its run announces the end of its period.
         true => (run.due, status.next_due),
@@ -202,26 +234,23 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     };
     let interval = to.and_then(|to| to.duration_since(from?).ok());
     let successes = group.runs.iter().filter(|run| run.outcome == RunOutcome::Succeeded);
-    let usual =
-        interval.map(|interval| successes.filter_map(RunRecord::duration).fold(interval, Duration::max));
-    (status.job.is_hung || check.age(run.started_at) > SHORT_RUN.max(2 * usual?)).then(|| {
-        let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
-        let advice = match status.schedule {
-            _ if status.job.is_embedded() => {
-                "If it hangs, restart that instance, and give its elector a heartbeat."
-            }
-            Some(_) => "If it hangs, stop this run with taskrunner job abort, and give the job a timeout.",
-            None => {
-                "If it hangs, start it again with taskrunner resign, and add --timeout to its taskrunner run."
-            }
-        };
-        let problem = if status.job.is_hung { Problem::critical } else { Problem::warning };
-        problem(ProblemKind::LongRun, summary)
-            .since(run.started_at)
-            .cause("No later run can start until it ends.")
-            .advice(format!("{advice} See how long its runs take:"))
-            .command(GroupAction::ShowHistory.command(group.name()))
-    })
+    let longest_success = successes.filter_map(RunRecord::duration).max();
+    let usual = interval.map(|interval| interval.max(longest_success.unwrap_or_default()));
+    let by_interval = usual.map(|usual| SHORT_RUN.max(2 * usual));
+
+    // Without a success, nothing says how long its runs should take.
+    let should_end = run.due.is_some() || takes_requests(status) || is_started_by_timer(&group.runs);
+    let by_history = (should_end && longest_success.is_some()).then(|| hang_limit(&group.runs));
+    by_interval.into_iter().chain(by_history).min()
+}
+
+/// Whether the two runs before the newest have each succeeded long before the next one began, as under the system's cron.
+fn is_started_by_timer(runs: &[RunRecord]) -> bool {
+    let rests_between = |earlier: &RunRecord, later: &RunRecord| {
+        earlier.outcome == RunOutcome::Succeeded
+            && earlier.ended_at.is_some_and(|end| end + BETWEEN_RUNS <= later.started_at)
+    };
+    matches!(runs, [third, second, first, ..] if rests_between(first, second) && rests_between(second, third))
 }
 
 /// They may have been doing the job's work, whatever the shell's exit status.
@@ -310,6 +339,16 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
         }
     };
     Some(problem.since(*since).cause(format!("{text}.")).advice(advice))
+}
+
+/// Whether `taskrunner job` can run, pause and abort it.
+fn takes_requests(status: &GroupStatus) -> bool {
+    status.schedule.is_some() && status.job.is_obeyed_by(status.lease.leader.as_ref())
+}
+
+/// While a pause is in force, nobody expects the job's work to be done.
+fn is_paused(status: &GroupStatus) -> bool {
+    status.paused_since.is_some() && takes_requests(status)
 }
 
 fn running(status: &GroupStatus) -> Option<&RunRecord> {

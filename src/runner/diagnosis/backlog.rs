@@ -1,12 +1,14 @@
 //! Why a queue's tasks wait for a worker.
 
+use std::time::Duration;
+
 use super::action::QueueAction;
 use super::outcomes::HANDOVER;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use super::runs::{Pace, pace, with_advice};
 use crate::base::text::{counted, duration, number};
-use crate::runner::model::{LimitInfo, WaitReason};
+use crate::runner::model::{LimitInfo, Stats, WaitReason};
 use crate::runner::text::task_name;
 
 /// The most fundamental reason only.
@@ -57,15 +59,19 @@ fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
 
 fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
     let (stats, runs) = (queue.stats, &queue.details.runs);
-    let time = stats.stalled.filter(|_| stats.waiting > 0 && stats.is_stalled())?;
+    let is_long =
+        |time: &Duration| stats.waiting > 0 && Stats { stalled: Some(*time), ..stats.clone() }.is_stalled();
+    let (time, state) = match stats.stalled.filter(is_long) {
+        Some(time) => (time, "every worker has been on the same task"),
+        None => (standstill(queue).filter(is_long)?, "none of its running tasks has ended"),
+    };
     // The queue's average says little about a kind of task that is always slow.
     if !runs.is_empty() && runs.iter().all(|run| pace(queue, run) == Pace::Expected) {
         return None;
     }
     let problem = Problem::warning(ProblemKind::Stalled, format!("{} is stalled", queue.subject))
         .since(queue.ago(time));
-    let cause =
-        format!("{}, and every worker has been on the same task for {}.", waiting(queue), duration(time));
+    let cause = format!("{}, and {state} for {}.", waiting(queue), duration(time));
     Some(match runs.iter().find(|run| pace(queue, run) != Pace::Expected) {
         Some(run) => {
             let cause = format!("{cause} One is {} on {}.", task_name(Some(&run.report.task)), run.host);
@@ -78,6 +84,20 @@ fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
             .advice("Add workers, or cancel a task. See what they are running:")
             .command(queue.command(QueueAction::ListWorkers)),
     })
+}
+
+/// For how long tasks have waited while none has started or ended. Instances report a stall only if all their workers are
+/// busy, but a queue with `max_workers` can stand still beside idle ones.
+fn standstill(queue: &QueueView<'_>) -> Option<Duration> {
+    let runs = &queue.details.runs;
+    // A task that is not reported has only just started, or runs on a Go instance.
+    if queue.stats.running > runs.len() as u64 {
+        return None;
+    }
+
+    let last_start = runs.iter().map(|run| run.started).max()?;
+    let last_change = queue.details.last_runs.values().copied().fold(last_start, Ord::max);
+    Some(queue.age(last_change).min(queue.stats.unattended?))
 }
 
 fn backed_up(queue: &QueueView<'_>) -> Option<Problem> {

@@ -6,9 +6,11 @@ use super::action::QueueAction;
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
-use crate::base::text::{counted, duration, number};
-use crate::runner::model::{NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks};
-use crate::runner::text::{BEFORE_KEY, cause, task_name};
+use crate::base::text::{counted, duration, number, relative};
+use crate::runner::model::{
+    NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks, UNKNOWN_TASK_WAIT, WaitReason,
+};
+use crate::runner::text::{BEFORE_KEY, NOT_REGISTERED, cause, task_name};
 
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
@@ -19,8 +21,9 @@ pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     let streaks = queue.details.streaks.iter();
     let failing =
         streaks.map(|(name, it)| failing_task(queue, name, it).or_else(|| failing_key(queue, name, it)));
+    let refused = queue.details.dead_letters.iter().map(|dead| refused_task(queue, dead));
     let expiring = queue.details.history.iter().flat_map(|it| &it.tasks).map(|it| expiring(queue, it));
-    failing.chain(expiring).chain([crashing(queue)]).flatten().chain(dead_letters(queue))
+    failing.chain(refused).chain(expiring).chain([crashing(queue)]).flatten().chain(dead_letters(queue))
 }
 
 fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
@@ -47,6 +50,38 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
         (None, Some(dead)) => with_requeue(queue, dead, problem),
         (None, None) => problem.advice("Fix the cause. The next success clears this."),
     })
+}
+
+/// Tasks that no instance can run never reach a handler, so only their dead letters show that they fail.
+fn refused_task(queue: &QueueView<'_>, dead: &NewDeadLetters) -> Option<Problem> {
+    let name = dead.latest.task.as_deref()?;
+    let error = dead.latest.error.as_deref()?;
+    let reason = match WaitReason::of_refusal(error) {
+        WaitReason::UnreadablePayload => "no instance can read their payloads",
+        _ if error.contains(NOT_REGISTERED) => "no instance has their handler",
+        _ => return None,
+    };
+
+    let last_run = queue.details.last_run(name);
+    let has_stopped = match last_run {
+        // None has run since the latest letter's task began to wait.
+        Some(at) => at + UNKNOWN_TASK_WAIT <= dead.latest.failed_at?,
+        // A single task with a new name may be a typo. Without the history, any name looks new.
+        None => dead.are_several && queue.details.history.is_some(),
+    };
+    let is_reported = queue.details.streaks.get(name).and_then(|it| failing_task(queue, name, it)).is_some();
+    if !has_stopped || is_reported {
+        return None;
+    }
+
+    let summary = format!("{} is failing every task of {}", queue.subject, task_name(Some(name)));
+    let ran = last_run.map(|at| format!(" The last one ran {}.", relative(at, queue.now())));
+    let problem = Problem::critical(ProblemKind::Failing, summary)
+        .about(name)
+        .since(dead.outage.map(|outage| outage.began).or(dead.since).max(last_run))
+        .cause(format!("They become dead letters, because {reason}.{}", ran.unwrap_or_default()))
+        .error(cause(error));
+    Some(with_requeue(queue, dead, problem))
 }
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
@@ -184,7 +219,15 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
     let newer_than = furthest.max(queue.age(outage.began));
     let name = task_name(Some(task));
     let period = duration(queue.age(outage.began).max(Duration::from_secs(1)));
+    let margin = match newer_than > queue.age(outage.began) {
+        true => {
+            ". The command reaches further back, so that it still finds them later, but selects no others"
+        }
+        false => "",
+    };
     problem
-        .advice(format!("Fix the cause, and then requeue the dead letters of {name} from the last {period}:"))
+        .advice(format!(
+            "Fix the cause, and then requeue the dead letters of {name} from the last {period}{margin}:"
+        ))
         .command(queue.command(QueueAction::Requeue { task, newer_than }))
 }

@@ -110,6 +110,8 @@ pub(crate) struct NewDeadLetters {
     pub(crate) batch: Option<BatchInfo>,
     /// When the first was given up.
     pub(crate) since: Option<SystemTime>,
+    /// Whether there is more than one.
+    pub(crate) are_several: bool,
     /// `None` if a name and an age cannot select just these letters.
     pub(crate) outage: Option<Outage>,
 }

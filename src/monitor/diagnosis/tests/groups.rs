@@ -269,6 +269,59 @@ fn a_long_run_is_never_aborted_by_the_printed_command() {
 }
 
 #[test]
+fn a_nightly_run_is_a_warning_from_its_hang_limit_on_however_it_is_started() {
+    const DAY: u64 = 86_400;
+    let starts = |seconds| [(Succeeded, seconds + 2 * DAY), (Succeeded, seconds + DAY), (Running, seconds)];
+    let both = |seconds, usual| {
+        let mut by_cron = command(&starts(seconds));
+        for run in &mut by_cron.runs[1..] {
+            run.ended_at = Some(run.started_at + Duration::from_secs(usual));
+        }
+        let mut job = by_cron.clone();
+        job.runs[0].due = Some(ago(seconds));
+        job.status.last_run = job.runs.first().cloned();
+        job.status.schedule = Some("every 1d".to_owned());
+        job.status.last_due = Some(ago(seconds + DAY));
+        [verdicts(job), verdicts(by_cron)].concat()
+    };
+    assert_eq!(both(601, 1), ["warning long_run: history"; 2]);
+    assert_eq!(both(600, 1), NOTHING);
+    assert_eq!(both(3600, 1800), NOTHING, "it is always slow");
+
+    let restarted = command(&[(Succeeded, DAY + 2), (Succeeded, DAY + 1), (Running, DAY)]);
+    assert_eq!(verdicts(restarted), NOTHING, "a service may run for ever");
+}
+
+#[test]
+fn a_failed_job_is_only_a_warning_while_a_pause_is_in_force() {
+    let mut job = scheduled(&[(Failed, 60)]);
+    job.status.last_due = Some(ago(60));
+    job.status.job.declared = Some((String::new(), "web-1/id".to_owned()));
+    assert_eq!(verdicts(job.clone()), FAILED);
+    assert!(first_problem(job.clone()).advice.contains("taskrunner job run"));
+
+    job.status.paused_since = Some(ago(10));
+    assert_eq!(verdicts(job.clone()), [HANDLED[0], "warning paused: job resume"]);
+    job.status.job.declared = None;
+    assert_eq!(verdicts(job), [FAILED[0], "warning paused: job resume"], "an older leader ignores the pause");
+}
+
+#[test]
+fn a_command_that_leaves_processes_behind_is_a_daemon_only_if_it_is_restarted_at_once() {
+    let started_every = |seconds: u64| {
+        let mut group = command(&[6, 5, 4, 3, 2, 1].map(|count| (Succeeded, count * seconds)));
+        for run in &mut group.runs {
+            run.token = run.number;
+            run.ended_at = Some(run.started_at + Duration::from_secs(3));
+            run.detail = format!("exit status 0{}", RunRecord::LEFTOVERS);
+        }
+        verdicts(group)
+    };
+    assert_eq!(started_every(4), ["warning failing: history"]);
+    assert_eq!(started_every(60), NOTHING);
+}
+
+#[test]
 fn a_job_is_overdue_once_a_takeover_would_have_started_it() {
     let late_by = |seconds| {
         let mut job = scheduled(&[]);

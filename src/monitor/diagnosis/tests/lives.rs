@@ -7,6 +7,7 @@ mod job;
 mod scheduled;
 mod services;
 mod task_names;
+mod workers;
 
 use std::ops::Range;
 use std::time::Duration;

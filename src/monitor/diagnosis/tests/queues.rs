@@ -13,6 +13,7 @@ use crate::runner::model::{
     QueueDetails, QueueHistory, QueueSnapshot, RunReport, Stats, Streak, TaskHistory, TaskInfo, TaskState,
     TaskStreaks, Wait, WaitReason,
 };
+use crate::runner::text::{NOT_REGISTERED, UNREADABLE_PAYLOAD};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -99,7 +100,7 @@ fn wait(reason: WaitReason, seconds: u64) -> Wait {
 }
 
 /// A run of this many seconds, under the default `hung_after`. Its task's longest success took `usual` seconds.
-fn run(seconds: u64, usual: Option<u32>) -> LongRun {
+pub(super) fn run(seconds: u64, usual: Option<u32>) -> LongRun {
     let report = RunReport {
         id: "1-0".to_owned(),
         task: "export".to_owned(),
@@ -158,6 +159,21 @@ fn behind_limit(run: LongRun) -> QueueSnapshot {
     let mut queue = running(run);
     add_line(&mut queue, None);
     queue
+}
+
+/// A task `mail` that has just been given up.
+pub(super) fn dead_letter(error: &str) -> NewDeadLetters {
+    let latest = DeadLetter {
+        id: "1-0".to_owned(),
+        failed_at: Some(ago(0)),
+        task_id: None,
+        task: Some("mail".to_owned()),
+        attempts: None,
+        error: Some(error.to_owned()),
+        payload: None,
+        message: None,
+    };
+    NewDeadLetters { latest, batch: None, since: None, are_several: false, outage: None }
 }
 
 fn history(depths: &[u64], tasks: Vec<TaskHistory>) -> QueueHistory {
@@ -380,24 +396,48 @@ fn tasks_fail_or_expire_critically_only_while_that_goes_on() {
 #[test]
 fn a_requeue_reaches_from_the_start_of_an_outage_to_just_after_the_letter_before_it() {
     let of_outage = |outage: Option<[u64; 2]>| {
-        let latest = DeadLetter {
-            id: "1-0".to_owned(),
-            failed_at: Some(ago(0)),
-            task_id: None,
-            task: Some("mail".to_owned()),
-            attempts: None,
-            error: None,
-            payload: None,
-            message: None,
-        };
         let outage =
             outage.map(|[quiet_since, began]| Outage { began: ago(began), quiet_since: ago(quiet_since) });
         let mut queue = idle();
-        queue.details.dead_letters = vec![NewDeadLetters { latest, batch: None, since: None, outage }];
+        queue.details.dead_letters = vec![NewDeadLetters { outage, ..dead_letter("HTTP 503") }];
         judge(queue).concat()
     };
     let requeue = |age| format!("warning dead_letters: queue dead requeue --newer-than {age} --task mail");
     assert_eq!(of_outage(Some([21_610, 18_010])), requeue("6h"));
     assert_eq!(of_outage(Some([18_030, 18_010])), requeue("5h10s"));
     assert_eq!(of_outage(None), "warning dead_letters: queue dead list");
+}
+
+#[test]
+fn tasks_that_die_without_a_run_are_failing_unless_others_of_their_name_run() {
+    for error in [NOT_REGISTERED, UNREADABLE_PAYLOAD] {
+        let is_failing = |last_run: Option<u64>, are_several| {
+            let mut queue = idle();
+            queue.details.history = Some(history(&[], Vec::new()));
+            queue.details.last_runs.extend(last_run.map(|seconds| ("mail".to_owned(), ago(seconds))));
+            queue.details.dead_letters = vec![NewDeadLetters { are_several, ..dead_letter(error) }];
+            judge(queue)[0].starts_with("critical failing")
+        };
+        assert!(is_failing(Some(86_400), false));
+        assert!(is_failing(None, true));
+        assert!(!is_failing(Some(1800), true), "one has run while they waited");
+        assert!(!is_failing(None, false), "it may be a typo");
+    }
+}
+
+#[test]
+fn a_queue_is_stalled_beside_idle_workers_only_if_nothing_in_it_moves() {
+    let capped = |change: fn(&mut QueueSnapshot)| {
+        let mut queue = behind_worker(run(300, Some(2)));
+        queue.stats.stalled = None;
+        queue.stats.running = 1;
+        queue.stats.unattended = queue.stats.longest_wait;
+        change(&mut queue);
+        judge(queue)
+    };
+    assert_eq!(capped(|_| {}), ["critical stalled: queue show 1-0"]);
+    assert_eq!(capped(|queue| queue.details.runs = vec![run(300, Some(200))]), NOTHING);
+    assert_eq!(capped(|queue| queue.details.last_runs = [("mail".to_owned(), ago(3))].into()), NOTHING);
+    assert_eq!(capped(|queue| queue.stats.running = 2), NOTHING);
+    assert_eq!(capped(|queue| queue.stats.unattended = Some(SECOND)), NOTHING);
 }

@@ -98,12 +98,14 @@ impl DeadLetterStore<'_> {
             let since = died_at(letter).and_then(from_unix_ms);
             if let Some(known) = names.iter_mut().find(|known| known.latest.task == task) {
                 known.since = known.since.min(since);
+                known.are_several |= *known.latest.id != *letter.id;
             } else if names.len() < MAX_NAMES && !superseded.iter().any(|id| **id == *letter.id) {
                 names.push(NewDeadLetters {
                     latest: DeadLetter::new(letter),
                     // Set if the task was the final task of a batch.
                     batch: letter.finished_batch(),
                     since,
+                    are_several: false,
                     outage: None,
                 });
             }

@@ -6,6 +6,7 @@ use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Counts, Entry, FailureKind, TaskMessage, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::text::NOT_REGISTERED;
 use crate::runner::worker::admission::{FAILURE_PAUSE, LimitCheck, check_limits, hand_back_unchecked};
 use crate::runner::worker::confirm::confirm_for_start;
 use crate::runner::worker::crashes::{CrashCheck, check_suspect, count_start, limits_of};
@@ -201,7 +202,7 @@ fn invalid_message(task: &HeldTask<'_>, why: &str) -> TaskFailure<'static> {
 /// The failure of a task without a handler here. It is given up only once it has waited for an instance that has one.
 fn unknown_task<'a>(task: &HeldTask<'_>, name: &'a str) -> TaskFailure<'a> {
     let id = task.full_id();
-    let what = format!("entry {id} needs task {name:?}, which is not registered on this instance");
+    let what = format!("entry {id} needs task {name:?}, {NOT_REGISTERED}");
     TaskFailure {
         kind: FailureKind::UnknownTask { name, has_waited: task.entry().has_waited },
         error: Error::new(ErrorKind::UnknownTask, what),

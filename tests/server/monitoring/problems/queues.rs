@@ -213,6 +213,39 @@ fn a_stall_names_a_task_to_cancel() {
 }
 
 #[test]
+fn a_queue_whose_capped_workers_all_hang_is_stalled() {
+    let shop = Shop::new();
+    for (id, number) in [("1-0", 0), ("2-0", 0), ("3-0", 1)] {
+        let message = format!(r#"{{"task_name":"export","payload":{number}}}"#);
+        shop.server.command(&["XADD", "shop:queue", id, "payload", &message]);
+    }
+    let capped = shop.instance().queue(Queue::named("queue").max_workers(2));
+    let runner = capped.task("export", hang_on_zero).start().expect("it starts");
+    shop.look_and_cancel(&shop.reports("stalled", &["none of its running tasks", "One is export"]));
+    completes(&runner, 1);
+}
+
+#[test]
+fn tasks_that_die_for_lack_of_a_handler_are_failing_until_they_have_run() {
+    const LET_HOURS_PASS: &str = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], 'shop', '-', '+', 9)) do \
+        redis.call('XCLAIM', KEYS[1], 'shop', row[2], 0, row[1], 'IDLE', 36000000, 'JUSTID') end";
+    let shop = Shop::new();
+    let broken = shop.instance().task("sync", succeed).start().expect("it starts");
+    assert!(shop.client.dispatch_many("mail", 0..3).iter().all(Result::is_ok));
+    shop.wait_until(|stats| stats.unhandled == 3);
+    broken.stop(CAP).expect("it stops");
+    shop.server.command(&["EVAL", LET_HOURS_PASS, "1", "shop:queue"]);
+
+    let _broken = shop.instance().task("sync", succeed).start().expect("it starts");
+    shop.wait_until(|stats| stats.dead_letters == 3);
+    shop.reports("failing", &["critical", "no instance has their handler", "reaches further back"]);
+
+    let fixed = shop.instance().task("mail", succeed).start().expect("it starts");
+    shop.recovers();
+    completes(&fixed, 3);
+}
+
+#[test]
 fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_deleted() {
     let (shop, is_fixed) = (Shop::with_old_letters(), Arc::<AtomicBool>::default());
     let works = Arc::clone(&is_fixed);

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use taskrunner::election::{Elector, once_per};
 
-use super::Shop;
+use super::{Shop, completes, succeed};
 use crate::support::electors::{LONG, leads};
-use crate::support::wait_until;
+use crate::support::{CAP, wait_until};
 
 fn start(shop: &Shop) -> Elector {
     let elector = Elector::builder(shop.server.url(), "billing").ttl(LONG).start().expect("good options");
@@ -50,4 +50,26 @@ fn a_deploy_that_always_stops_the_leader_and_short_runs_raise_no_alarm() {
         once_per(&shop.server.url(), "report", Duration::ZERO, |_| Ok(())).expect("it runs");
     }
     assert_eq!(shop.problems("").first(), None);
+}
+
+#[test]
+fn a_worker_that_starts_for_each_burst_is_reported_only_if_it_leaves_tasks_undone() {
+    let shop = Shop::new();
+    let burst = || {
+        shop.client.dispatch("mail", &1).expect("an id");
+        let runner = shop.instance().task("mail", succeed).start().expect("it starts");
+        wait_until(|| runner.is_leader());
+        completes(&runner, 1);
+        runner.stop(CAP).expect("it stops");
+    };
+    (0..7).for_each(|_| burst());
+    assert_eq!(shop.problems("").first(), None);
+
+    shop.client.dispatch("sync", &1).expect("an id");
+    (0..2).for_each(|_| burst());
+    let problems = shop.problems("");
+    assert!(
+        problems.iter().any(|it| it["summary"] == "Group shop keeps changing its leader"),
+        "{problems:?}"
+    );
 }

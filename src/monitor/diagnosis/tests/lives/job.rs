@@ -103,14 +103,23 @@ impl SimulatedJob {
         }
     }
 
+    /// When the run in progress began, if it will never end.
+    pub(super) fn hangs_since(&self) -> Option<SystemTime> {
+        self.running.as_ref().filter(|it| it.behavior == Behavior::Hangs).map(|it| it.run.started_at)
+    }
+
     pub(super) fn critical_problem(&self) -> Option<Problem> {
+        self.problems().into_iter().find(|problem| problem.severity == Severity::Critical)
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
         let History { status, runs, .. } = self.read();
         let mut group = GroupSnapshot::of(status);
         if group.needs_runs() {
             group.runs = runs;
         }
         (self.bug)(&mut group);
-        problems_of(group).into_iter().find(|problem| problem.severity == Severity::Critical)
+        problems_of(group)
     }
 
     /// A new process takes the lease. A run in progress is abandoned.

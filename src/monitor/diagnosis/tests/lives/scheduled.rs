@@ -12,6 +12,7 @@ use super::{HOUR, MINUTE, pick, search, seeds};
 use crate::base::between;
 use crate::jobs::planner::Timetable;
 use crate::records::RunOutcome;
+use crate::runner::ProblemKind;
 use crate::schedule::{Missed, Schedule};
 
 /// Why a job stops succeeding.
@@ -98,6 +99,14 @@ impl Life {
             self.job.set_away(is_away);
             self.job.advance(self.tick, [behavior; 3], self.usual);
 
+            let is_hung = self.job.hangs_since().is_some_and(|at| at + self.hang_limit() < self.job.now);
+            if is_hung
+                && self.job.has_succeeded
+                && self.job.problems().iter().all(|problem| problem.kind != ProblemKind::LongRun)
+            {
+                return Err(format!("a hung run is not reported: {fault:?}"));
+            }
+
             let undone_for = between(self.job.due_after(self.job.done_at), self.job.now);
             // A run that begins just before the bound may hang, and is notified only as that.
             if is_attended && undone_for > 2 * self.bound() && self.job.notifications.is_empty() {
@@ -120,9 +129,27 @@ impl Life {
 
     /// How long after its first undone due time the job must be critical.
     fn bound(&self) -> Duration {
+        self.hang_limit().max(2 * self.interval) + self.tick
+    }
+
+    fn hang_limit(&self) -> Duration {
         let hang = if self.job.has_succeeded { (3 * self.usual).max(10 * MINUTE) } else { HOUR };
         // A run ends with a tick, so it can be recorded as that much longer.
-        (hang + 3 * self.tick).max(2 * self.interval) + self.tick
+        hang + 3 * self.tick
+    }
+
+    /// An operator pauses the job while looking for the cause.
+    fn pause(&mut self) -> Result<(), String> {
+        self.job.set_away(false);
+        self.job.pause();
+        for _ in 0..8 {
+            self.job.advance(self.tick, [Behavior::Fails; 3], self.usual);
+            if let Some(problem) = self.job.critical_problem() {
+                return Err(format!("a paused job is critical: {problem:?}"));
+            }
+        }
+        self.job.resume();
+        Ok(())
     }
 
     /// After a repair, the next success clears everything.
@@ -153,6 +180,9 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
         [&BAD_BEHAVIORS.map(Fault::EveryRun)[..], &[Fault::AnyRun, Fault::NoMachine, Fault::AwayWhenDue]];
     let fault = pick(&mut life.random, &faults.concat());
     life.fail_with(fault)?;
+    if life.random.random() {
+        life.pause()?;
+    }
     life.recover()
 }
 
@@ -184,7 +214,7 @@ fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_n
 
 #[test]
 fn the_judge_notices_planted_bugs() {
-    let bugs: [(Bug, &str); 4] = [
+    let bugs: [(Bug, &str); 5] = [
         // A new leader, a skip and a repeat each restart the clock.
         (|job| job.status.job.resumed_at = job.status.leader_since, "not reported"),
         (|job| job.runs.retain(|run| run.outcome != RunOutcome::Skipped), "not reported"),
@@ -194,6 +224,8 @@ fn the_judge_notices_planted_bugs() {
         ),
         // A pause does not.
         (|job| job.status.job.resumed_at = None, "healthy job is critical"),
+        // No leader seems to obey a pause.
+        (|job| job.status.job.declared = None, "paused job is critical"),
     ];
     for (number, (bug, verdict)) in bugs.into_iter().enumerate() {
         let found = search(1..1000, |seed| live(seed, bug)).expect_err("the bug is noticed");
