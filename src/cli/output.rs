@@ -3,6 +3,7 @@
 pub(super) mod crontab;
 pub(super) mod group_status;
 mod json;
+mod layout;
 pub(super) mod log_targets;
 pub(super) mod secrets;
 mod time;
@@ -24,6 +25,7 @@ use crate::base::{Instant, escape_controls, locked, unix_us};
 use crate::election::{Error, ErrorKind};
 
 pub(crate) use json::JsonObject;
+pub(crate) use layout::Layout;
 pub(crate) use time::{time_of_day, utc_time};
 
 /// How the lines are written.

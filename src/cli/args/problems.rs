@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 
 use super::{RedisOptions, duration};
 use crate::cli::output::Format;
+use crate::runner::ProblemKind;
 
 #[derive(clap::Args)]
 pub(crate) struct ProblemsOptions {
@@ -16,6 +17,10 @@ pub(crate) struct ProblemsOptions {
     /// Leave out warnings
     #[arg(long)]
     pub(crate) critical: bool,
+
+    /// Leave out the warnings of this kind, but not its critical problems; can be repeated
+    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(ProblemKind::ALL.map(ProblemKind::as_str)))]
+    pub(crate) ignore_warning: Vec<String>,
 
     /// How long a task may stand still before that is a problem
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]

@@ -2,8 +2,8 @@
 
 use crate::base::text::span;
 use crate::cli::args::GroupsOptions;
-use crate::cli::output::group_status::{status_json, table, until_due};
-use crate::cli::output::{CliError, Format, print_all, report};
+use crate::cli::output::group_status::{status_json, until_due};
+use crate::cli::output::{CliError, Format, Layout, print_all, report};
 use crate::election::{GroupKind, GroupStatus, RunOutcome, groups, instance_name};
 
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
@@ -14,7 +14,8 @@ pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     }
     let lines = match options.format {
         Format::Json => found.iter().map(status_json).collect(),
-        Format::Text => table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
+        Format::Text => Layout::of_stdout()
+            .table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
     };
     print_all(&lines)
 }

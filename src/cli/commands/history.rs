@@ -3,12 +3,18 @@
 use std::cmp::Reverse;
 use std::time::SystemTime;
 
-use crate::base::text::span;
+use super::status::crontab_of;
+use crate::base::text::{shell_option, span};
 use crate::base::{escape_controls, unix_us};
 use crate::cli::args::ReportOptions;
-use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, table, timestamp};
-use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
-use crate::election::{RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name};
+use crate::cli::output::group_status::{NO_SUCH_GROUP, outcome, run_json, timestamp};
+use crate::cli::output::{CliError, Format, JsonObject, Layout, print_all, report};
+use crate::election::{
+    GroupStatus, RedisStore, RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name,
+};
+
+/// How many of a crontab's jobs a message names.
+const NAMED_JOBS: usize = 20;
 
 enum HistoryEntry {
     Term(TermRecord),
@@ -16,11 +22,12 @@ enum HistoryEntry {
 }
 
 pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
-    let found = history(&options.target.store()?, &options.target.group)?;
+    let store = options.target.store()?;
+    let found = history(&store, &options.target.group)?;
     let runs = found.runs.into_iter().map(HistoryEntry::Run);
     let mut entries: Vec<_> = runs.chain(found.terms.into_iter().map(HistoryEntry::Term)).collect();
     if entries.is_empty() {
-        report(if found.status.exists { "this group has no recorded terms or runs" } else { NO_SUCH_GROUP });
+        report(&why_empty(store, &found.status));
         return Ok(());
     }
     // Tokens grow even if the clock is set back. The sort is stable, so a term's runs stay above it.
@@ -29,7 +36,8 @@ pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
         Format::Json => entries.iter().map(HistoryEntry::json).collect(),
         Format::Text => {
             let rows = entries.iter().map(|entry| entry.row(found.status.now));
-            let mut lines = table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows);
+            let mut lines =
+                Layout::of_stdout().table(["STARTED", "TYPE", "INSTANCE", "DURATION", "RESULT"], rows);
             if let Some(run) = entries.iter().find_map(HistoryEntry::with_output) {
                 lines.extend([
                     String::new(),
@@ -41,6 +49,22 @@ pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
         }
     };
     print_all(&lines)
+}
+
+fn why_empty(store: RedisStore, status: &GroupStatus) -> String {
+    let jobs = crontab_of(store, status).map(|crontab| crontab.jobs).unwrap_or_default();
+    let Some(first) = jobs.first() else {
+        return if status.exists { "this group has no recorded terms or runs" } else { NO_SUCH_GROUP }
+            .to_owned();
+    };
+
+    let mut names = Vec::from_iter(jobs.iter().take(NAMED_JOBS).map(|job| job.name.clone()));
+    names.extend((jobs.len() > NAMED_JOBS).then(|| format!("and {} more", jobs.len() - NAMED_JOBS)));
+    format!(
+        "this group is a crontab, and each of its jobs ({}) has its own history; try `taskrunner history {}`",
+        names.join(", "),
+        shell_option("group", first.status.label())
+    )
 }
 
 impl HistoryEntry {

@@ -8,7 +8,7 @@ use super::shards::is_covered;
 use crate::base::text::{counted, span};
 use crate::base::{Instant, escape_controls, unix_us};
 use crate::cli::args::ProblemsOptions;
-use crate::cli::output::{CliError, Format, JsonObject, print_all, report};
+use crate::cli::output::{CliError, Format, JsonObject, Layout, print_all, report};
 use crate::election::{Error, RunOutcome};
 use crate::runner::{GroupSnapshot, Monitor, Problem, ProblemKind, Severity, Snapshot};
 
@@ -22,6 +22,7 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     let snapshot = read(&Monitor::new(options.server.store()?), options)?;
     let mut problems = snapshot.problems();
     problems.retain(|problem| !options.critical || problem.severity == Severity::Critical);
+    let ignored = problems.extract_if(.., |problem| is_ignored(problem, options)).count();
     if let Some(reason) = why_unchecked(&snapshot) {
         report(&format!("the server's settings were not checked: {reason}"));
     }
@@ -30,7 +31,12 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
         Format::Text if problems.is_empty() => {
             let kind = if options.critical { "critical " } else { "" };
             let checked = snapshot.groups.iter().filter(|group| !group.is_skipped).count();
-            vec![format!("no {kind}problems in {}", counted(checked, "group"))]
+            let note = if ignored > 0 {
+                format!(" ({} ignored)", counted(ignored, "warning"))
+            } else {
+                String::new()
+            };
+            vec![format!("no {kind}problems in {}{note}", counted(checked, "group"))]
         }
         Format::Text => {
             let is_implied = implied_by_crontab(&snapshot, &problems);
@@ -42,6 +48,11 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
         print_all(&lines)?;
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::Status(FOUND)) }
+}
+
+fn is_ignored(problem: &Problem, options: &ProblemsOptions) -> bool {
+    problem.severity == Severity::Warning
+        && options.ignore_warning.iter().any(|kind| kind == problem.kind.as_str())
 }
 
 /// Reads again while a shard may be between two holders.
@@ -126,16 +137,17 @@ pub(crate) fn json(problem: &Problem) -> JsonObject {
 
 /// A paragraph for each problem.
 pub(crate) fn text(problems: &[Problem], now: SystemTime) -> Vec<String> {
+    let layout = Layout::of_stdout();
     let paragraph = |Problem { severity, summary, cause, error, advice, command, since, .. }: &Problem| {
         let since = since.map(|since| format!(" (for {})", span(since, now))).unwrap_or_default();
-        let lines = [
-            Some(format!("{severity}: {summary}{since}")),
-            Some(format!("  {cause}")),
-            error.as_ref().map(|error| format!("  Error: {error}")),
-            Some(format!("  -> {advice}")),
-            command.as_ref().map(|command| format!("     {command}")),
-        ];
-        Vec::from_iter(lines.iter().flatten().map(|line| escape_controls(line)))
+        let mut lines = layout.paragraph(&format!("{severity}: "), &format!("{summary}{since}"));
+        lines.extend(layout.paragraph("  ", cause));
+        if let Some(error) = error {
+            lines.extend(layout.paragraph("  Error: ", error));
+        }
+        lines.extend(layout.paragraph("  -> ", advice));
+        lines.extend(command.as_ref().map(|command| format!("     {}", escape_controls(command))));
+        lines
     };
     Vec::from_iter(problems.iter().map(paragraph)).join(&String::new())
 }

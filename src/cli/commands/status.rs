@@ -2,14 +2,14 @@
 
 use std::time::SystemTime;
 
+use crate::base::millis;
 use crate::base::text::span;
-use crate::base::{escape_controls, millis};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{
-    NO_SUCH_GROUP, outcome, standby_count, status_json, table, timestamp, until_due,
+    NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
 };
-use crate::cli::output::{CliError, Format, print_all, report};
+use crate::cli::output::{CliError, Format, Layout, print_all, report};
 use crate::election::{
     GroupKind, GroupStatus, RedisStore, RunOutcome, Standby, group_status, inspect_shards, instance_name,
 };
@@ -17,6 +17,7 @@ use crate::jobs::crontab::read_crontab;
 use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
+const NAME_WIDTH: usize = 9;
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
@@ -74,7 +75,7 @@ fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec
     let GroupStatus { lease, now, .. } = status;
     let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
     let remaining_ms = lease.remaining.map(millis);
-    let mut fields = vec![("group", group.to_owned()), ("key", lease.key.clone())];
+    let mut fields = vec![("group", group.to_owned()), ("key", key_text(&lease.key))];
     match &lease.leader {
         None if crontab.is_some_and(|it| !it.machines.is_empty()) => {
             fields.push(("holder", "one for each job; see below".to_owned()));
@@ -123,13 +124,13 @@ fn text(group: &str, status: &GroupStatus, crontab: Option<&CrontabView>) -> Vec
     } else if !status.exists && crontab.is_none() {
         fields.push(("note", NO_SUCH_GROUP.to_owned()));
     }
-    let mut lines = aligned(fields);
+    let mut lines = Layout::of_stdout().fields(NAME_WIDTH, &fields);
     lines.extend(crontab.into_iter().flat_map(crontab_tables));
     lines
 }
 
 /// `None` for any other group, or if the jobs cannot be read.
-fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
+pub(super) fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
     // A crontab whose machines have all stopped cleanly has no status of its own.
     let may_be_crontab = status.kind == Some(GroupKind::Shards) || !status.exists;
     if !may_be_crontab || read_crontab(&store, &status.lease.key).is_none() {
@@ -158,16 +159,20 @@ fn crontab_tables(crontab: &CrontabView) -> Vec<String> {
         [instance_name(&machine.id).to_owned(), machine_state(machine).to_owned(), machine.held.to_string()]
     });
     let mut lines = vec![String::new()];
-    lines.extend(table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs));
+    lines.extend(
+        Layout::of_stdout().table(["JOB", "STATE", "SCHEDULE", "LAST RESULT", "NEXT RUN", "MACHINE"], jobs),
+    );
     if !crontab.machines.is_empty() {
         lines.push(String::new());
-        lines.extend(table(["MACHINE", "STATE", "JOBS"], machines));
+        lines.extend(Layout::of_stdout().table(["MACHINE", "STATE", "JOBS"], machines));
     }
     lines
 }
 
-fn aligned(fields: Vec<(&str, String)>) -> Vec<String> {
-    fields.into_iter().map(|(name, value)| escape_controls(&format!("{name:<9}  {value}"))).collect()
+/// The key of a crontab's job is wider than many terminals. There, a space lets it wrap.
+fn key_text(key: &str) -> String {
+    let fits = Layout::of_stdout().width.is_none_or(|width| NAME_WIDTH + 2 + key.len() <= width);
+    if fits { key.to_owned() } else { key.replace(":shard:", ":shard: ") }
 }
 
 fn standby_text(standby: &Standby, now: SystemTime) -> String {

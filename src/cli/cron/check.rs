@@ -5,8 +5,7 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 
 use super::crontab::{CronJob, Crontab};
-use crate::cli::output::group_status::table;
-use crate::cli::output::{CliError, print_all};
+use crate::cli::output::{CliError, Layout, print_all};
 use crate::schedule::time_zone;
 
 /// Commands are left out, since they can hold passwords.
@@ -27,5 +26,8 @@ pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
             Vec::from_iter(local).join(", "),
         ]
     };
-    print_all(&table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)))
+    // Wrapping would split the times.
+    print_all(
+        &Layout { width: None }.table(["LINE", "JOB", "SCHEDULE", "NEXT RUNS"], crontab.jobs.iter().map(row)),
+    )
 }

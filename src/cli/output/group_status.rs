@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::json::JsonObject;
 use super::time::utc_time;
 use crate::base::text::span;
-use crate::base::{escape_controls, unix_us};
+use crate::base::unix_us;
 use crate::election::{GroupKind, GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
@@ -92,23 +92,4 @@ pub(crate) fn until_due(due: SystemTime, status: &GroupStatus) -> String {
         _ if due < status.now => format!("overdue by {}", span(due, status.now)),
         _ => format!("in {}", span(status.now, due)),
     }
-}
-
-/// Aligns rows under a header, and escapes control characters.
-pub(crate) fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> Vec<String> {
-    /// A longer cell shifts only its own row.
-    const WIDEST: usize = 60;
-    let rows = rows.map(|row| row.map(|cell| escape_controls(&cell)));
-    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].chars().count().min(WIDEST)).max().unwrap_or(0)
-    });
-    let line = |row: &[String; N]| {
-        let cells: String = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}  ")).collect();
-        cells.trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
 }

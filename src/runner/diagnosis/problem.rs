@@ -74,7 +74,7 @@ pub enum ProblemKind {
     Paused,
     /// No instance serves a queue that has work.
     NoWorkers,
-    /// Tasks wait, and every worker has been on one task for far longer than usual.
+    /// Tasks wait, and every worker that the queue may use has been on one task for far longer than usual.
     Stalled,
     /// A task has waited too long for a worker.
     Backlog,
@@ -124,6 +124,36 @@ impl Severity {
 }
 
 impl ProblemKind {
+    #[cfg(feature = "cli")]
+    pub(crate) const ALL: [Self; 26] = [
+        Self::NoLeader,
+        Self::JobFailed,
+        Self::LongRun,
+        Self::Disagreement,
+        Self::UnheldShards,
+        Self::FailingInstance,
+        Self::Paused,
+        Self::NoWorkers,
+        Self::Stalled,
+        Self::Backlog,
+        Self::Growing,
+        Self::Blocked,
+        Self::Hung,
+        Self::Overdue,
+        Self::Stranded,
+        Self::PausedSchedule,
+        Self::StuckBatch,
+        Self::Unhandled,
+        Self::Failing,
+        Self::Crashing,
+        Self::DeadLetters,
+        Self::Unreadable,
+        Self::Server,
+        Self::Expiring,
+        Self::FailingShards,
+        Self::LeftoverProcesses,
+    ];
+
     /// The name in JSON and metrics, such as `no_workers`.
     #[must_use]
     pub fn as_str(self) -> &'static str {

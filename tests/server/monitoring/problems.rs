@@ -67,6 +67,11 @@ impl Shop {
         (output.status.code().expect("it exits"), out, err)
     }
 
+    /// What `taskrunner` shows in a terminal with these arguments.
+    fn in_80_columns(&self, arguments: &str) -> String {
+        self.shell(&format!(r#"SHELL=/bin/sh script -qc "stty cols 80; '$0' {arguments}" /dev/null"#)).1
+    }
+
     #[track_caller]
     fn problems(&self, options: &str) -> Vec<Value> {
         let (status, out, err) = self.shell(&format!("taskrunner problems --format json {options}"));

@@ -9,7 +9,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use crate::base::{Instant, escape_controls, locked};
 use crate::cli::output::secrets::redact;
-use crate::cli::output::{CliError, io_error, print};
+use crate::cli::output::{CliError, Layout, io_error, print};
 
 /// How often progress is redrawn on a terminal.
 const REDRAW_EVERY: Duration = Duration::from_millis(500);
@@ -26,8 +26,7 @@ pub(super) struct Console {
 impl Console {
     /// Runs a command, while another thread shows its progress.
     pub(super) fn with(command: impl FnOnce(&Console) -> Result<(), CliError>) -> Result<(), CliError> {
-        let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
-        let width = size.map(|size| if size.ws_col == 0 { 80 } else { size.ws_col.into() });
+        let width = Layout::of_stdout().width;
         let console = &Self { width, progress: Mutex::default() };
         thread::scope(|scope| {
             let (_running, finished) = bounded::<()>(0);

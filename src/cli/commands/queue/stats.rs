@@ -8,9 +8,9 @@ use super::target::{Target, read_error};
 use super::text::time_text;
 use super::{legacy, limits};
 use crate::base::text::counted;
-use crate::base::{escape_controls, micros, millis, unix_us};
+use crate::base::{micros, millis, unix_us};
 use crate::cli::args::queue::{QueueOptions, StatsOptions};
-use crate::cli::output::{CliError, Format, JsonObject};
+use crate::cli::output::{CliError, Format, JsonObject, Layout};
 use crate::runner::Stats;
 
 pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {
@@ -30,7 +30,8 @@ pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliEr
     } else {
         console.print(text(&options.target, &found))?;
         console.print(summary.iter().flat_map(Summary::text))?;
-        console.print(legacy::notice(&left))?;
+        console
+            .print(legacy::notice(&left).iter().flat_map(|line| Layout::of_stdout().paragraph("", line)))?;
     }
     if let Some(reason) = target.why_missing(&found) {
         console.note(&reason);
@@ -115,7 +116,7 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
     fields.extend((found.outbox > 0).then(|| ("outbox", found.outbox.to_string())));
     fields.extend(timings);
     fields.extend(found.limits.iter().map(|limit| ("limit", limits::text(limit))));
-    fields.into_iter().map(|(name, value)| escape_controls(&format!("{name:<14}  {value}"))).collect()
+    Layout::of_stdout().fields(14, &fields)
 }
 
 fn stream(options: &QueueOptions) -> String {

@@ -7,8 +7,7 @@ use super::target::Target;
 use super::text::short;
 use crate::base::millis;
 use crate::cli::commands::problems;
-use crate::cli::output::JsonObject;
-use crate::cli::output::group_status::table;
+use crate::cli::output::{JsonObject, Layout};
 use crate::runner::{Error, Problem, ProblemKind, QueueSnapshot, Severity, Stats};
 
 pub(super) struct Summary {
@@ -55,8 +54,8 @@ impl Summary {
             "QUEUE", "STATUS", "WAITING", "RUNNING", "LIMITED", "DELAYED", "FAILING", "DEAD", "WORKERS",
             "WAITED",
         ];
-        let rows =
-            (!self.queues.is_empty()).then(|| table(header, self.queues.iter().map(QueueSummary::cells)));
+        let rows = (!self.queues.is_empty())
+            .then(|| Layout::of_stdout().table(header, self.queues.iter().map(QueueSummary::cells)));
         let problems = (!self.problems.is_empty()).then(|| problems::text(&self.problems, self.now));
         [rows, problems]
             .into_iter()

@@ -107,3 +107,26 @@ fn a_machine_with_a_stale_crontab_is_reported_until_it_loads_the_newest() {
     assert!(shop.job("added").lease.leader.is_some() && shop.job("removed").last_run.is_none());
     [current, stale].into_iter().for_each(stop);
 }
+
+#[test]
+fn the_history_of_a_crontab_names_its_jobs() {
+    let shop = Shop::new();
+    shop.write_crontab("crontab", "backup", &format!("{RARELY} true"));
+    let machine = shop.machine("db-1", "crontab", "backup");
+    wait_until(|| {
+        shop.shell("taskrunner history --group cron").2.contains("`taskrunner history --group cron/backup`")
+    });
+    stop(machine);
+}
+
+#[test]
+fn the_status_of_a_crontab_and_of_its_job_fits_80_columns() {
+    let shop = Shop::new();
+    shop.write_crontab("crontab", "backup-of-the-database", &format!("{RARELY} true"));
+    let machine = shop.machine("db-1.example.internal", "crontab", "backup-of-the-database");
+    for group in ["cron", "cron/backup-of-the-database"] {
+        let shown = shop.in_80_columns(&format!("status --group {group}"));
+        assert!(shown.contains("db-1") && shown.lines().all(|line| line.len() <= 80), "{shown}");
+    }
+    stop(machine);
+}

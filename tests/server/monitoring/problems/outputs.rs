@@ -73,6 +73,9 @@ fn the_guide_lists_every_kind() {
         kinds.len() > 20 && kinds.iter().all(|kind| GUIDE.contains(&format!("\n| `{kind}` |"))),
         "{kinds:?}"
     );
+
+    let options = String::from_iter(kinds.iter().map(|kind| format!(" --ignore-warning {kind}")));
+    assert_eq!(Shop::new().problems(&options).first(), None, "the command line knows them too");
 }
 
 #[test]
@@ -100,4 +103,50 @@ fn a_queue_that_has_a_problem_is_not_listed_as_ok() {
     assert!(has_status("warning"));
     let (_, json, _) = shop.shell("taskrunner queue stats --group shop --format json");
     assert!(json.contains(r#""status":"ok""#), "{json}");
+}
+
+#[test]
+fn an_ignored_warning_hides_no_other_kind_and_nothing_critical() {
+    let shop = Shop::new();
+    let _runner = shop.instance().start().expect("it starts");
+    shop.wait_until(|stats| stats.leader.is_some());
+    shop.client.inspector().pause("queue").expect("it pauses");
+    shop.server.command(&["CONFIG", "SET", "appendonly", "no"]);
+    let kinds = |options| Vec::from_iter(shop.problems(options).iter().map(|it| it["kind"].clone()));
+    assert_eq!(kinds(""), ["server", "paused"]);
+    assert_eq!(kinds("--ignore-warning server"), ["paused"]);
+
+    let both = "--ignore-warning server --ignore-warning paused";
+    let (status, out, _) = shop.shell(&format!("taskrunner problems {both}"));
+    assert_eq!((status, &*out), (0, "no problems in 1 group (2 warnings ignored)\n"));
+    assert_eq!(shop.shell("taskrunner problems --ignore-warning sever").0, 2);
+
+    shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    assert!(kinds(both).contains(&"server".into()));
+}
+
+#[test]
+fn a_terminal_of_80_columns_gets_shorter_lines_than_a_pipe_and_whole_commands() {
+    let shop = Shop::new();
+    let error = "the disk is full, ".repeat(8) + "really";
+    shop.shell(&format!("taskrunner run --group backup --capture -- sh -c 'echo {error}; exit 3'"));
+    let fail = move |_: &Context, _: u32| Err(Retry::never(error.clone()));
+    let _runner = shop.instance().host("web-1").task("mail", fail).start().expect("it starts");
+    shop.client.dispatch("mail", &1).expect("an id");
+    shop.reports("dead_letters", &[]);
+
+    // The captured output of a run is shown as it was written.
+    let is_long = |line: &&str| line.len() > 80 && !line.starts_with("  the disk");
+    let is_whole_command =
+        |line: &str| line.starts_with("     taskrunner ") && line.ends_with("--queue queue");
+    for command in ["problems", "status --group backup", "history --group backup", "queue stats --group shop"]
+    {
+        let (_, piped, _) = shop.shell(&format!("taskrunner {command}"));
+        assert!(!piped.lines().filter(is_long).all(is_whole_command), "{piped}");
+
+        let shown = shop.in_80_columns(command);
+        assert!(shown.lines().filter(is_long).all(is_whole_command), "{shown}");
+        assert_eq!(shown.matches("disk").count(), piped.matches("disk").count(), "{shown}");
+        assert_eq!(shown.lines().any(is_whole_command), piped.lines().any(is_whole_command), "{shown}");
+    }
 }
