@@ -9,7 +9,9 @@ use super::deadline::Deadline;
 use super::error::{CallError, ErrorClass, Outcome, failed};
 use super::error_code::ErrorCode;
 use super::server::{Address, Credentials, Server};
-use super::server_error::{Rights, classify, is_login_refused, is_unknown_command, shortened};
+use super::server_error::{
+    Rights, classify, is_hello_unsupported, is_login_refused, is_unknown_command, shortened,
+};
 use super::stream::Stream;
 use crate::base::log;
 
@@ -41,7 +43,7 @@ impl Handshake<'_> {
         let commands: Vec<_> = [Some(self.hello())].into_iter().chain([select.clone()]).flatten().collect();
         let mut replies = self.exchange(&commands)?.into_iter();
         let role = match replies.next().unwrap_or_default() {
-            Value::ServerError(error) if is_unknown_command(&error) => {
+            Value::ServerError(error) if self.may_work_without_hello(&error) => {
                 return self.log_in_without_hello(select);
             }
             Value::ServerError(error) => return Err(self.refused("HELLO", &error)),
@@ -63,7 +65,13 @@ impl Handshake<'_> {
         Ok(self.stream)
     }
 
-    /// The same for an old server or a proxy.
+    fn may_work_without_hello(&self, error: &ServerError) -> bool {
+        // A proxy that checks the password itself may accept nothing before AUTH.
+        let has_ignored_password = error.code() == "NOAUTH" && self.server.credentials.is_some();
+        has_ignored_password || is_hello_unsupported(error)
+    }
+
+    /// Logs in to an old server or a proxy.
     fn log_in_without_hello(mut self, select: Option<Cmd>) -> Result<Stream, CallError> {
         let auth = self.auth();
         let (auths, selects) = (auth.iter().len(), select.iter().len());
@@ -123,7 +131,7 @@ impl Handshake<'_> {
         let role = match reply {
             Some(Value::ServerError(error)) => {
                 let refused = self.refused("ROLE", &error);
-                if !matches!(error.code(), "NOPERM" | "ERR") {
+                if !matches!(error.code(), "NOPERM" | "ERR") && !is_unknown_command(&error) {
                     return Err(refused);
                 }
                 if !self.has_warned_of_role.swap(true, Ordering::Relaxed) {
@@ -196,6 +204,9 @@ impl Handshake<'_> {
         let (class, mut text) = classify(error, self.rights);
         let login = self.server.credentials.as_ref().or(self.servers_login);
         let code = ErrorCode::of(error);
+        if code == ErrorCode::NoAuth && login.is_some() {
+            text = "NOAUTH the server has not accepted the user and password".to_owned();
+        }
         if code == ErrorCode::WrongPass && login.is_some_and(Credentials::is_user_only) {
             text.push_str(" (the login has a user but no password; a password needs a colon before it, as in redis://:PASSWORD@HOST)");
         }

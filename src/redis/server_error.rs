@@ -131,9 +131,25 @@ pub(super) fn is_login_refused(error: &ServerError) -> bool {
 /// Whether the server does not know the command, or not these arguments of it.
 pub(super) fn is_unknown_command(error: &ServerError) -> bool {
     let details = wording(error);
-    error.code() == "NOPROTO"
+    match error.code() {
+        "NOPROTO" => true,
+        "ERR" => ["unknown command", "unsupported command", "syntax error"]
+            .iter()
+            .any(|start| details.starts_with(start)),
+        // Older versions of Envoy send no code.
+        "unsupported" => details.starts_with("command"),
+        _ => false,
+    }
+}
+
+/// Whether this reply to HELLO objects to the command, its options or RESP3, rather than to the client.
+pub(super) fn is_hello_unsupported(error: &ServerError) -> bool {
+    const WORDS: [&str; 6] = ["hello", "option", "setname", "resp3", "protocol version", "supported"];
+    let details = wording(error);
+    is_unknown_command(error)
         || error.code() == "ERR"
-            && (details.starts_with("unknown command") || details.starts_with("syntax error"))
+            && !is_login_refused(error)
+            && WORDS.iter().any(|word| details.contains(word))
 }
 
 #[cfg(test)]
