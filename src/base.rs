@@ -1,11 +1,14 @@
 //! What every other folder uses. It imports none of them, and knows nothing of Redis, leases or tasks, except
 //! for their log targets.
 
+mod abridge;
 mod backoff;
 mod causes;
 mod clock;
 mod deferred;
 mod escape;
+#[cfg(feature = "tls")]
+mod files;
 pub(crate) mod log;
 mod metrics;
 mod outage;
@@ -15,6 +18,7 @@ pub(crate) mod text;
 mod thread;
 mod time;
 
+pub(crate) use abridge::{MAX_MESSAGE_CHARS, abridged};
 pub(crate) use backoff::Backoff;
 pub(crate) use causes::with_causes;
 pub use clock::Instant;
@@ -22,6 +26,8 @@ pub use clock::Instant;
 pub(crate) use clock::modelled::pass_time_to;
 pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
 pub(crate) use escape::escape_controls;
+#[cfg(feature = "tls")]
+pub(crate) use files::read_limited;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
+use super::abridge::{MAX_MESSAGE_CHARS, abridged};
 use super::clock::Instant;
 use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};
 use super::escape_controls;
@@ -29,7 +30,7 @@ macro_rules! log_at {
             // Expanded here, so that the record has the caller's module and line.
             let write = |text: &str| ::log::log!(target: TARGET, ::log::Level::$level, "{text}");
             // The program's panic hook has shown the panic.
-            $crate::base::caught(|| $crate::base::log::deliver(&format!($($message)+), TARGET, write)).ok();
+            $crate::base::caught(|| $crate::base::log::deliver(format!($($message)+), TARGET, write)).ok();
         }
     }};
 }
@@ -101,13 +102,14 @@ const fn is_within(module: &str, parent: &str) -> bool {
 }
 
 /// Passes a message to the logger, or queues it if this thread must not wait.
-pub(crate) fn deliver(message: &str, target: &'static str, write: fn(&str)) {
-    let text = escape_controls(message);
+pub(crate) fn deliver(message: String, target: &'static str, write: fn(&str)) {
+    let bytes = message.len();
+    let write_message = move || write(&escape_controls(&abridged(&message, MAX_MESSAGE_CHARS)));
     if !must_defer() {
-        return write(&text);
+        return write_message();
     }
-    let is_queued = MESSAGES.push(text.len(), move || {
-        write(&text);
+    let is_queued = MESSAGES.push(bytes, move || {
+        write_message();
         if MESSAGES.is_empty()
             && let count @ 1.. = UNMENTIONED.swap(0, Ordering::Relaxed)
         {

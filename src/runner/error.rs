@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::base::with_causes;
+use crate::base::{MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::election;
 use crate::redis::{CallError, ErrorClass, Outcome};
 
@@ -133,10 +133,10 @@ impl From<election::Error> for Error {
     }
 }
 
-/// The message and its causes in one line.
+/// The message and its causes in one line. Beyond 10,000 characters, the middle is left out.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&with_causes(&self.0.message, self.source()))
+        f.write_str(&abridged(&with_causes(&self.0.message, self.source()), MAX_MESSAGE_CHARS))
     }
 }
 

@@ -1,10 +1,11 @@
 //! The options of `taskrunner dashboard`.
 
 use std::path::PathBuf;
-use std::{env, fs};
+use std::{env, io};
 
 use super::RedisOptions;
 use super::values::listen_address;
+use crate::base::read_limited;
 use crate::cli::output::{CliError, usage};
 
 pub(crate) const PASSWORD_VARIABLE: &str = "TASKRUNNER_DASHBOARD_PASSWORD";
@@ -45,7 +46,9 @@ impl DashboardOptions {
             // The message omits the path, in case it is the password itself.
             (Some(path), _) => (
                 "--password-file",
-                fs::read_to_string(path).map_err(|error| format!("cannot read the file: {error}")),
+                read_limited(path)
+                    .and_then(|bytes| io::read_to_string(&bytes[..]))
+                    .map_err(|error| format!("cannot read the file: {error}")),
             ),
             (None, Some(value)) => {
                 (PASSWORD_VARIABLE, value.into_string().map_err(|_| "invalid UTF-8".to_owned()))

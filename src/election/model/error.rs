@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cause::Cause;
 
-use crate::base::with_causes;
+use crate::base::{MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 
 /// What leader work returns. The `?` operator makes one of any error.
@@ -124,6 +124,11 @@ impl Error {
     #[must_use]
     pub fn operation(&self) -> Option<Operation> {
         self.operation
+    }
+
+    /// The text before `Display` shortens it, for a caller that has a limit of its own.
+    pub(crate) fn full_text(&self) -> &str {
+        &self.message
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Arc<str>>) -> Self {
@@ -520,7 +525,7 @@ impl From<ErrorClass> for ErrorKind {
 /// The message and its causes in one line.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&abridged(&self.message, MAX_MESSAGE_CHARS))
     }
 }
 

@@ -67,9 +67,10 @@ impl Warnings {
     /// Logs a job's error. One with a new text is logged at once, so that a shard that keeps failing hides no other.
     pub(super) fn log_failed_job(&self, group: &str, error: &Error) {
         let now = Instant::now();
-        let is_new = self.is_new_cause(shortened(&error.to_string()).into_owned(), now);
+        let text = error.full_text();
+        let is_new = self.is_new_cause(shortened(text).into_owned(), now);
         let warning = locked(&self.topics).count(Topic::FailedJob(error.kind()), now);
-        log::repeated!(warning.or(is_new.then_some(0)), format_args!("group {group:?}: {error}"));
+        log::repeated!(warning.or(is_new.then_some(0)), format_args!("group {group:?}: {text}"));
     }
 
     fn is_new_cause(&self, cause: String, now: Instant) -> bool {

@@ -14,7 +14,7 @@ use super::advice::explain_own;
 use super::pem::{self, AUTHORITY, CERTIFICATE, KEY, unusable};
 use super::renewal::LastGood;
 use super::verifier::provider;
-use crate::base::{Instant, locked};
+use crate::base::{Instant, locked, read_limited};
 
 /// How long a file that has lost certificates must be unchanged before it is used. Only time tells a file that is written up to
 /// the end of one certificate from a file that is meant to be shorter.
@@ -52,7 +52,7 @@ impl Pem {
         let opened = match path.is_file() && can_be_read_again(&path) {
             // The program may change its directory. Links are left unresolved, because a renewal may swap them.
             true => path::absolute(&path).map(Self::File),
-            false => fs::read(&path).map(Self::Text),
+            false => read_limited(&path).map(Self::Text),
         };
         opened.map_err(|error| unreadable(what, &path, &error))
     }
@@ -60,7 +60,7 @@ impl Pem {
     fn read(&self, what: &str) -> Result<Vec<u8>, String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File(path) => fs::read(path).map_err(|error| unreadable(what, path, &error)),
+            Self::File(path) => read_limited(path).map_err(|error| unreadable(what, path, &error)),
         }
     }
 

@@ -1,16 +1,18 @@
 //! The certificate authorities that the system trusts.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{env, mem};
+use std::{env, io, mem};
 
 use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::files::can_be_read_again;
 use super::renewal::LastGood;
-use crate::base::{Instant, locked};
+use crate::base::{Instant, locked, read_limited};
 
 /// How long one reading serves new connections. It takes hundreds of files, which is too much for each of them.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -88,15 +90,40 @@ impl Location {
 }
 
 fn read() -> Result<RootCertStore, String> {
-    let found = rustls_native_certs::load_native_certs();
+    let Location { file, directories } = Location::current();
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
+    let mut errors = String::new();
+
+    let sources = match file.as_ref().map(Path::new) {
+        None => vec![rustls_native_certs::load_native_certs()],
+        // That crate would read the file without a limit.
+        Some(file) => {
+            if let Err(error) = add_file(file, &mut roots) {
+                errors += &format!(": cannot read {} (SSL_CERT_FILE): {error}", file.display());
+            }
+            let load =
+                |directory: PathBuf| rustls_native_certs::load_certs_from_paths(None, Some(&directory));
+            directories.iter().flat_map(env::split_paths).map(load).collect()
+        }
+    };
+    for found in sources {
+        roots.add_parsable_certificates(found.certs);
+        errors.extend(found.errors.iter().map(|error| format!(": {error}")));
+    }
 
     if roots.is_empty() {
-        let errors = found.errors.iter().map(|error| format!(": {error}")).collect::<String>();
         return Err(format!(
             "this system has no certificate authorities (install them, or pass one to --tls-ca or Tls::with_ca){errors}"
         ));
     }
     Ok(roots)
+}
+
+/// Adds the valid certificates, even if it fails because of another.
+fn add_file(file: &Path, roots: &mut RootCertStore) -> io::Result<()> {
+    let text = read_limited(file)?;
+    let (valid, invalid): (Vec<_>, Vec<_>) =
+        CertificateDer::pem_reader_iter(&text[..]).partition(Result::is_ok);
+    roots.add_parsable_certificates(valid.into_iter().flatten());
+    if invalid.is_empty() { Ok(()) } else { Err(io::Error::other("it is not valid PEM")) }
 }

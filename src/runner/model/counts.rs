@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::abridged;
 use crate::runner::error::{Error, ErrorKind};
 
 /// The field that holds [`Counts`] as JSON. Most tasks do not need it, because the field `retry` has their attempts.
@@ -100,15 +101,5 @@ pub(crate) const MAX_ERROR_CHARS: usize = 10_000;
 
 /// An error in at most this many characters. The middle is left out, because the root cause is at the end.
 pub(crate) fn stored_error(error: &Error, chars: usize) -> String {
-    const GAP: &str = " ... ";
-    let text = error.to_string();
-    let (length, kept) = (text.chars().count(), chars - GAP.len());
-    if length <= chars {
-        return text;
-    }
-    text.chars()
-        .take(kept / 2)
-        .chain(GAP.chars())
-        .chain(text.chars().skip(length - kept.div_ceil(2)))
-        .collect()
+    abridged(&error.to_string(), chars).into_owned()
 }

@@ -3,5 +3,6 @@
 mod command_line;
 pub(crate) mod cron;
 mod demo;
+mod oversized;
 mod resign;
 pub(crate) mod run_command;

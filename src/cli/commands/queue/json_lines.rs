@@ -6,6 +6,8 @@ use serde_json::value::RawValue;
 
 /// The library refuses longer messages.
 const MAX_LINE_BYTES: usize = 64 << 20;
+/// A line that is too long is skipped. Beyond this length, it may never end.
+const MAX_SKIPPED_BYTES: usize = 256 << 20;
 const MAX_BATCH_LINES: usize = 1000;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -44,7 +46,7 @@ impl<R: Read> JsonLines<R> {
             self.lines_read += 1;
             let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii_end();
             if line.len() == MAX_LINE_BYTES && !line.ends_with(b"\n") {
-                self.input.skip_until(b'\n')?;
+                self.skip_rest_of_line()?;
                 batch.push((self.lines_read, Err(format!("longer than {} MiB", MAX_LINE_BYTES >> 20))));
             } else if !text.is_empty() {
                 // Some inner lines of a pretty-printed document are valid JSON, and would become tasks.
@@ -61,6 +63,20 @@ impl<R: Read> JsonLines<R> {
             ))),
             None => Ok(batch),
         }
+    }
+
+    /// An error loses no payload, because a line that does not fit the buffer is the first of its batch.
+    fn skip_rest_of_line(&mut self) -> io::Result<()> {
+        let mut rest = self.input.by_ref().take((MAX_SKIPPED_BYTES - MAX_LINE_BYTES) as u64);
+        rest.skip_until(b'\n')?;
+        if rest.limit() > 0 {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "line {} has not ended after {} MiB; write one payload per line",
+            self.lines_read,
+            MAX_SKIPPED_BYTES >> 20,
+        )))
     }
 }
 

@@ -1,0 +1,77 @@
+//! Endless input is refused, and huge names and errors are shortened in messages.
+
+use std::error::Error;
+use std::fs::File;
+
+use taskrunner::election::MemoryStore;
+use taskrunner::runner::{Client, Task};
+
+use crate::support::command_line::{queue, refused, taskrunner};
+use crate::support::electors::{leads, steady};
+use crate::support::warnings::warnings;
+use crate::support::{CAP, Process, Server, in_own_process};
+
+#[test]
+fn an_endless_file_is_refused_at_its_limit() {
+    let server = Server::start();
+    for line in [
+        "dashboard --listen 127.0.0.1:0 --password-file /dev/zero",
+        "status --group shop --tls-ca /dev/zero",
+        "status --group shop --tls-cert /dev/zero --tls-key /dev/null",
+        "status --group shop --tls-cert /dev/null --tls-key /dev/zero",
+    ] {
+        let mut command = taskrunner(&Vec::from_iter(line.split(' ')));
+        command.args(["--redis", &server.url()]);
+        let error = refused(command);
+        assert!(error.contains("larger than 16 MiB"), "{error}");
+    }
+
+    let mut status =
+        taskrunner(&["status", "--group", "shop", "--redis", &server.url().replace("s:", "ss:")]);
+    status.env("SSL_CERT_FILE", "/dev/zero").env_remove("SSL_CERT_DIR");
+    Process::capture(&mut status).prints("(SSL_CERT_FILE): it is larger than 16 MiB");
+}
+
+#[test]
+fn an_endless_line_ends_a_dispatch() {
+    let server = Server::start();
+    let mut command = queue(&server.url(), &["dispatch", "mail", "--group", "shop"]);
+    let mut dispatch = Process::capture(command.stdin(File::open("/dev/zero").expect("it exists")));
+    assert_eq!(dispatch.exit_code(), 1);
+    dispatch.prints("line 1 has not ended after 256 MiB");
+}
+
+fn huge() -> String {
+    format!("start {} end", "ü".repeat(1 << 19))
+}
+
+#[track_caller]
+fn assert_shortened(message: &str) {
+    assert_eq!(message.chars().count(), 10_000);
+    assert!(["start ü", "ü ... ü", "ü end"].iter().all(|part| message.contains(part)), "{message}");
+}
+
+#[test]
+fn an_error_keeps_both_ends_of_a_huge_name_or_key() {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("good options");
+    assert_shortened(&client.dispatch(&huge(), &()).expect_err("an unknown task").to_string());
+
+    let task = Task::<()>::new("mail").unique_by(2 * CAP, |()| huge());
+    task.dispatch(&client, &()).expect("it is the first");
+    assert_shortened(&task.dispatch(&client, &()).expect_err("a duplicate").to_string());
+}
+
+#[test]
+fn a_jobs_huge_error_is_shortened_in_messages_and_whole_as_their_source() {
+    in_own_process(|| {
+        let logged = warnings();
+        let elector = steady(&MemoryStore::new()).start().expect("good options");
+        leads(&elector).fail(huge());
+
+        let error = elector.on_error().recv_timeout(CAP).expect("the failure");
+        assert_shortened(&error.to_string());
+        assert_shortened(&logged.with("start")[0]);
+        assert!(error.source().is_some_and(|source| source.to_string() == huge()));
+    });
+}
