@@ -7,10 +7,11 @@ use crate::base::Instant;
 use crate::election::model::{Answer, Error, Group, look, most_replicas};
 use crate::election::store::strict::recount_advice;
 use crate::election::store::{Listener, Probe, RedisStore, Session};
-use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome};
+use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
+const SUPPORT_ADVICE: &str = "no ACL rule has refused it, so check what your server or proxy supports";
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///
@@ -28,11 +29,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn good(subject: &'static str, text: &str) -> Self {
+    pub(crate) fn good(subject: &'static str, text: &str) -> Self {
         Self { subject, text: text.to_owned(), advice: None }
     }
 
-    fn problem(subject: &'static str, text: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn problem(subject: &'static str, text: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { subject, text: text.into(), advice: Some(advice.into()) }
     }
 }
@@ -74,7 +75,7 @@ impl RedisStore {
         let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &probe.session().waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
 
-        let (lacking, can_publish, info) = match probe.try_rights(&group, &deadline) {
+        let (refusals, info) = match probe.try_rights(&group, &deadline) {
             Ok(rights) => rights,
             Err(error) if is_refused(&error) => {
                 // The keys that it tries belong to no group. A user can have this group's keys alone.
@@ -86,21 +87,29 @@ impl RedisStore {
             }
             Err(error) => return Err(failed(error)),
         };
+        let mut refusals =
+            Vec::from_iter(refusals.into_iter().map(|(command, error)| Refusal::in_script(command, &error)));
         let mut findings = Vec::new();
-        let may_listen = match listener.next(&group, &deadline) {
-            Ok(_) => true,
+        match listener.next(&group, &deadline) {
+            Ok(_) => {}
             Err(error) if !is_refused(&error) => return Err(failed(error)),
             // Redis checks the rights before the memory.
             Err(error) if error.code() == Some(ErrorCode::OutOfMemory) => {
                 let text =
                     "Redis is at maxmemory and refuses SUBSCRIBE, so others may notice a clean stop late";
                 findings.push(Finding::problem("memory", text, MEMORY_ADVICE));
-                true
             }
-            Err(_) => false,
-        };
-        if !lacking.is_empty() {
-            let missing: String = lacking.iter().map(|name| format!(" +{}", name.to_lowercase())).collect();
+            Err(error) => refusals.push(Refusal::of_call("SUBSCRIBE", &error)),
+        }
+        let of_info = Vec::from_iter(refusals.extract_if(.., |refusal| refusal.command == "INFO"));
+        let (of_notifications, lacking): (Vec<_>, Vec<_>) =
+            refusals.into_iter().partition(|refusal| matches!(&*refusal.command, "PUBLISH" | "SUBSCRIBE"));
+
+        if let Some(finding) = unsupported("rights", "nobody can lead", &lacking) {
+            findings.push(finding);
+        } else if !lacking.is_empty() {
+            let missing: String =
+                lacking.iter().map(|it| format!(" +{}", it.command.to_lowercase())).collect();
             findings.push(Finding::problem("rights", "this user can't lead", format!("give it{missing}")));
         } else if let Answer::Held(held) =
             probe.session().execute_one(look(&group), &deadline).map_err(failed)?
@@ -111,10 +120,11 @@ impl RedisStore {
                 findings.push(Finding::problem("lease", text, format!("delete the key {}", group.lease())));
             }
         }
-        if !can_publish || !may_listen {
+        if !of_notifications.is_empty() {
             let text = "others notice a clean stop only when the lease expires";
             let advice = "give this user +publish +subscribe &taskrunner:leader:*";
-            findings.push(Finding::problem("rights", text, advice));
+            let finding = unsupported("rights", text, &of_notifications);
+            findings.push(finding.unwrap_or_else(|| Finding::problem("rights", text, advice)));
         } else if lacking.is_empty() {
             findings.push(Finding::good("rights", "this user has all that an election needs"));
         }
@@ -124,7 +134,10 @@ impl RedisStore {
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        findings.extend(judge_for(&mut probe, &group, &info, &deadline));
+        match unsupported("info", "eviction, persistence and replicas are unknown", &of_info) {
+            Some(finding) => findings.push(finding),
+            None => findings.extend(judge_for(&mut probe, &group, &info, &deadline)),
+        }
         Ok(findings)
     }
 
@@ -206,6 +219,36 @@ impl RedisStore {
     }
 }
 
+/// A command that the server has refused.
+struct Refusal {
+    command: String,
+    /// What has happened, with the server's words.
+    text: String,
+    is_by_acl: bool,
+}
+
+impl Refusal {
+    fn in_script(command: String, error: &str) -> Self {
+        let (first_word, details) = error.split_once(' ').unwrap_or((error, ""));
+        // Up to 7.0, Redis has several texts of this form.
+        let is_by_acl =
+            ErrorCode::parse(first_word, details).is_denial() || error.contains("user executing the script");
+        let text = format!("the server refuses {command} inside scripts: {}", shortened(error));
+        Self { command, text, is_by_acl }
+    }
+
+    fn of_call(command: &str, error: &CallError) -> Self {
+        let is_by_acl = error.code().is_some_and(ErrorCode::is_denial);
+        Self { command: command.to_owned(), text: format!("{command} fails: {error}"), is_by_acl }
+    }
+}
+
+/// The finding for the first refusal that no permission would lift.
+fn unsupported(subject: &'static str, consequence: &str, refusals: &[Refusal]) -> Option<Finding> {
+    let refusal = refusals.iter().find(|refusal| !refusal.is_by_acl)?;
+    Some(Finding::problem(subject, format!("{consequence}, because {}", refusal.text), SUPPORT_ADVICE))
+}
+
 /// Corrects the findings for a server that has task queues. Strict mode protects only a lease.
 #[cfg(feature = "runner")]
 fn judge_for_queues(info: &str, findings: &mut [Finding]) {
@@ -242,6 +285,9 @@ fn is_refused(error: &CallError) -> bool {
 /// The finding if the server refuses any election.
 fn explain(error: &CallError) -> Finding {
     match error.class() {
+        ErrorClass::Permanent if !error.code().is_some_and(ErrorCode::is_denial) => {
+            Finding::problem("rights", format!("nobody can lead: {error}"), SUPPORT_ADVICE)
+        }
         ErrorClass::Permanent => Finding::problem(
             "rights",
             format!("this user can't lead: {error}"),

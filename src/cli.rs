@@ -60,7 +60,7 @@ pub fn main() -> ExitCode {
         CliCommand::Shards(options) => shards::run(options),
         CliCommand::Resign(options) => resign::run(options),
         CliCommand::Forget(target) => forget::run(target),
-        CliCommand::Check(options) => check::run(options),
+        CliCommand::Check(options) => return finish(check::run(options)),
         CliCommand::Problems(options) => problems::run(options),
         CliCommand::Dashboard(options) => dashboard::run(options),
         CliCommand::Completions(options) => completions::run(options),
@@ -93,6 +93,10 @@ fn start(line: &[OsString]) -> Result<Args, clap::Error> {
             if matches!(options.format, Format::Json) && env::var_os("RUST_LOG").is_none() =>
         {
             start_log("warn,taskrunner::election::runtime=off,taskrunner::election::runtime::warnings=warn");
+        }
+        // Some of its tasks fail on purpose, and it prints the other errors itself.
+        CliCommand::Check(options) if options.tasks => {
+            start_log("warn,taskrunner::runner=off,taskrunner::election::runtime=off");
         }
         _ => start_log("warn"),
     }

@@ -5,6 +5,7 @@
 use clap::{Parser, Subcommand};
 
 pub(crate) use self::campaign::CampaignOptions;
+pub(crate) use self::check::CheckOptions;
 pub(crate) use self::completions::CompletionsOptions;
 pub(crate) use self::cron::{CronOptions, JobCommand};
 pub(crate) use self::dashboard::{DashboardOptions, PASSWORD_VARIABLE};
@@ -115,9 +116,9 @@ pub(crate) enum CliCommand {
     #[command(after_long_help = forget::NOTES)]
     Forget(GroupOptions),
 
-    /// Check that a Redis server is safe for leader election
+    /// Check that a Redis server is safe for leader election, and can run tasks
     #[command(after_long_help = check::NOTES)]
-    Check(ReportOptions),
+    Check(CheckOptions),
 
     /// Inspect and manage a group's task queue
     #[command(arg_required_else_help = true, disable_help_subcommand = true)]

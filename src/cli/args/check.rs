@@ -1,9 +1,34 @@
-//! The help of `taskrunner check`.
+//! The options and help of `taskrunner check`.
+
+use super::RedisOptions;
+use crate::cli::output::Format;
+
+#[derive(clap::Args)]
+pub(crate) struct CheckOptions {
+    /// Group name, shared by all instances that elect one leader
+    #[arg(long, value_name = "NAME", required_unless_present = "tasks")]
+    pub(crate) group: Option<String>,
+
+    /// Try an election and each kind of task in a scratch group, and then delete it
+    #[arg(long)]
+    pub(crate) tasks: bool,
+
+    #[command(flatten)]
+    pub(crate) server: RedisOptions,
+
+    /// Output format
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    pub(crate) format: Format,
+}
 
 pub(super) const NOTES: &str = "\
 If Redis loses the lease, two instances can lead for up to one ttl. This command
 reports server settings that allow that, and missing ACL permissions. Run it
 with the URL that your instances use. It does not affect the election.
+
+--tasks shows whether the task queue works on this server. It takes a few
+seconds, and at most 30. The Redis user needs a task runner's permissions.
+Without --group, it does not report the server's settings.
 
 Exit status:
   0  no problems found

@@ -1,4 +1,4 @@
-//! The options of `taskrunner status`, `history`, `check` and `groups`.
+//! The options of `taskrunner status`, `history` and `groups`.
 
 use std::time::Duration;
 

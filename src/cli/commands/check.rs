@@ -1,24 +1,63 @@
-//! `taskrunner check`: what endangers a group's lease on its server.
+//! `taskrunner check`: what endangers a group's lease on its server, and whether the task queue works there.
+
+mod scratch;
+mod steps;
+mod trial;
+
+use std::mem;
+use std::process::ExitCode;
 
 use crate::base::escape_controls;
 use crate::base::text::counted;
-use crate::cli::args::ReportOptions;
+use crate::cli::args::CheckOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};
+use crate::cli::process::EarlyExit;
 use crate::election::Finding;
 
 /// The exit status if there is a problem.
 const PROBLEM: u8 = 3;
 
-pub(crate) fn run(options: &ReportOptions) -> Result<(), CliError> {
-    let group = options.target.group.as_str();
-    let found = options.target.store()?.check(group)?;
+pub(crate) fn run(options: &CheckOptions) -> Result<ExitCode, CliError> {
+    let store = options.server.store()?;
+    let scratch = scratch::random_name();
+    let mut problems = 0;
+
+    // Even without a group, this fails early if the server does not answer or refuses the login.
+    let mut found = store.check(options.group.as_ref().unwrap_or(&scratch))?;
+    match &options.group {
+        Some(group) => problems += print_lease(group, mem::take(&mut found), options.format)?,
+        // These name the refused command, which a script's error may not.
+        None => found.retain(|finding| finding.subject == "rights" && finding.advice.is_some()),
+    }
+    if options.tasks {
+        match trial::run(&store, &scratch) {
+            Ok(tried) => problems += print_trial(&scratch, &[found, tried].concat(), options.format)?,
+            Err(EarlyExit::Error(error)) => return Err(error),
+            Err(signal) => return Ok(signal.exit()),
+        }
+    }
+    Ok(if problems == 0 { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) })
+}
+
+/// Returns the number of problems.
+fn print_lease(group: &str, found: Vec<Finding>, format: Format) -> Result<usize, CliError> {
     let (problems, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| it.advice.is_some());
-    let lines = match options.format {
+    let lines = match format {
         Format::Json => problems.iter().chain(&others).map(|finding| json(group, finding)).collect(),
-        Format::Text => text(group, &problems, &others),
+        Format::Text => lease_text(group, &problems, &others),
     };
     lines.into_iter().try_for_each(print)?;
-    if problems.is_empty() { Ok(()) } else { Err(CliError::Status(PROBLEM)) }
+    Ok(problems.len())
+}
+
+/// Returns the number of problems.
+fn print_trial(group: &str, found: &[Finding], format: Format) -> Result<usize, CliError> {
+    let lines = match format {
+        Format::Json => found.iter().map(|finding| json(group, finding)).collect(),
+        Format::Text => trial_text(group, found),
+    };
+    lines.into_iter().try_for_each(print)?;
+    Ok(found.iter().filter(|finding| finding.advice.is_some()).count())
 }
 
 fn json(group: &str, finding: &Finding) -> String {
@@ -29,7 +68,19 @@ fn json(group: &str, finding: &Finding) -> String {
         .end()
 }
 
-fn text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<String> {
+/// Many failures have one cause, so the advice comes once, at the end.
+fn trial_text(group: &str, found: &[Finding]) -> Vec<String> {
+    let mut lines = vec![format!("tried the task queue in scratch group {group}")];
+    for finding in found {
+        let verdict = if finding.advice.is_some() { "FAILED" } else { "ok" };
+        lines.push(format!("  {:<11}  {verdict:<6}  {}", finding.subject, escape_controls(&finding.text)));
+    }
+    lines.extend(found.iter().flat_map(|finding| &finding.advice).map(|advice| format!("-> {advice}")));
+    lines.dedup();
+    lines
+}
+
+fn lease_text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<String> {
     let count =
         if problems.is_empty() { "no problem".to_owned() } else { counted(problems.len(), "problem") };
     let mut lines = vec![format!("found {count} for the lease of group {group}")];

@@ -133,6 +133,18 @@ fn each_right_that_an_election_lacks_is_found_and_the_attempt_leaves_nothing() {
 }
 
 #[test]
+fn a_command_that_the_server_lacks_is_not_taken_for_a_missing_right() {
+    for command in ["TIME", "PUBLISH", "SUBSCRIBE", "EVAL"] {
+        let server = Server::configured(&format!("rename-command {command} \"\"\n"), &SAFE);
+        one_problem(
+            &server.url(),
+            "example",
+            &["rights: ", command, "nknown", "what your server or proxy supports"],
+        );
+    }
+}
+
+#[test]
 fn a_user_of_one_groups_keys_is_not_said_to_lack_rights() {
     let (server, group) = (Server::with(&SAFE), unique_group("own-keys"));
     let url = server.url().replace("redis://", "redis://svc:svc@");

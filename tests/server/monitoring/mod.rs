@@ -1,6 +1,7 @@
 //! What an operator sees.
 
 mod check;
+mod check_tasks;
 pub(crate) mod dashboard;
 mod http;
 mod log_targets;

@@ -55,13 +55,13 @@ impl Probe {
         Some(replicas.is_some())
     }
 
-    /// Calls the script that tries the rights, on the server that has the group. Returns the commands that the user
-    /// lacks, whether it can publish, and the text of INFO.
+    /// Calls the script that tries the rights, on the server that has the group. Returns each refused command
+    /// with its error, and the text of INFO.
     pub(crate) fn try_rights(
         &mut self,
         group: &Group,
         deadline: &Deadline,
-    ) -> Result<(Vec<String>, bool, String), CallError> {
+    ) -> Result<(Vec<(String, String)>, String), CallError> {
         // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.
         let lease = group.lease();
         let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
@@ -77,6 +77,41 @@ impl Probe {
             deadline,
         );
         reply.is_err_and(|error| error.code() == Some(ErrorCode::CrossSlot))
+    }
+
+    /// Deletes keys of any slots. Returns those that still exist, each with the server's refusal.
+    #[cfg(feature = "cli")]
+    pub(crate) fn delete(
+        &mut self,
+        mut keys: Vec<String>,
+        is_cluster: bool,
+        end: crate::base::Instant,
+    ) -> Result<Vec<(String, CallError)>, CallError> {
+        let deadline = Deadline::new(end, &self.0.waker());
+        let slot = |key: &String| if is_cluster { crate::redis::slot(key.as_bytes()) } else { 0 };
+        keys.sort_by_key(slot);
+
+        let mut replies = Vec::new();
+        for keys in keys.chunk_by(|one, next| slot(one) == slot(next)) {
+            let mut request = Request::about(&keys[0]);
+            for key in keys {
+                request.add(cmd("DEL").arg(key));
+                request.add(cmd("PTTL").arg(key));
+            }
+            replies.extend(self.0.connection.call(&request, &deadline));
+        }
+
+        let mut left = Vec::new();
+        for (key, replies) in keys.into_iter().zip(replies.chunks_exact(2)) {
+            match (&replies[0], &replies[1]) {
+                (Ok(_), _) | (_, Ok(Value::Int(-2))) => {}
+                // This user cannot have created it.
+                (Err(error), _) if error.code() == Some(ErrorCode::NoKeyPermission) => {}
+                (Err(error), Ok(_)) => left.push((key, error.clone())),
+                (Err(error), Err(_)) => return Err(error.clone()),
+            }
+        }
+        Ok(left)
     }
 
     /// Sends one command to the server that has this key.

@@ -1,6 +1,5 @@
--- Tries the commands that an election needs, and leaves no key behind. Returns those that an instance cannot lead
--- without and that were refused, whether it can publish, and what the server says about itself: nothing without the
--- right to INFO.
+-- Tries the commands that an election needs, and leaves no key behind. Returns each refused command with its error,
+-- and what the server says about itself: nothing if it refuses INFO.
 -- KEYS: a lease and a term that belong to no group.
 --#include "includes/check_write.lua"
 --#include "includes/replicas.lua"
@@ -10,27 +9,28 @@ local lease, term_key = unpack(KEYS)
 local refused = check_write(term_key)
 if refused then return refused end
 
-local lacking = {}
-for _, command in ipairs({
-  -- It expires at once, in case DEL is refused.
-  {'SET', lease, '', 'PX', 1},
-  {'GET', lease},
-  {'PTTL', lease},
-  {'PEXPIRE', lease, 1},
-  {'DEL', lease},
-  {'TIME'},
-  {'HSET', term_key, 'field', ''},
-  {'HMGET', term_key, 'field'},
-}) do
-  local result = redis.pcall(unpack(command))
-  if type(result) == 'table' and result.err then table.insert(lacking, command[1]) end
+local refusals = {}
+local function try(command, ...)
+  local result = redis.pcall(command, ...)
+  if type(result) == 'table' and result.err then table.insert(refusals, {command, result.err}) end
+  return result
 end
+
+-- It expires at once, in case DEL is refused.
+try('SET', lease, '', 'PX', 1)
+try('GET', lease)
+try('PTTL', lease)
+try('PEXPIRE', lease, 1)
+try('DEL', lease)
+try('TIME')
+try('HSET', term_key, 'field', '')
+try('HMGET', term_key, 'field')
 redis.call('HDEL', term_key, 'field')
-local published = redis.pcall('PUBLISH', lease .. ':wake', '')
+try('PUBLISH', lease .. ':wake', '')
 
 local info = ''
 for _, section in ipairs({'memory', 'persistence', 'replication'}) do
-  local part = redis.pcall('INFO', section)
+  local part = try('INFO', section)
   if type(part) == 'string' then info = info .. part end
 end
-return {lacking, type(published) == 'number' and 1 or 0, with_real_replicas(info)}
+return {refusals, with_real_replicas(info)}

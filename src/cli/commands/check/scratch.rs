@@ -1,0 +1,165 @@
+//! The scratch group of `check --tasks`: its two runners, what they have seen, and the keys that they leave.
+
+use std::error::Error as StdError;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::steps::{self, Observed};
+use crate::base::{Instant, locked};
+use crate::election::store::Probe;
+use crate::election::{Group, RedisStore, RenewErrorPolicy};
+use crate::redis::{CallError, ErrorCode};
+use crate::runner::{Error, Queue, TaskRunner};
+
+/// Longer than the default, since a slow answer is not what this command looks for.
+const CALL_LIMIT: Duration = Duration::from_secs(3);
+/// The handlers return at once.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// With the default queue, the leader would look into the stream that all groups of early builds shared.
+const QUEUE: &str = "tasks";
+/// How many different errors are kept.
+const MAX_ERRORS: usize = 5;
+
+/// The keys `taskrunner:<group>:<name>`, as in the guide's page on Redis keys.
+const GROUP_KEYS: &str = "capacity delayed_tasks instances metrics queues";
+/// The keys `<stream>:<name>:<group>`.
+const QUEUE_KEYS: &str = "cancelled dead-keys declarations delayed ended-locks expiries history index last:reclaim \
+    limits limit-checks limit-held limit-lanes limit-tasks limit-timers outbox reclaim records retries retries-index \
+    schedules workflow-delayed";
+
+pub(super) struct ScratchGroup {
+    store: RedisStore,
+    pub(super) name: String,
+    pub(super) runners: [TaskRunner; 2],
+    pub(super) observed: Arc<Observed>,
+    pub(super) errors: Arc<ErrorList>,
+    /// Some keys are named after the token of a term.
+    tokens: Arc<Mutex<Vec<u64>>>,
+}
+
+/// The first errors that were not planned, one for each cause.
+#[derive(Default)]
+pub(super) struct ErrorList(Mutex<Vec<Error>>);
+
+/// A new group's name. With this prefix, the ACL of any task runner covers the group's queue.
+pub(super) fn random_name() -> String {
+    format!("taskrunner:check-{:012x}", rand::random::<u64>() >> 16)
+}
+
+impl ScratchGroup {
+    pub(super) fn start(store: &RedisStore, name: &str) -> Result<Self, Error> {
+        let observed = Arc::<Observed>::default();
+        let errors = Arc::<ErrorList>::default();
+        let tokens = Arc::<Mutex<Vec<u64>>>::default();
+
+        let start_runner = |number: u32| {
+            let builder = steps::register(TaskRunner::builder(store.clone(), name), &observed);
+            let observed = Arc::clone(&observed);
+            let errors = Arc::clone(&errors);
+            let tokens = Arc::clone(&tokens);
+            builder
+                .queue(Queue::named(QUEUE))
+                .host(format!("{name}-{number}"))
+                .workers(2)
+                .call_limit(CALL_LIMIT)
+                // Often enough that this chore is tried, too.
+                .measure_every(Duration::from_secs(1))
+                .on_error(move |error| match steps::is_planned(error) {
+                    true => observed.record_failure(error),
+                    false => errors.add(error),
+                })
+                .election(|elector| {
+                    elector
+                        .wait(Duration::from_secs(1))
+                        .renew_error(RenewErrorPolicy::Retry)
+                        .on_promote(move |leadership| locked(&tokens).push(leadership.token()))
+                })
+                .start()
+        };
+        let runners = [start_runner(1)?, start_runner(2)?];
+        Ok(Self { store: store.clone(), name: name.to_owned(), runners, observed, errors, tokens })
+    }
+
+    pub(super) fn stop(&self, runner: &TaskRunner) {
+        if let Err(error) = runner.stop(GRACE_PERIOD) {
+            self.errors.add(&error);
+        }
+    }
+
+    /// Deletes the keys by name. `forget` keeps some for good, and a scan needs a permission and can take minutes.
+    ///
+    /// The error says which keys are left.
+    pub(super) fn delete_keys(&self, end: Instant) -> Result<(), String> {
+        let unknown = |error: &dyn StdError| format!("{}: {error}", self.possible_leftovers());
+        let mut probe = Probe::lend(&self.store).map_err(|error| unknown(&error))?;
+        let left =
+            probe.delete(self.keys(), self.store.is_cluster(), end).map_err(|error| unknown(&error))?;
+
+        let Some((_, error)) = left.first() else { return Ok(()) };
+        let keys = Vec::from_iter(left.iter().map(|(key, _)| key.as_str()));
+        Err(format!("could not delete {}: {error}", keys.join(" ")))
+    }
+
+    pub(super) fn possible_leftovers(&self) -> String {
+        format!("keys that match *{}* or *{}* may be left", self.name, self.runners[0].elector().key())
+    }
+
+    fn keys(&self) -> Vec<String> {
+        let group = &self.name;
+        let is_cluster = self.store.is_cluster();
+        let tagged = |key: &str| if is_cluster { format!("{{{key}}}") } else { key.to_owned() };
+        let stream = format!("{group}:{QUEUE}");
+        let dead = format!("{stream}:dead");
+        let metrics = format!("{{taskrunner:{group}:metrics}}");
+
+        let mut keys = Vec::from_iter(GROUP_KEYS.split(' ').map(|name| format!("taskrunner:{group}:{name}")));
+        keys.extend(QUEUE_KEYS.split(' ').map(|name| format!("{}:{name}:{group}", tagged(&stream))));
+        keys.extend([format!("{}:index", tagged(&dead)), dead, stream]);
+        keys.extend(["taken", "last"].map(|name| format!("{metrics}:{name}")));
+        if is_cluster {
+            // There, the leader keeps its token beside each key that it writes to.
+            for key in keys.clone() {
+                keys.push(format!("{}:token", if key.starts_with('{') { key } else { tagged(&key) }));
+            }
+        }
+
+        let tokens = locked(&self.tokens);
+        keys.extend(tokens.iter().map(|token| format!("{metrics}:{token}")));
+        for runner in &self.runners {
+            let reported = format!("{metrics}:reported:{}", runner.elector().id());
+            keys.extend(tokens.iter().map(|token| format!("{reported}:{token}")));
+            keys.extend([reported, format!("taskrunner:replication:{}", runner.host())]);
+        }
+
+        let lease = self.runners[0].elector().key();
+        keys.extend([steps::lock_key(group), lease.to_owned(), Group::term_of(lease)]);
+        keys
+    }
+}
+
+impl ErrorList {
+    pub(super) fn add(&self, error: &Error) {
+        let mut errors = locked(&self.0);
+        if errors.len() < MAX_ERRORS && errors.iter().all(|known| cause(known) != cause(error)) {
+            errors.push(error.clone());
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<Error> {
+        locked(&self.0).clone()
+    }
+
+    pub(super) fn first_cause(&self) -> Option<String> {
+        locked(&self.0).first().map(cause)
+    }
+
+    pub(super) fn has_denial(&self) -> bool {
+        locked(&self.0).iter().any(|error| CallError::code_in(error).is_some_and(ErrorCode::is_denial))
+    }
+}
+
+/// What the server or the connection has said, without what we were trying to do.
+fn cause(error: &Error) -> String {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.find(|cause| cause.is::<CallError>()).unwrap_or(error).to_string()
+}

@@ -1,0 +1,212 @@
+//! The course of `check --tasks`: elect, hand over, run the tasks and clean up, all within a time limit.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+
+use super::scratch::ScratchGroup;
+use super::steps::{Producer, STEPS, Sent};
+use crate::base::Instant;
+use crate::cli::output::{CliError, io_error, report};
+use crate::cli::process::{EarlyExit, Signals};
+use crate::election::{Finding, RedisStore};
+use crate::runner::TaskRunner;
+
+// With the 2 s of the first look at the server, these three stay below 30 s.
+const TRIAL_LIMIT: Duration = Duration::from_secs(15);
+const STOP_LIMIT: Duration = Duration::from_secs(8);
+const DELETE_LIMIT: Duration = Duration::from_secs(4);
+
+/// When all waits end, so that there is time left to say what is missing.
+const WAIT_LIMIT: Duration = Duration::from_secs(12);
+/// How long one wait lasts if there has been an error.
+const WAIT_LIMIT_AFTER_ERROR: Duration = Duration::from_secs(5);
+/// How long to watch for runs that should not happen. A runner repeats a failed call within a second.
+const WATCH_FOR_REPEATS: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const ACL_ADVICE: &str = "give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group, \
+    and the commands that the guide's page on Redis lists for a task runner";
+const SERVER_ADVICE: &str = "fix the cause before you rely on this server for tasks";
+
+/// What has worked, or what has not.
+type Verdict = Result<&'static str, String>;
+
+/// Tries the queue in a new group of this name, and deletes the group even if a signal ends the trial.
+pub(super) fn run(store: &RedisStore, name: &str) -> Result<Vec<Finding>, EarlyExit> {
+    let signals = Signals::listen().map_err(|error| io_error("cannot handle signals", &error))?;
+    let group = ScratchGroup::start(store, name).map_err(|error| CliError::Runtime(error.to_string()))?;
+    let group = Arc::new(group);
+
+    let verdicts = collect_verdicts(&group, &signals);
+    let cleaned = clean_up(&group);
+    if let (Err(_), Err(left)) = (&verdicts, &cleaned) {
+        report(left);
+    }
+
+    let advice = if group.errors.has_denial() { ACL_ADVICE } else { SERVER_ADVICE };
+    let mut findings = Vec::from_iter(verdicts?.into_iter().map(|(subject, verdict)| match verdict {
+        Ok(text) => Finding::good(subject, text),
+        Err(text) => Finding::problem(subject, text, advice),
+    }));
+    findings
+        .extend(group.errors.all().iter().map(|error| Finding::problem("error", error.to_string(), advice)));
+    findings.push(match cleaned {
+        Ok(()) => Finding::good("clean_up", "the scratch group was deleted"),
+        Err(left) => Finding::problem("clean_up", left, "delete those keys by hand"),
+    });
+    Ok(findings)
+}
+
+/// Returns a verdict for each subject. Nothing more is tried once the election or the handover has failed.
+fn collect_verdicts(
+    group: &Arc<ScratchGroup>,
+    signals: &Signals,
+) -> Result<Vec<(&'static str, Verdict)>, EarlyExit> {
+    let start = Instant::now();
+    let incoming =
+        spawn(group, move |group, verdicts| Trial { group, verdicts, end: start + WAIT_LIMIT }.run())?;
+
+    let end = start + TRIAL_LIMIT;
+    let mut verdicts = Vec::new();
+    while let Some(verdict) = signals.wait(&incoming, end.time_left())? {
+        verdicts.push(verdict);
+        verdicts.extend(incoming.try_iter());
+    }
+
+    let missing = match end.time_left().is_zero() {
+        true => format!("no outcome within {TRIAL_LIMIT:?}"),
+        false => "not tried".to_owned(),
+    };
+    let subjects = ["election", "handover"].into_iter().chain(STEPS.map(|step| step.subject));
+    Ok(subjects.zip(verdicts.into_iter().chain(std::iter::repeat(Err(missing)))).collect())
+}
+
+/// The error says which keys are left.
+fn clean_up(group: &Arc<ScratchGroup>) -> Result<(), String> {
+    let end = Instant::now() + STOP_LIMIT;
+    let stops = [0, 1].map(|index| {
+        spawn(group, move |group, stopped| {
+            group.stop(&group.runners[index]);
+            stopped.send(()).ok();
+        })
+    });
+    let stopped = stops.iter().flatten().filter(|stop| stop.recv_timeout(end.time_left()).is_ok()).count();
+
+    group.delete_keys(Instant::now() + DELETE_LIMIT)?;
+    if stopped < stops.len() {
+        return Err(format!("{}: a runner did not stop within {STOP_LIMIT:?}", group.possible_leftovers()));
+    }
+    Ok(())
+}
+
+/// Runs blocking calls on a thread that is not joined, because their timeouts can add up to more than our limit.
+fn spawn<T: Send + 'static>(
+    group: &Arc<ScratchGroup>,
+    body: impl FnOnce(&ScratchGroup, Sender<T>) + Send + 'static,
+) -> Result<Receiver<T>, CliError> {
+    let group = Arc::clone(group);
+    let (sender, receiver) = unbounded();
+    let spawned = thread::Builder::new().name("tr-check".to_owned()).spawn(move || body(&group, sender));
+    spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    Ok(receiver)
+}
+
+struct Trial<'a> {
+    group: &'a ScratchGroup,
+    /// Takes them in the order of the subjects.
+    verdicts: Sender<Verdict>,
+    end: Instant,
+}
+
+impl Trial<'_> {
+    fn run(&self) {
+        match self.elect_and_hand_over() {
+            Ok(leader) => self.run_tasks(leader),
+            Err(failure) => self.send(Err(failure)),
+        }
+    }
+
+    /// Returns the runner that is left.
+    fn elect_and_hand_over(&self) -> Result<&TaskRunner, String> {
+        let runners = &self.group.runners;
+        let token = |index: usize| Some(runners[index].elector().leadership()?.token());
+
+        let elected = self.wait_for(|| (0..2).find_map(|index| Some((index, token(index)?))));
+        let (leader, old_token) = elected.ok_or_else(|| self.not_elected(&runners[0]))?;
+        let follower = 1 - leader;
+        if runners.iter().all(TaskRunner::is_leader) {
+            return Err("both instances became the leader".to_owned());
+        }
+        self.send(Ok("one of two instances became the leader"));
+
+        self.group.stop(&runners[leader]);
+        let new_token =
+            self.wait_for(|| token(follower)).ok_or_else(|| self.not_elected(&runners[follower]))?;
+        if new_token <= old_token {
+            return Err(format!("the new leader's token {new_token} is not greater than {old_token}"));
+        }
+        self.send(Ok("the leader stopped, and the other instance took over"));
+        Ok(&runners[follower])
+    }
+
+    fn not_elected(&self, runner: &TaskRunner) -> String {
+        match runner.elector().status().last_error {
+            Some((error, _)) => format!("nobody became the leader: {error}"),
+            None => "nobody became the leader".to_owned(),
+        }
+    }
+
+    /// Runs all steps side by side, so that one that never ends takes no time from the others.
+    fn run_tasks(&self, runner: &TaskRunner) {
+        let ScratchGroup { name, observed, errors, .. } = self.group;
+        let producer = Producer { client: runner.client(), group: name, observed };
+        let dispatches = STEPS.map(|step| {
+            let at = Instant::now();
+            (step.dispatch)(&producer).map(|id| Sent { id, at }).inspect_err(|error| errors.add(error))
+        });
+
+        let mut outcomes = STEPS.map(|_| Err(String::new()));
+        self.wait_for(|| {
+            let mut is_done = true;
+            for ((step, sent), outcome) in STEPS.iter().zip(&dispatches).zip(&mut outcomes) {
+                let (Ok(sent), Err(_)) = (sent, &outcome) else { continue };
+                let verify = |()| (step.verify)(&producer, sent).map_err(|error| error.to_string());
+                *outcome = observed.count_runs(step).and_then(verify);
+                is_done &= outcome.is_ok() || observed.has_repeats(step);
+            }
+            is_done.then_some(())
+        });
+        thread::sleep(WATCH_FOR_REPEATS);
+
+        let cause =
+            errors.first_cause().map(|cause| format!("; the first error was: {cause}")).unwrap_or_default();
+        for ((step, sent), outcome) in STEPS.iter().zip(dispatches).zip(outcomes) {
+            self.send(match (sent, observed.count_runs(step).and(outcome)) {
+                (Err(error), _) => Err(error.to_string()),
+                (Ok(_), Err(failure)) => Err(failure + &cause),
+                (Ok(_), Ok(())) => Ok(step.success),
+            });
+        }
+    }
+
+    /// Polls until there is a value, or the time is up.
+    fn wait_for<T>(&self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+        let end_after_error = self.end.min(Instant::now() + WAIT_LIMIT_AFTER_ERROR);
+        loop {
+            let found = look();
+            let end = if self.group.errors.all().is_empty() { self.end } else { end_after_error };
+            if found.is_some() || Instant::now() >= end {
+                return found;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn send(&self, verdict: Verdict) {
+        // The command may have stopped waiting.
+        self.verdicts.send(verdict).ok();
+    }
+}
