@@ -10,7 +10,7 @@ mod term;
 
 use std::any::Any;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use self::job::EveryJob;
 use self::period::Period;
@@ -115,5 +115,34 @@ impl Builder {
     /// ```
     pub fn retry_backoff(self, backoff: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
         self.with_retry_backoff(Box::new(backoff))
+    }
+}
+
+impl Leadership {
+    /// In a run of [`every`](crate::election::Builder::every), the start of the period that the run is for.
+    ///
+    /// Take a run's date from this, and not from `SystemTime::now()`. A run starts within milliseconds of the store's
+    /// midnight, when this machine's clock may still show the day before.
+    ///
+    /// It is the same in a repeat within that period, in clones, and in the jobs that the run [spawns](Self::spawn). It is
+    /// `None` outside a run, as in `on_promote`, in `lead`, or for [`Elector::leadership`](crate::election::Elector::leadership).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, UNIX_EPOCH};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    ///
+    /// let builder = Elector::builder(MemoryStore::new(), "billing").every(DAY, |leadership| {
+    ///     let midnight = leadership.due().ok_or("not a run of every()")?;
+    ///     println!("billing day {}", midnight.duration_since(UNIX_EPOCH)?.as_secs() / DAY.as_secs());
+    ///     Ok(())
+    /// });
+    /// ```
+    #[must_use]
+    pub fn due(&self) -> Option<SystemTime> {
+        self.due_since_epoch().map(|due| UNIX_EPOCH + due)
     }
 }

@@ -1,45 +1,16 @@
 //! One run of `every`: its due time, what it has spawned, and whether any part of it has given up.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::Duration;
 
 use super::Leadership;
 use super::heartbeat::Heartbeat;
 use crate::base::locked;
 use crate::election::model::Reason;
 
-impl Leadership {
-    /// In a run of [`every`](crate::election::Builder::every), the start of the period that the run is for.
-    ///
-    /// Take a run's date from this, and not from `SystemTime::now()`. A run starts within milliseconds of the store's
-    /// midnight, when this machine's clock may still show the day before.
-    ///
-    /// It is the same in a repeat within that period, in clones, and in the jobs that the run [spawns](Self::spawn). It is
-    /// `None` outside a run, as in `on_promote`, in `lead`, or for [`Elector::leadership`](crate::election::Elector::leadership).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::{Duration, UNIX_EPOCH};
-    /// use taskrunner::election::{Elector, MemoryStore};
-    ///
-    /// const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-    ///
-    /// let builder = Elector::builder(MemoryStore::new(), "billing").every(DAY, |leadership| {
-    ///     let midnight = leadership.due().ok_or("not a run of every()")?;
-    ///     println!("billing day {}", midnight.duration_since(UNIX_EPOCH)?.as_secs() / DAY.as_secs());
-    ///     Ok(())
-    /// });
-    /// ```
-    #[must_use]
-    pub fn due(&self) -> Option<SystemTime> {
-        self.run.as_ref().map(|run| run.due)
-    }
-}
-
 /// Shared by the run's `Leadership` and its clones.
 pub(crate) struct RunScope {
-    due: SystemTime,
+    due_since_epoch: Duration,
     state: Mutex<ScopeState>,
     changed: Condvar,
 }
@@ -76,11 +47,15 @@ impl RunScope {
 
 impl Leadership {
     /// Returns the same term for the run, and the run's scope. The heartbeat watches the run from now on.
-    pub(crate) fn begin_run(&self, due: SystemTime) -> (Self, Arc<RunScope>) {
+    pub(crate) fn begin_run(&self, due_since_epoch: Duration) -> (Self, Arc<RunScope>) {
         self.shared.lock().is_in_run = true;
         self.alive();
-        let scope = Arc::new(RunScope { due, state: Mutex::default(), changed: Condvar::new() });
+        let scope = Arc::new(RunScope { due_since_epoch, state: Mutex::default(), changed: Condvar::new() });
         (Self { run: Some(Arc::clone(&scope)), ..self.clone() }, scope)
+    }
+
+    pub(crate) fn due_since_epoch(&self) -> Option<Duration> {
+        self.run.as_ref().map(|run| run.due_since_epoch)
     }
 
     pub(crate) fn end_run(&self) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::job::EveryJob;
 use super::ledger::{Ledger, Next, NextRun};
-use crate::base::{Backoff, Instant, defer_on_this_thread, locked, log, message_of, with_causes};
+use crate::base::{
+    Backoff, Instant, defer_on_this_thread, locked, log, message_of, since_epoch, with_causes,
+};
 use crate::election::{Error, GroupAddress, Leadership, RunScope, Setback, WorkResult};
 use crate::records::{RunOutcome, RunRecord};
 
@@ -85,7 +87,8 @@ impl<'a> EveryTerm<'a> {
         function: impl Fn(Leadership) -> WorkResult,
     ) -> Result<RunRecord, Box<dyn std::error::Error + Send + Sync>> {
         let began_at = Instant::now();
-        let (of_run, scope) = self.leadership.begin_run(self.job.period.start_of(run.started_at));
+        let due = self.job.period.start_of(run.started_at);
+        let (of_run, scope) = self.leadership.begin_run(since_epoch(due));
         let result = catch_unwind(AssertUnwindSafe(|| {
             self.leadership.check()?;
             function(of_run)?;
