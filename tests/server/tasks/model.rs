@@ -26,6 +26,7 @@ use rand::{RngExt, SeedableRng};
 
 use self::group::Group;
 use self::operation::Operation;
+use crate::support::fleet::child_arguments;
 use crate::support::{CAP, Server, eventually};
 
 const STEPS: usize = 200;
@@ -49,8 +50,8 @@ fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
 
 #[test]
 fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
-    if let Ok(arguments) = env::var(process::VARIABLE) {
-        return process::serve(&arguments);
+    if let Some((url, group, number, version)) = child_arguments() {
+        return process::serve(url, group, number, version);
     }
     for_each_seed(|random, log| {
         let server = Server::start();

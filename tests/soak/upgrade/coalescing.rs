@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use taskrunner::runner::{Client, Context, Error, Retry, Task, TaskResult, TaskRunner};
 
-use super::fleet::Fleet;
+use super::fleet::MixedGroup;
 use super::instance::basic::Payload;
 use super::ledger::Build;
 use super::{GROUP, create_users};
@@ -37,7 +37,7 @@ fn change(client: &Client, keys: Range<u32>, versions: Range<u64>) -> Result<(),
 }
 
 #[track_caller]
-fn wait_for_version(fleet: &mut Fleet, keys: Range<u32>, version: u64) {
+fn wait_for_version(fleet: &mut MixedGroup, keys: Range<u32>, version: u64) {
     fleet.wait(|ledger| {
         let has_run = |key: &u32| ledger.is_finished(&("plain".into(), format!("{key}-{version}")));
         keys.clone().find(|key| !has_run(key)).map_or(Ok(()), |key| Err(("has not run", key, version)))
@@ -68,7 +68,7 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
     plain().idempotency_key("now", HOUR).send(&(KEYS, Duration::from_nanos(3)))?;
     plain().idempotency_key("later", HOUR).delay(QUIET).send(&(KEYS + 1, Duration::from_nanos(3)))?;
 
-    let mut fleet = Fleet::new(&server.url());
+    let mut fleet = MixedGroup::new(&server.url());
     fleet.add(Build::Released);
     wait_for_version(&mut fleet, 0..KEYS + 2, 3);
 
@@ -112,7 +112,7 @@ fn the_release_finishes_keys_with_a_postponement_a_last_run_or_an_open_batch() -
     task.dispatch_after(&client, &version(1, 2), QUIET)?;
     assert_eq!(client.stats()?.limited, 2);
 
-    let mut fleet = Fleet::new(&server.url());
+    let mut fleet = MixedGroup::new(&server.url());
     fleet.add(Build::Released);
     wait_for_version(&mut fleet, 0..3, 2);
     wait_until(|| {

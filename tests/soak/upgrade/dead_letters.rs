@@ -2,7 +2,7 @@
 
 use taskrunner::runner::{Client, DeadLetterFilter, TaskResult, TaskState};
 
-use super::fleet::Fleet;
+use super::fleet::MixedGroup;
 use super::instance::bulk::correction;
 use super::ledger::Build;
 use super::{GROUP, create_users};
@@ -14,7 +14,7 @@ fn a_success_on_one_build_supersedes_a_dead_letter_of_the_other() -> TaskResult 
         let server = Server::start();
         create_users(&server, "");
         let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
-        let mut fleet = Fleet::new(&server.url());
+        let mut fleet = MixedGroup::new(&server.url());
 
         for (build, succeeds, end) in [(failing, false, Some(TaskState::Dead)), (succeeding, true, None)] {
             fleet.add(build);

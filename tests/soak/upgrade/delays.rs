@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, Context, Error, Queue, Task, TaskResult, TaskRunner, TaskState};
 
-use super::fleet::Fleet;
+use super::fleet::MixedGroup;
 use super::ledger::Build;
 use super::{GROUP, create_users};
 use crate::support::{CAP, Server, wait_until};
@@ -36,7 +36,7 @@ fn they_wait_for_this_build_and_are_then_counted() -> TaskResult {
     server.command(&["ZUNIONSTORE", SET, "1", SET, "WEIGHTS", "0"]);
     server.command(&["SET", "taskrunner:unique:once", "another task"]);
     Task::<()>::new("marker").prepare(&client).header("a", "b").delay(Duration::ZERO).send(&())?;
-    let mut fleet = Fleet::new(&server.url());
+    let mut fleet = MixedGroup::new(&server.url());
     fleet.add(Build::Released);
     fleet.wait(|_| {
         client.stats().is_ok_and(|stats| stats.delayed == 2).then_some(()).ok_or("the marker is not moved")

@@ -6,20 +6,20 @@ use std::time::Duration;
 use std::{env, thread};
 
 use super::ledger::{Build, InstanceId, Ledger};
-use crate::support::{self, CAP, Journal, Process, eventually, test_command};
+use crate::support::{CAP, Fleet, Journal, Process, eventually, test_command};
 
 /// Set in a process of the test binary that is to be an instance.
 pub(super) const IS_INSTANCE: &str = "UPGRADE_IS_INSTANCE";
 
-pub(super) struct Fleet {
+pub(super) struct MixedGroup {
     url: String,
-    processes: support::Fleet<Log>,
+    processes: Fleet<Log>,
     pub(super) ledger: Ledger,
 }
 
-impl Fleet {
+impl MixedGroup {
     pub(super) fn new(url: &str) -> Self {
-        Self { url: url.to_owned(), processes: support::Fleet::new(), ledger: Ledger::default() }
+        Self { url: url.to_owned(), processes: Fleet::new(), ledger: Ledger::default() }
     }
 
     /// Starts an instance, and waits until it has finished a task.

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::Duration;
 
-use fleet::Fleet;
+use fleet::MixedGroup;
 use instance::basic::{self, GROUP};
 use instance::bulk::dispatch::{self, workflows};
 use instance::bulk::{self, priorities};
@@ -54,7 +54,7 @@ fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
     assert_eq!(format(), 2, "this test needs a release without limits");
     let server = Server::start();
     create_users(&server, "");
-    let mut fleet = Fleet::new(&server.url());
+    let mut fleet = MixedGroup::new(&server.url());
     let client = Client::builder(server.url(), GROUP).connect().expect("a client");
     let task = Task::new("plain").concurrency_by(1, |(key, _): &(u32, Duration)| key.to_string());
     let unfinished = |ledger: &Ledger, numbers: Range<u64>| {
@@ -123,7 +123,7 @@ fn create_users(server: &Server, for_topology: &str) {
 
 fn roll_forward_and_back(url: &str, is_cluster: bool) {
     let store = RedisStore::open(url).expect("a valid URL");
-    let mut fleet = Fleet::new(url);
+    let mut fleet = MixedGroup::new(url);
     (0..INSTANCES).for_each(|_| fleet.add(Build::Released));
     for round in 0..rounds(6, 1) {
         for (from, to) in [(Build::Released, Build::Current), (Build::Current, Build::Released)] {
@@ -172,7 +172,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
 }
 
 /// Waits until this build runs the job of `every`, and checks that no period has had a second success.
-fn check_periods(fleet: &mut Fleet, store: &RedisStore, build: Build) {
+fn check_periods(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
     fleet.wait(|ledger| ledger.has_latest_run(build).then_some(()).ok_or("the job of `every` has not moved"));
     let mut runs = fleet.wait(|_| history(store, instance::DIGEST)).runs;
     runs.retain(|run| run.outcome == RunOutcome::Succeeded);
@@ -180,7 +180,7 @@ fn check_periods(fleet: &mut Fleet, store: &RedisStore, build: Build) {
 }
 
 /// Waits until all instances but the leader are listed, while the group has one more than usual.
-fn wait_for_standbys(fleet: &mut Fleet, store: &RedisStore) {
+fn wait_for_standbys(fleet: &mut MixedGroup, store: &RedisStore) {
     let has_priority = |standby: &Standby| format() < 5 || standby.priority > 0;
     fleet.wait(|_| match group_status(store, GROUP).map(|status| status.standbys) {
         Ok(standbys) if standbys.len() == INSTANCES && standbys.iter().all(has_priority) => Ok(()),
@@ -189,7 +189,7 @@ fn wait_for_standbys(fleet: &mut Fleet, store: &RedisStore) {
 }
 
 /// Asks leaders to resign until an instance of this build begins a term.
-fn hand_over(fleet: &mut Fleet, store: &RedisStore, build: Build) {
+fn hand_over(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
     let before = fleet.ledger.leader();
     let (mut asked, mut named) = (None, Vec::new());
     fleet.wait(|ledger| {
@@ -213,7 +213,7 @@ fn hand_over(fleet: &mut Fleet, store: &RedisStore, build: Build) {
 }
 
 /// Waits until this build has continued each kind of work that the other one began.
-fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
+fn wait_for_shared_work(fleet: &mut MixedGroup, build: Build) {
     fleet.wait(|ledger| ledger.has_shared_tasks(build, &basic::KINDS));
     if format() >= 3 {
         fleet.wait(|ledger| ledger.has_shared_tasks(build, &workflows::KINDS));
@@ -236,7 +236,7 @@ fn wait_for_shared_work(fleet: &mut Fleet, build: Build) {
 
 /// Waits until every task dispatched so far has finished, while the load continues.
 #[track_caller]
-fn wait_for_backlog(fleet: &mut Fleet) {
+fn wait_for_backlog(fleet: &mut MixedGroup) {
     let mut backlog = fleet.ledger.unfinished();
     fleet.wait(|ledger| {
         backlog.retain(|task| !ledger.is_finished(task));

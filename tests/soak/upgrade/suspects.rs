@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use taskrunner::runner::{Client, Task, TaskResult};
 
-use super::fleet::Fleet;
+use super::fleet::MixedGroup;
 use super::instance::basic::Payload;
 use super::instance::services::{ENDLESS, host};
 use super::ledger::Build;
@@ -26,7 +26,7 @@ fn each_build_keeps_the_hosts_that_the_other_has_recorded() -> TaskResult {
     let claim = format!("XCLAIM {GROUP}:queue {GROUP} {GROUP}_gone_1 0 {id} IDLE 60000 RETRYCOUNT 3 JUSTID");
     assert_eq!(send(claim).list().len(), 1);
 
-    let mut fleet = Fleet::new(&server.url());
+    let mut fleet = MixedGroup::new(&server.url());
     for build in [Build::Released, Build::Current, Build::Released] {
         fleet.add(build);
         fleet.kill_oldest(|ledger, instance| ledger.timeline.is_running(ENDLESS, instance));

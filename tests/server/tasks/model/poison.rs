@@ -4,10 +4,8 @@
 //! all other tasks make progress while the long ones run.
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::process::Stdio;
+use std::io::{self, Write};
 use std::time::Duration;
-use std::{env, io};
 
 use crossbeam_channel::bounded;
 use rand::RngExt;
@@ -21,7 +19,8 @@ use super::app::{HOUR, queue};
 use super::clock::Clock;
 use super::for_each_seed;
 use super::process::host;
-use crate::support::{CAP, Process, Server, eventually, test_command};
+use crate::support::fleet::{child_arguments, child_command};
+use crate::support::{CAP, Process, Server, eventually};
 use crate::tasks::clients::connect;
 
 const TEST: &str =
@@ -68,7 +67,7 @@ fn serve(url: String, host: String) -> TaskResult {
 
 #[test]
 fn a_task_that_kills_its_process_neither_stalls_nor_takes_its_neighbours() {
-    if let (Ok(url), Ok(host)) = (env::var("POISON_URL"), env::var("POISON_HOST")) {
+    if let Some((url, host)) = child_arguments() {
         return serve(url, host).expect("it serves");
     }
     for_each_seed(|random, log| {
@@ -105,9 +104,8 @@ fn outlive_poison(all: &[Work], instances: usize) {
 
     let mut hosts = (1..=instances + MAX_CRASHES).map(host);
     let mut start = || {
-        let (host, mut command) = (hosts.next().expect("the crashes end"), test_command(TEST));
-        command.env("POISON_URL", server.url()).env("POISON_HOST", &host).stdin(Stdio::piped());
-        (Process::capture(&mut command), host)
+        let host = hosts.next().expect("the crashes end");
+        (Process::capture(&mut child_command(TEST, (server.url(), &host))), host)
     };
     let (mut live, mut output) = (Vec::from_iter((0..instances).map(|_| start())), String::new());
     let dead = || {

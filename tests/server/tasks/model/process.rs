@@ -10,16 +10,15 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use taskrunner::runner::{Context, Error, ErrorKind, Schedule, Task, TaskRunner};
 
 use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, final_task, queue};
 use super::expected::Event;
-use crate::support::{CAP, Process, test_command};
+use crate::support::fleet::child_command;
+use crate::support::{CAP, Process};
 
-/// The process runs this test, which calls [`serve`] when it finds the variable.
+/// The process runs this test, which calls [`serve`] when it finds its arguments.
 const TEST: &str = "tasks::model::random_operations_on_two_groups_follow_the_rules_of_the_queue";
-pub(super) const VARIABLE: &str = "TASKRUNNER_TEST_MODEL_INSTANCE";
 /// Sets the reports apart from what the test harness prints.
 const MARKER: &str = "report: ";
 
@@ -57,10 +56,8 @@ impl Instance {
         version: Version,
         reports: Sender<(usize, Report)>,
     ) -> Self {
-        let mut command = test_command(TEST);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        command.env(VARIABLE, json!([url, group, number, version]).to_string());
-        let mut process = Process::spawn(&mut command);
+        let mut command = child_command(TEST, (url, group, number, version));
+        let mut process = Process::spawn(command.stdout(Stdio::piped()));
         let output = BufReader::new(process.take_stdout());
         let reader = thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
@@ -93,9 +90,7 @@ impl Instance {
 static RUNNING: Mutex<BTreeMap<usize, Sender<Order>>> = Mutex::new(BTreeMap::new());
 
 /// The `main` of such a process.
-pub(super) fn serve(arguments: &str) {
-    let (url, group, number, version): (String, String, usize, Version) =
-        serde_json::from_str(arguments).expect("JSON");
+pub(super) fn serve(url: String, group: String, number: usize, version: Version) {
     log::set_logger(&PauseLog).expect("the only logger");
     log::set_max_level(log::LevelFilter::Info);
     let mut builder = TaskRunner::builder(url, group)
