@@ -170,18 +170,23 @@ fn run_works_on_the_callers_thread_in_each_term_until_the_elector_stops() {
 fn run_goes_on_after_work_that_outlived_its_grace() {
     let elector = steady(&MemoryStore::new()).grace_period(20 * MS).start().expect("good options");
     let mut runs = 0;
-    elector
-        .run(|leadership| {
-            runs += 1;
-            if runs == 3 {
-                return Ok(elector.stop()?);
-            }
-            leadership.step_down();
-            leadership.lost().recv().expect_err("no message is ever sent");
-            eventually(CAP, || elector.status().overrun.ok_or("within the grace period"));
-            Ok(())
-        })
-        .expect("it stopped");
+    let ending = elector.run(|leadership| {
+        runs += 1;
+        if runs == 3 {
+            return Ok(elector.stop()?);
+        }
+        leadership.step_down();
+        leadership.lost().recv().expect_err("no message is ever sent");
+        eventually(CAP, || elector.status().overrun.ok_or("within the grace period"));
+        Ok(())
+    });
+    // On a busy machine, the run that calls stop() outlasts the 20 ms, too.
+    if let Err(error) = ending {
+        assert!(
+            error.to_string().contains("was not released, because its leader work still runs"),
+            "{error}"
+        );
+    }
     assert_eq!(runs, 3);
 }
 

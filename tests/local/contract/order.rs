@@ -15,7 +15,7 @@ fn quick_callbacks_see_even_the_shortest_term() {
             expected.extend([Call::Promote(leadership.token()), Call::Demote(leadership.token(), reason)]);
         }
         assert_eq!(Vec::from_iter(instance.calls.try_iter()), expected);
-        assert!(instance.errors.is_empty());
+        assert!(instance.errors.is_empty(), "{:?}", instance.errors.try_recv());
     });
 }
 
