@@ -102,6 +102,7 @@ fn a_deploy_that_shortens_the_period_shortens_the_pause() {
     expect_history(&store, &[Failed]);
     let _new = start(with_pause(builder(&store), 100 * HOUR).0, 24 * HOUR, succeeds);
     wait_until(|| hours_to_next_run(&store) == 24);
+    expect_history(&store, &[Failed]);
 }
 
 #[test]
