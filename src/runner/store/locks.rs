@@ -79,6 +79,20 @@ impl LockStore<'_> {
         Ok(Some(TakenLock { lock, was_free: !was_already_ours }))
     }
 
+    /// Takes the lock of a task that is in the stream already. Returns the lock that its message must name, or `None` if
+    /// another task holds it. It is safe to repeat.
+    pub(crate) fn take_late(
+        &mut self,
+        lock: &UniqueLock,
+        lasts: Duration,
+    ) -> Result<Option<UniqueLock>, Error> {
+        let request = LockRequest::for_stored_task(self.session.keys, lock, lasts);
+        match self.take(&request, self.session.call_limit()) {
+            Ok(taken) => Ok(taken.map(|taken| taken.lock)),
+            Err(error) => Err(Error::call(format!("take the lock {:?} of a delayed task", lock.name), error)),
+        }
+    }
+
     /// Undoes [`take`](Self::take) within `limit`, whichever of the two keys that has taken.
     pub(super) fn undo_take(&mut self, request: &LockRequest<'_>, limit: Duration) -> Reply {
         let [shared, scoped] = &request.keys;

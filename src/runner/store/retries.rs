@@ -19,7 +19,7 @@ use crate::base::millis;
 use crate::base::text::counted;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
 use crate::runner::error::Error;
-use crate::runner::model::{COUNTS_FIELD, Counts, Entry, Field, RETRY_FIELD, Retried, UniqueLock};
+use crate::runner::model::{COUNTS_FIELD, Counts, Entry, FIELD, Field, RETRY_FIELD, Retried, UniqueLock};
 
 const SCHEDULE_RETRIES: Script = script!("retries/schedule");
 const MOVE_RETRIES: Script = script!("retries/move_due");
@@ -41,6 +41,8 @@ pub(crate) struct RetryRequest<'a> {
     /// The lock of a unique task, and how long it must last from now.
     pub(crate) lock: Option<&'a (UniqueLock, Duration)>,
     pub(crate) error: &'a str,
+    /// Replaces the entry's message.
+    pub(crate) message: Option<&'a str>,
 }
 
 impl RetryRequest<'_> {
@@ -53,8 +55,13 @@ impl RetryRequest<'_> {
 
         // The member of the sorted set holds the entry's fields. For a small entry, it is faster to send them. For a large
         // one, the script copies them from the stream, and gets their number: a name and a value for each field.
-        let fields = entry.task_fields();
-        let (member, values_to_copy) = if entry.size() <= MAX_SENT_BYTES {
+        let mut fields = entry.task_fields();
+        if let Some(message) = self.message
+            && let Some((_, value)) = fields.iter_mut().find(|(name, _)| *name == FIELD.as_bytes())
+        {
+            *value = message.as_bytes();
+        }
+        let (member, values_to_copy) = if entry.size() <= MAX_SENT_BYTES || self.message.is_some() {
             (self.member(group, &fields), 0)
         } else {
             (self.member(group, &[]), 2 * fields.len())
@@ -73,7 +80,7 @@ impl RetryRequest<'_> {
     /// an unreadable payload, but there `unreadable_ms` grows.
     fn is_postponed(&self) -> bool {
         let before = self.entry.counts();
-        self.counts.attempts < before.attempts && self.counts.unreadable_ms == before.unreadable_ms
+        self.counts.attempts < before.attempts && self.counts.unreadable_ms <= before.unreadable_ms
     }
 
     /// The task's member of the sorted set: its id, its fields and its error, as MessagePack. The fields are `sent`,

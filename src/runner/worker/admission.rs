@@ -164,9 +164,17 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
 }
 
 fn could_not_start(task: &HeldTask<'_>, kind: FailureKind<'static>, cause: Error) -> LimitCheck {
+    LimitCheck::Failed(failure_to_start(task, kind, cause))
+}
+
+pub(super) fn failure_to_start(
+    task: &HeldTask<'_>,
+    kind: FailureKind<'static>,
+    cause: Error,
+) -> TaskFailure<'static> {
     let attempt = task.fetched.describe(task.name(), &task.queue.store.name);
     let error = Error::with(cause.kind(), format!("{attempt} could not start"), cause);
-    LimitCheck::Failed(TaskFailure { kind, error })
+    TaskFailure { kind, error }
 }
 
 /// Reports why a check before a task's start has failed, and hands the entry back.

@@ -4,6 +4,7 @@
 mod check;
 mod execute;
 mod failure;
+mod owed_lock;
 mod settle;
 
 use std::sync::Arc;

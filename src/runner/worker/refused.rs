@@ -39,9 +39,9 @@ impl RefusedSearch {
         room: u32,
     ) -> Result<Vec<StoredRetry>, CallError> {
         if room > 0 && self.found.is_empty() {
-            let refused = queue.store.session(connection).retries().find_refused(&mut self.cursor)?;
-            let readable = refused.into_iter().filter(|task| can_read(instance, &task.entry));
-            self.found.extend(readable.map(|task| task.stored));
+            let mut session = queue.store.session(connection);
+            self.found
+                .extend(session.retries().find_refused(&mut self.cursor, |entry| can_read(instance, entry))?);
         }
 
         let count = self.found.len().min(room as usize).min(MAX_IDS);

@@ -61,6 +61,8 @@ pub(crate) struct ScheduledRetry {
     pub(crate) lock: Option<(UniqueLock, Duration)>,
     /// Its error, as listings show it.
     pub(crate) error: String,
+    /// Replaces its message.
+    pub(crate) message: Option<String>,
 }
 
 /// An entry that is handed back, and who may take it over.

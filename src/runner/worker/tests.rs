@@ -111,6 +111,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
         runner.instance.settle(
             &runner.instance.queues[0],
             Settlement::Retry(Box::new(ScheduledRetry {
+                message: None,
                 entry,
                 delay,
                 counts: Counts::default(),

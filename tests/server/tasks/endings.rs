@@ -5,11 +5,13 @@
 mod group;
 mod refusals;
 mod test_client;
+mod unreadable;
 
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use serde::de::DeserializeOwned;
 use taskrunner::runner::{
     Batch, Client, Completion, Context, Error, Retry, Task, TaskResult, TaskWithResult,
 };
@@ -58,6 +60,14 @@ enum Successor {
     ByName,
 }
 
+/// How a subject meets an instance that cannot read its payload, on its way to its state.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Detour {
+    Worker,
+    /// It is delayed, and becomes due while that instance leads.
+    LeaderAndWorker,
+}
+
 const UNIQUE: u16 = 1;
 const LIMIT: u16 = 2;
 const BATCH: u16 = 4;
@@ -78,6 +88,7 @@ struct Case {
     state: State,
     ending: Ending,
     features: Vec<u16>,
+    detour: Option<Detour>,
 }
 
 /// Every case that is possible with some of these sets of features.
@@ -108,7 +119,13 @@ fn cases(features: &[u16]) -> Vec<Case> {
                 features.iter().copied().filter(|features| is_possible(state, ending, *features)),
             );
             if !features.is_empty() {
-                cases.push(Case { group: format!("g{}x", cases.len()), state, ending, features });
+                cases.push(Case {
+                    group: format!("g{}x", cases.len()),
+                    state,
+                    ending,
+                    features,
+                    detour: None,
+                });
             }
         }
     }
@@ -137,28 +154,7 @@ struct Subject {
 
 impl Subject {
     fn new(case: &Case, features: u16) -> Self {
-        let mut task = Task::<String>::new(format!("{}-{features}", case.group)).queue(queue_of(features));
-        if features & UNIQUE != 0 {
-            task = task.unique_by(HOUR, |payload| payload.replace("twin", "subject"));
-        }
-        if features & LIMIT != 0 {
-            task = task.concurrency(1);
-        }
-        if features & COALESCING != 0 {
-            // Under another limit, the subject waits in that one's line. Otherwise it waits in its key's.
-            let shares_key =
-                move |payload: &str| payload == "successor" || payload == "blocker" && features & LIMIT == 0;
-            task = task.coalesce_by(
-                move |payload| if shares_key(payload) { "subject".to_owned() } else { payload.clone() },
-            );
-            // Half of them also pass through a quiet time.
-            if features & CHECKPOINT != 0 {
-                task = task.debounce(SOON / 25, SOON / 5);
-            }
-        }
-        if features & RESULT != 0 {
-            task = task.returning::<()>(HOUR).into();
-        }
+        let task = case.task(features);
         Self { features, task, id: String::new(), expires_at: None, batch: None, batch_id: None }
     }
 
@@ -177,7 +173,7 @@ impl Subject {
             self.id = self.send(case, client)?;
             return Ok(());
         }
-        let (task, is_delayed) = (self.declared(case, self.has(BY_NAME)), case.state == State::Delayed);
+        let (task, is_delayed) = (self.declared(case, self.has(BY_NAME)), case.is_delayed());
         let mut batch = client.batch(Task::<u16>::new("final"), &self.features)?;
         self.id =
             if is_delayed { batch.add_after(task, "subject", HOUR)? } else { batch.add(task, "subject")? };
@@ -191,7 +187,7 @@ impl Subject {
     /// Dispatches it outside a batch, and returns its id.
     fn send(&self, case: &Case, client: &Client) -> Result<String, Error> {
         let mut dispatch = self.declared(case, self.has(BY_NAME)).prepare(client);
-        if case.state == State::Delayed {
+        if case.is_delayed() {
             dispatch = dispatch.delay(HOUR);
         }
         if self.has(IDEMPOTENCY_KEY) {
@@ -266,6 +262,46 @@ impl State {
 }
 
 impl Case {
+    /// The task with these features, for an instance that reads its payloads as `P`.
+    fn task<P: DeserializeOwned + ToString + 'static>(&self, features: u16) -> Task<P> {
+        let mut task = Task::<P>::new(format!("{}-{features}", self.group)).queue(queue_of(features));
+        if features & UNIQUE != 0 {
+            task = task.unique_by(HOUR, |payload| payload.to_string().replace("twin", "subject"));
+        }
+        if features & LIMIT != 0 {
+            task = task.concurrency(1);
+        }
+        // A worker reads the payload for a rate, and for a limit's key.
+        if features & LIMIT != 0 && self.detour.is_some() {
+            task = task.rate_limit(100, Duration::from_secs(1));
+            if features & (COALESCING | BATCH) == BATCH {
+                task = task.concurrency_by(1, P::to_string);
+            }
+        }
+        if features & COALESCING != 0 {
+            // Under another limit, the subject waits in that one's line. Otherwise it waits in its key's.
+            let shares_key =
+                move |payload: &str| payload == "successor" || payload == "blocker" && features & LIMIT == 0;
+            task = task.coalesce_by(move |payload| {
+                let payload = payload.to_string();
+                if shares_key(&payload) { "subject".to_owned() } else { payload }
+            });
+            // Half of them also pass through a quiet time.
+            if features & CHECKPOINT != 0 {
+                task = task.debounce(SOON / 25, SOON / 5);
+            }
+        }
+        if features & RESULT != 0 {
+            task = task.returning::<()>(HOUR).into();
+        }
+        task
+    }
+
+    /// Whether the subjects are dispatched with a delay.
+    fn is_delayed(&self) -> bool {
+        self.state == State::Delayed || self.detour == Some(Detour::LeaderAndWorker)
+    }
+
     fn is_replaced(&self) -> bool {
         matches!(self.ending, Ending::Replaced(_))
     }

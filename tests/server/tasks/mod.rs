@@ -45,6 +45,7 @@ mod timeouts;
 mod traffic;
 mod transactions;
 mod unique;
+mod unreadable;
 mod wire;
 mod work;
 mod worker_caps;

@@ -356,8 +356,7 @@ fn the_lock_of_a_delayed_task_has_the_value_that_every_leader_gives_it() {
 fn what_cannot_be_read_goes_to_the_dead_and_holds_up_nothing_behind_it() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
-    let poison =
-        ["", "{", "[]", r#"{"id":"1"}"#, &member(5, "unique", "7"), &member(6, "unique", "\"panic\"")];
+    let poison = ["", "{", "[]", r#"{"id":"1"}"#, &member(6, "unique", "\"panic\"")];
     for (number, member) in poison.iter().enumerate() {
         add(&server, &format!("{}", number + 1), member);
     }
@@ -366,8 +365,8 @@ fn what_cannot_be_read_goes_to_the_dead_and_holds_up_nothing_behind_it() {
     add(&server, "99", &member(9, "plain", "9"));
     leader.run().expect("an answer");
     assert_eq!(payloads(&server), ["9"]);
-    assert_eq!(server.command(&["XLEN", DEAD]).int(), 7);
-    assert_eq!(leader.errors(ErrorKind::Lost).len(), 7);
+    assert_eq!(server.command(&["XLEN", DEAD]).int(), 6);
+    assert_eq!(leader.errors(ErrorKind::Lost).len(), 6);
     let same = r"return redis.call('XRANGE', KEYS[1], '-', '+')[1][2][2] == '\255\254' and 1 or 0";
     assert_eq!(server.command(&["EVAL", same, "1", DEAD]).int(), 1);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sha1::{Digest, Sha1};
 
 use super::moves::MoveTarget;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, DelayedMessage, Retried, Task, TaskMessage, TasksByName, UniqueLock};
 
 /// The values of an entry's fields besides its message.
@@ -41,13 +41,21 @@ pub(crate) fn plan_task(
 
     // Chooses the task's options and its lock, a name and a duration.
     let undeclared;
+    let mut owes_lock = false;
     let (task, lock) = match tasks.get(&*delayed.task) {
         // In a workflow, a declaration applies only if it agrees with the entry on whether the task is unique. The entry's
         // lock is kept: computing one could fail in the user's closure, and the task's batch would then never count it.
         Some(task) if is_workflow && task.is_unique() == stored_lock.is_some() => (task, stored_lock),
         // Elsewhere the declaration also decides on the lock, unless that would drop the one that the entry has.
         Some(task) if !is_workflow && (task.is_unique() || stored_lock.is_none()) => {
-            (task, task.lock(delayed.payload)?)
+            match task.lock(delayed.payload) {
+                // Another version of the program may read the payload. Unless the entry names the lock, its worker takes it.
+                Err(error) if error.kind() == ErrorKind::Payload => {
+                    owes_lock = stored_lock.is_none();
+                    (task, stored_lock)
+                }
+                lock => (task, lock?),
+            }
         }
         // No declaration applies, so the task gets the default options and the entry's lock.
         _ => {
@@ -57,14 +65,17 @@ pub(crate) fn plan_task(
     };
 
     // The lock's value is made from the entry, so that every later attempt recognises it.
-    let lock =
-        lock.map(|(name, lasts)| (UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry)), lasts));
+    let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
+    let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
     let name_and_value = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
-    let message = TaskMessage {
+    let mut message = TaskMessage {
         idempotency_key: delayed.idempotency_key.clone(),
         expires_at: delayed.expires_at,
         ..task.message(name_and_value, delayed.payload)
     };
+    if owes_lock {
+        message.unique_lock_value = new_lock(String::new()).value.into();
+    }
     Ok(MoveTarget::Stream { message: message.to_json(), lock })
 }
 

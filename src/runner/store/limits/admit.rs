@@ -90,7 +90,8 @@ impl LimitStore<'_> {
         let entry = request.entry;
         let mut eval = eval_ending(store, START, &[]);
         eval.arg(&*entry.id).arg(request.consumer).arg(entry.deliveries).arg(entry.task_id());
-        eval.arg(entry.has_run()).arg(request.may_be_uncharged).arg(request.may_be_replaced);
+        let has_come_back = entry.has_run() || entry.counts().unreadable_ms > 0;
+        eval.arg(has_come_back).arg(request.may_be_uncharged).arg(request.may_be_replaced);
         eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
 
         // The remaining arguments matter only if the task is held back. The script then stores the entry's own fields,

@@ -1,6 +1,6 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: those of `queue`.
--- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run before
+-- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run or was refused
 -- (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0), whether a start
 -- is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life, then the
 -- fields and values that follow those.
@@ -16,7 +16,7 @@
 --#include "records.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local entry, consumer, deliveries, id, has_run, may_be_uncharged, keeps_crashing = unpack(ARGV, 6, 12)
+local entry, consumer, deliveries, id, has_come_back, may_be_uncharged, keeps_crashing = unpack(ARGV, 6, 12)
 local is_charged, batch, lane_list, kept_values = unpack(ARGV, 13, 16)
 local last_fields = slice(ARGV, 17)
 
@@ -62,7 +62,7 @@ while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
 local endings = rule and open_endings(queue)
-if rule and has_run == '1' then task.order = fallback_order(id) end
+if rule and has_come_back == '1' then task.order = fallback_order(id) end
 -- It is due, or somebody has asked for its retry.
 if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run

@@ -2,6 +2,8 @@
 //!
 //! An instance that cannot read a payload *refuses* the task, which then waits among the retries to be offered again.
 
+use std::collections::HashSet;
+
 use redis::Value;
 
 use super::{RetryStore, move_keys};
@@ -18,39 +20,59 @@ const TAKE_REFUSED: Script = script!("retries/take_refused");
 /// How many failing tasks one call reads, unless they are large.
 const STEP: u32 = 500;
 
-/// A failing task whose payload an instance could not read.
-pub(crate) struct RefusedTask {
-    pub(crate) stored: StoredRetry,
-    /// The entry that it will have, under the task's id.
-    pub(crate) entry: Entry,
-}
+/// How many unreadable messages a search remembers. Beyond that it starts afresh.
+const MAX_REMEMBERED: usize = 100_000;
 
 /// A task as the set of retries stores it.
 pub(crate) struct StoredRetry(Vec<u8>);
 
-/// Where a search for refused tasks goes on: a rank in the set of retries.
+/// The state of a search for refused tasks.
 #[derive(Default)]
-pub(crate) struct RefusedCursor(u64);
+pub(crate) struct RefusedCursor {
+    /// Where it goes on in the set of retries.
+    rank: u64,
+    /// The digests of the messages that this instance cannot read. A collision only leaves a task to the ordinary offers.
+    unreadable: HashSet<u32>,
+}
 
 impl RetryStore<'_> {
-    /// Reads the next part of the set of retries, and returns the refused tasks in it, without removing them. It advances
-    /// `cursor`, which wraps around to the start.
-    pub(crate) fn find_refused(&mut self, cursor: &mut RefusedCursor) -> Result<Vec<RefusedTask>, CallError> {
-        // The next rank, and for each candidate its member, its error and its entry.
-        type StepReply = (u64, Vec<(Vec<u8>, Vec<u8>, Value)>);
+    /// Searches the next part of the set of retries, and returns the refused tasks that `can_read` accepts, without removing
+    /// them. It downloads any other only once. It advances `cursor`, which wraps around to the start.
+    pub(crate) fn find_refused(
+        &mut self,
+        cursor: &mut RefusedCursor,
+        can_read: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<StoredRetry>, CallError> {
+        // The next rank, each candidate's digest, and for each wanted one its digest, member, error and entry.
+        type StepReply = (u64, Vec<u32>, Vec<(u32, Vec<u8>, Vec<u8>, Value)>);
         let key = self.session.keys.retries();
         let mut eval = FIND_REFUSED.eval(&[&key]);
         // The script looks only at tasks that are due within the longest pause between two offers, and keeps those that
         // contain either text. That is a rough filter, which `is_refused` completes.
-        eval.arg(cursor.0).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
-        let (next_cursor, rows): StepReply = self.session.query(&key, &eval)?;
-        cursor.0 = next_cursor;
+        eval.arg(cursor.rank).arg(STEP).arg(LONGEST_OFFER_MS).arg(UNREADABLE_PAYLOAD).arg(COULD_NOT_START);
+        let (next_rank, mut wanted, _): StepReply = self.session.query(&key, &eval)?;
+        cursor.rank = next_rank;
 
-        let tasks = rows.into_iter().filter_map(|(member, error, entry)| {
-            let entry = Entry::from_value(entry).filter(|entry| is_refused(entry, &lossy(&error)))?;
-            Some(RefusedTask { stored: StoredRetry(member), entry })
-        });
-        Ok(tasks.collect())
+        wanted.retain(|digest| !cursor.unreadable.contains(digest));
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        if cursor.unreadable.len() >= MAX_REMEMBERED {
+            cursor.unreadable.clear();
+        }
+
+        let (_, _, rows): StepReply = self.session.query(&key, eval.arg(wanted))?;
+        let mut readable = Vec::new();
+        for (digest, member, error, entry) in rows {
+            let Some(entry) = Entry::from_value(entry).filter(&can_read) else {
+                cursor.unreadable.insert(digest);
+                continue;
+            };
+            if is_refused(&entry, &lossy(&error)) {
+                readable.push(StoredRetry(member));
+            }
+        }
+        Ok(readable)
     }
 
     /// Moves these tasks to the stream, except those that have moved meanwhile, and fetches as many entries for a consumer.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::owed_lock::check_owed_lock;
 use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Counts, Entry, FailureKind, TaskMessage, belongs_to_other_group};
@@ -113,7 +114,7 @@ pub(super) fn look_up_task<'a>(
     HeldTask { instance, queue, fetched, message, handler, retry_limits }
 }
 
-/// Checks a task's earlier crashes, its expiry, its limits, and whether this instance can run it.
+/// Checks a task's earlier crashes, its expiry, its lock, its limits, and whether this instance can run it.
 ///
 /// A cancellation takes precedence over an expiry or a failure, even if it arrives during the checks.
 pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
@@ -146,6 +147,10 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
                 return Verdict::Done;
             }
         }
+    }
+
+    if let Some(verdict) = check_owed_lock(task) {
+        return verdict;
     }
 
     match check_limits(task) {

@@ -91,7 +91,7 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
     }
 
     let could_expire = task.start_deadline().is_some();
-    if could_expire {
+    if could_expire && handler.can_deserialize(message.payload) {
         record_start(task);
     }
 

@@ -86,7 +86,18 @@ fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) 
     };
 
     let call_callback = || call_failed_task_callback(task, error);
-    task.retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), call_callback)
+    let mut transition =
+        task.retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), call_callback);
+
+    if let Transition::Retry(_, counts @ Counts { given_up: None, .. }) = &mut transition {
+        match kind {
+            // A refusal is no start, so the task can still expire.
+            FailureKind::UnreadablePayload => counts.is_unstarted = task.start_deadline().is_some(),
+            // This instance has read the payload, which ends the wait for one that can.
+            _ => counts.unreadable_ms = 0,
+        }
+    }
+    transition
 }
 
 /// Whether a failure counts as one of the task's attempts. `before` has its counts at this delivery.
@@ -160,7 +171,8 @@ fn retry(task: HeldTask<'_>, error: Error, next: NextTry) {
     let lock_lasts = task.message.ok().map(|message| delay.saturating_add(message.lock_lasts()));
     let lock = task.unique_lock().zip(lock_lasts);
 
-    let retry = ScheduledRetry { entry: task.fetched, delay, counts, lock, error: listed_error };
+    let retry =
+        ScheduledRetry { entry: task.fetched, delay, counts, lock, error: listed_error, message: None };
     task.instance.settle(task.queue, Settlement::Retry(Box::new(retry)));
 }
 

@@ -24,6 +24,7 @@ impl Operation for ScheduledRetry {
             counts: &retry.counts,
             lock: retry.lock.as_ref(),
             error: &retry.error,
+            message: retry.message.as_deref(),
         });
 
         // A unique task's lock is extended to cover the delay. If that fails, the retry is still stored.

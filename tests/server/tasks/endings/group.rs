@@ -8,6 +8,7 @@ use taskrunner::runner::{
     Client, Context, Error, Task, TaskLookup, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
 
+use super::unreadable::start_outdated;
 use super::{
     BY_NAME, Case, Ending, HOUR, IDEMPOTENCY_KEY, LIMIT, SOON, State, Subject, Successor, UNIQUE, queue_of,
 };
@@ -49,10 +50,13 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
     let pause = || QUEUES.iter().try_for_each(|queue| inspector.pause(queue).map(drop));
 
     // The subjects get into their state.
-    if case.is_paused() && case.state != State::HandedBack {
+    if case.is_paused() && case.state != State::HandedBack && case.detour.is_none() {
         pause()?;
     }
-    let mut runner = start(case.state != State::Unhandled)?;
+    let mut runner = match case.detour {
+        Some(_) => start_outdated(runner_url, case)?,
+        None => start(case.state != State::Unhandled)?,
+    };
     // Until a leader has registered, a client cannot know which tasks have results.
     eventually(CAP, || {
         server
@@ -70,6 +74,9 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
         }
         if case.ending == Ending::Expired && matches!(case.state, State::Limited | State::Unhandled) {
             subject.expires_at = Some(SystemTime::now() + SOON);
+        }
+        if case.ending == Ending::Expired && case.detour.is_some() {
+            subject.expires_at = Some(SystemTime::now() + 10 * SOON);
         }
         subject.dispatch(case, &client)?;
     }
@@ -90,6 +97,14 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
             });
         }
     };
+    if case.detour.is_some() {
+        make_due(server, &case.group);
+        wait_for_state(TaskState::Failing);
+        pause()?;
+        runner.stop(CAP)?;
+        runner = start(true)?;
+        QUEUES.iter().try_for_each(|queue| client.for_queue(queue)?.retry_now(None).map(drop))?;
+    }
     wait_for_state(listed_state(case.state));
     // A task can be replaced only once it is due.
     if case.state == State::Delayed && case.is_replaced() {
@@ -209,7 +224,7 @@ fn is_replaced_at_once(case: &Case, subject: &Subject) -> bool {
         _ if by == Successor::ByName => false,
         State::HandedBack => true,
         // Its key is known only if its producer knew it.
-        State::Waiting | State::Unhandled => !subject.has(BY_NAME),
+        State::Waiting | State::Unhandled => !subject.has(BY_NAME) && !case.is_delayed(),
         State::Delayed | State::Running => false,
     }
 }

@@ -1,0 +1,76 @@
+//! An instance that cannot read a payload changes nothing about its task. `endings::unreadable` tries every feature.
+
+use taskrunner::runner::{Retry, Task};
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn a_delayed_task_whose_key_the_leader_cannot_read_is_still_unique() {
+    let bench = Bench::new("late-lock");
+    let outdated = Task::new("note").unique_by(HOUR, u32::to_string);
+    let old = bench.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
+    old.elector().wait_for_leadership(CAP).expect("it leads");
+
+    let task = Task::new("note").unique_by(HOUR, |text: &String| text[..1].to_owned());
+    let (began, runs) = unbounded();
+    let hold = move |context: &Context, text: String| {
+        began.send((text.len(), context.attempt())).ok();
+        context.sleep(HOUR)
+    };
+    let new = bench.builder().interrupt_after(Duration::ZERO).task(&task, hold).start().expect("it starts");
+
+    // The server copies a large message for a retry, but not this one, which has to change.
+    let first = task.prepare(new.client()).delay(Duration::ZERO).send(&"a".repeat(100_000));
+    let first = first.expect("it is dispatched");
+    assert_eq!(runs.recv_timeout(CAP), Ok((100_000, 1)));
+    assert_eq!(task.dispatch(new.client(), "a").map_err(|error| error.kind()), Err(ErrorKind::Duplicate));
+    task.dispatch_after(new.client(), "a", Duration::ZERO).expect("it is dispatched");
+    bench.tells(ErrorKind::Duplicate, "note:a");
+
+    task.cancel(new.client(), first.id()).expect("the server answers");
+    bench.is_emptied();
+    wait_until(|| bench.server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
+    assert_eq!((runs.len(), bench.dead()), (0, vec![]));
+}
+
+#[test]
+fn a_run_that_postpones_itself_restarts_the_wait_for_an_instance_that_can_read_it() {
+    let bench = Bench::new("hour-restarts");
+    let (message, counts) = (r#"{"task_name":"note","payload":1}"#, r#"{"unreadable_ms":3600000}"#);
+    bench.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
+    let postpone = |_: &Context, _: u32| Err(Retry::postpone(HOUR));
+    let new = bench.builder().task("note", postpone).start().expect("it starts");
+    wait_until(|| bench.failing() == 1);
+    new.stop(CAP).expect("it stops");
+
+    let old = bench.builder().task("note", noting::<String>().0).start().expect("it starts");
+    old.client().retry_now(None).expect("the server answers");
+    bench.tells(ErrorKind::Payload, "waits up to an hour");
+    assert!(bench.dead().is_empty());
+}
+
+#[test]
+fn an_idle_instance_does_not_keep_downloading_a_task_that_it_cannot_read() {
+    const SIZE: usize = 200_000;
+    let bench = Bench::new("downloads");
+    let store = r#"local fields = {'payload', ARGV[1], 'counts', '{"unreadable_ms":600000}', 'retry', '1-1 0 '}
+        local member = cmsgpack.pack('1-1', fields, 'could not read the payload of a task')
+        redis.call('ZADD', KEYS[1], redis.call('TIME')[1] * 1000 + 59000, member)"#;
+    let message = format!(r#"{{"task_name":"note","payload":"{}"}}"#, "a".repeat(SIZE));
+    bench.server.command(&["EVAL", store, "1", &bench.retries(), &message]);
+    let sent = || {
+        let info = bench.server.command(&["INFO", "stats"]);
+        let bytes = info.text().lines().find_map(|line| line.strip_prefix("total_net_output_bytes:"));
+        bytes.expect("a counter").parse::<usize>().expect("a number")
+    };
+
+    let commands = bench.server.monitor(CAP);
+    let _idle = bench.reclaiming().task("note", noting::<u32>().0).start().expect("it starts");
+    let search = format!(r#""ZRANGE" "{}" "0" "0" "WITHSCORES""#, bench.retries());
+    commands.filter(|command| command.contains(&search)).nth(6);
+    // One download has the message twice, and the monitor gets some bytes too.
+    let sent = sent();
+    assert!((2 * SIZE..6 * SIZE).contains(&sent), "{sent}");
+}
