@@ -8,6 +8,7 @@ pub(crate) mod candidates;
 pub(crate) mod cases;
 pub(crate) mod cluster;
 pub(crate) mod command_line;
+pub(crate) mod command_proxy;
 pub(crate) mod electors;
 pub(crate) mod fleet;
 pub(crate) mod gate;

@@ -3,8 +3,10 @@
 //! Each case of a state and an ending is one group, with one task for each set of features.
 
 mod group;
+mod lua_54;
 mod refusals;
 mod test_client;
+mod tour;
 mod unreadable;
 
 use std::sync::Mutex;

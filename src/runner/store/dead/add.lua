@@ -16,14 +16,15 @@
 local queue = new_queue(KEYS, ARGV)
 local dead, dead_index = KEYS[OWN], KEYS[OWN + 1]
 local dead_keys, lock_keys = open_dead_keys(KEYS[OWN + 2]), {KEYS[OWN + 3]}
-local entry_id, deliveries, consumer, why, added_attempts, known_tag = unpack(ARGV, 6, 11)
+local entry_id, deliveries, consumer, why = ARGV[6], tonumber(ARGV[7]), ARGV[8], ARGV[9]
+local added_attempts, known_tag = tonumber(ARGV[10]), ARGV[11]
 
 local endings = open_endings(queue, lock_keys, dead_keys)
 local pending = redis.call('XPENDING', queue.stream, queue.group, entry_id, entry_id, 1, consumer)[1]
-if not pending or pending[4] ~= tonumber(deliveries) then return nil end
+if not pending or pending[4] ~= deliveries then return nil end
 local entry = redis.call('XRANGE', queue.stream, entry_id, entry_id)[1]
 if not entry then return 'deleted' end
-local fields, id, attempts = entry[2], entry_id, tonumber(added_attempts)
+local fields, id, attempts = entry[2], entry_id, added_attempts
 -- A task that was tried again has its first id here, and how many attempts it has had before this entry.
 local first_id, earlier = string.match(fields[#fields - 1] == 'retry' and fields[#fields] or '', '^(%S+) (%d+) ')
 if first_id then

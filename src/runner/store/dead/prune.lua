@@ -13,7 +13,7 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local dead, index = KEYS[3], KEYS[4]
-local kept_for, most_kept, spares, skip_to, counted_to = ARGV[4], ARGV[5], ARGV[6] == '1', ARGV[7], ARGV[8]
+local kept_for, most_kept, spares, skip_to, counted_to = tonumber(ARGV[4]), tonumber(ARGV[5]), ARGV[6] == '1', ARGV[7], ARGV[8]
 local spared = tonumber(ARGV[9])
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end

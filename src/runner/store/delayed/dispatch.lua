@@ -9,17 +9,18 @@
 --#include "add.lua"
 
 local delayed, sent_keys = KEYS[1], slice(KEYS, 2)
-local mode, micros, channel, wakes_all, window = unpack(ARGV, 1, 5)
+local mode, micros, channel, wakes_all, window = ARGV[1], tonumber(ARGV[2]), unpack(ARGV, 3, 5)
 local parts = slice(ARGV, 6)
 
+local count = math.floor(#parts / 2)
 local idempotency = open_idempotency(sent_keys, window)
 -- A key of the wrong type must fail the script before it has added a task.
-for i = 2, #parts / 2 do idempotency.first_id(i) end
+for i = 2, count do idempotency.first_id(i) end
 local now = server_micros()
 local function due_time(dispatched_at) return micros + (mode == 'after' and dispatched_at or 0) end
 
 local ids, score = {}, nil
-for i = 1, #parts / 2 do
+for i = 1, count do
   ids[i] = idempotency.first_id(i)
   if not ids[i] then
     -- Each task gets a µs of its own, which keeps their order. Adding one takes longer, so none is in the future.

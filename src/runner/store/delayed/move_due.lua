@@ -14,6 +14,7 @@
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/scores.lua"
 --#include "../locks/rules.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
@@ -48,7 +49,7 @@ for i = 1, #values, 7 do
   end
   local outcome = 'gone'
   local score = redis.call('ZSCORE', delayed, member)
-  if score and tonumber(score) <= now / 1000000 then
+  if score and read_score(score) <= now / 1000000 then
     if value ~= '' and (is_own or not lock) then
       outcome = 'duplicate'
     else

@@ -8,17 +8,18 @@
 --#include "../dead/letters.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/scores.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local delayed, dead = KEYS[3], KEYS[4]
-local skipped, large, postponed_for, why = unpack(ARGV, 4, 7)
+local skipped, large, postponed_for, why = ARGV[4], tonumber(ARGV[5]), tonumber(ARGV[6]), ARGV[7]
 local given_up = slice(ARGV, 8)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local now = server_micros()
 local entry, score = unpack(redis.call('ZRANGE', delayed, skipped, skipped, 'WITHSCORES'))
-if not entry or tonumber(score) > now / 1000000 or #entry <= tonumber(large) then return nil end
+if not entry or read_score(score) > now / 1000000 or #entry <= large then return nil end
 -- Enough to identify the task, since its id comes first.
 local beginning = string.sub(entry, 1, 100)
 for i = 1, #given_up do

@@ -4,6 +4,7 @@
 -- Returns the server's time in µs, the entries, the score of the next entry if there is one, and a few small entries that
 -- are about to be due, each with its score.
 --#include "../../../lua/time.lua"
+--#include "../includes/scores.lua"
 
 local delayed = KEYS[1]
 local most, left, at, ahead = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
@@ -17,14 +18,14 @@ end
 
 local now, due, upcoming = server_micros(), {}, {}
 local entry, score = read_next()
-while entry and tonumber(score) <= now / 1000000 and #due < most and (#entry <= left or #due == 0) do
+while entry and read_score(score) <= now / 1000000 and #due < most and (#entry <= left or #due == 0) do
   due[#due + 1], left = entry, left - #entry
   entry, score = read_next()
 end
 local next_score = score or false
 left = math.min(left, UPCOMING_BYTES)
-if entry and tonumber(score) > now / 1000000 then
-  while entry and tonumber(score) <= (now + ahead) / 1000000 and #upcoming < MOST_UPCOMING and #entry <= left do
+if entry and read_score(score) > now / 1000000 then
+  while entry and read_score(score) <= (now + ahead) / 1000000 and #upcoming < MOST_UPCOMING and #entry <= left do
     upcoming[#upcoming + 1], left = {entry, score}, left - #entry
     entry, score = read_next()
   end

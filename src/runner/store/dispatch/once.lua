@@ -14,7 +14,7 @@ local sent_keys, lock_keys = slice(KEYS, 2, 1 + sent_count), slice(KEYS, 2 + sen
 
 local idempotency = open_idempotency(sent_keys, window)
 local ids, fields = {}, headers ~= '' and {'headers', headers} or {}
-for i = 1, #values / 3 do
+for i = 1, math.floor(#values / 3) do
   local shared_lock, scoped_lock, message, value, lasts = lock_keys[2 * i - 1], lock_keys[2 * i], unpack(values, 3 * i - 2, 3 * i)
   ids[i] = idempotency.first_id(i)
   local lock = not ids[i] and value ~= '' and choose_lock(shared_lock, scoped_lock, value)

@@ -7,7 +7,7 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local stream = KEYS[3]
-local group, longest_idle = ARGV[4], ARGV[5]
+local group, longest_idle = ARGV[4], tonumber(ARGV[5])
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
@@ -17,7 +17,7 @@ if consumers.err then return 0 end
 local deleted = 0
 for _, info in ipairs(consumers) do
   local consumer = to_map(info)
-  if consumer.pending == 0 and consumer.idle > tonumber(longest_idle) then
+  if consumer.pending == 0 and consumer.idle > longest_idle then
     redis.call('XGROUP', 'DELCONSUMER', stream, group, consumer.name)
     deleted = deleted + 1
   end

@@ -22,7 +22,7 @@ while entry_count < most and bytes_left > 0 do
   for i = 1, #entries do
     local id, fields = entries[i][1], entries[i][2]
     entry_count = entry_count + 1
-    reply[1 + entry_count] = #fields / 2
+    reply[1 + entry_count] = #fields == 2 and 1 or math.floor(#fields / 2)
 
     string_count = string_count + 1
     strings[string_count] = id

@@ -22,12 +22,12 @@
 --#include "outage.lua"
 
 local stream, search, last_look = KEYS[1], KEYS[2], KEYS[3]
-local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), ARGV[4], tonumber(ARGV[5])
-local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), ARGV[7], ARGV[8], ARGV[9]
-local most_idle, channel, suspects = ARGV[10], ARGV[11], ARGV[12]
+local group, consumer, delay, most, lease = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local patience, enough_deliveries, unknown_prefix, taken_from = tonumber(ARGV[6]), tonumber(ARGV[7]), ARGV[8], ARGV[9]
+local most_idle, channel, suspects = tonumber(ARGV[10]), ARGV[11], ARGV[12]
 local times = {longest_gap = lease, grace = tonumber(ARGV[13]), running = tonumber(ARGV[14])}
 
-local left = tonumber(most)
+local left = most
 -- A redelivered entry is reclaimed this much earlier. Its holder counts on it for only nine tenths of the delay.
 local head_start = math.min(math.floor(delay / 25), 200)
 check_access(stream, 'XACK')
@@ -46,7 +46,7 @@ local function claim(id, count, has_waited)
     return
   end
   local added = tonumber(string.match(id, '^%d+'))
-  if count >= tonumber(enough_deliveries) and now - added >= patience then has_waited = true end
+  if count >= enough_deliveries and now - added >= patience then has_waited = true end
   claimed[#claimed + 1] = {id, count + 1, has_waited and 1 or 0}
   left = left - 1
 end

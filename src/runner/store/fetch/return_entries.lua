@@ -7,7 +7,7 @@
 local stream = KEYS[1]
 local group, consumer, next_consumer, idle, channel, is_oldest = unpack(ARGV, 1, 6)
 
-local deleted, count = {}, (#ARGV - 6) / 2
+local deleted, count = {}, math.floor((#ARGV - 6) / 2)
 if is_oldest == '1' then
   -- Redis 8.8 keeps pending entries in a list by time, and walks past all newer ones to place each of these.
   count = math.min(count, math.ceil(1000000 / math.max(redis.call('XPENDING', stream, group)[1], 1)))

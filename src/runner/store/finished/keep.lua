@@ -30,7 +30,7 @@ local function open_finished(queue)
 
   function finished.commit()
     if not values[1] then return end
-    local step = #values / 2 + EXTRA_DELETIONS
+    local step = math.floor(#values / 2) + EXTRA_DELETIONS
     records.put_all(expiries, values)
     if most ~= '' then
       -- Records from a longer retention would pass for the newest. The minute allows for a clock that was set back.

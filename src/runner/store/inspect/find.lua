@@ -6,6 +6,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
+--#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
 --#include "../includes/sets.lua"
 --#include "../limits/records.lua"
@@ -77,7 +78,7 @@ local function scan_set(state, key, matches, scan_to)
     found = found or matches(member) and member_row(state, key, member)
   end)
   local to = cursor and (scan[2] or scan_to())
-  scans.set = to and tonumber(score) <= tonumber(to) and {cursor, to} or nil
+  scans.set = to and read_score(score) <= read_score(to) and {cursor, to} or nil
   return found
 end
 

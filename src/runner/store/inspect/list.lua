@@ -2,6 +2,7 @@
 -- KEYS: the stream or sorted set.
 -- ARGV: state, group, cursor (empty at first), most tasks, the length at which a value is cut so that it arrives in time.
 -- Returns the next cursor (nil at the end) and the rows.
+--#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
 --#include "../includes/sets.lua"
 
@@ -15,7 +16,7 @@ if state == 'delayed' or state == 'failing' then
   local score
   to = to or redis.call('ZRANGE', key, -1, -1, 'WITHSCORES')[2]
   cursor, score = walk_set(key, cursor, limit, function(member) rows[#rows + 1] = member_row(state, key, member) end)
-  cursor = cursor and tonumber(score) <= tonumber(to) and cursor
+  cursor = cursor and read_score(score) <= read_score(to) and cursor
 else
   local stream = (state == 'dead' and dead_letters or queue_stream)(key, group)
   -- A pending entry may have been deleted, and can then be newer than all that are left.

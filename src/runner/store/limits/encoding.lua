@@ -19,7 +19,7 @@ local function decode_lane(stored, limit, now)
   local lane = {limit = limit, admitted = tonumber(admitted), spent = 0, timer = tonumber(timer) or 0, was_listed = first ~= '',
     entry = entry ~= '' and entry, first = first ~= '' and first, last = first ~= '' and last, latest = latest ~= '' and latest}
   if at ~= '' and spent ~= '0' and limit.interval > 0 then
-    lane.spent = math.max(math.min(spent, limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
+    lane.spent = math.max(math.min(tonumber(spent), limit.burst + 0.5) - math.max(now - at, 0) / limit.interval, 0)
   end
   if rest == '' then return lane end
   local quiet_until, deadline, place, held_since, postponed_until, newest, ended_at =

@@ -56,7 +56,7 @@ local function limit_records(keys)
   function self.count_held_back()
     local count = 0
     for _, limit in ipairs(self.all_limits()) do count = count + limit.waiting end
-    return count
+    return math.floor(count)
   end
 
   function self.lane(name)

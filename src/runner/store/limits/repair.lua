@@ -6,6 +6,7 @@
 -- it resets the others instead, and returns how many tasks it has moved to the stream.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
 --#include "records.lua"
 --#include "reset.lua"
@@ -80,7 +81,7 @@ local function scan_retries()
     if is_ours and missing[id] then
       missing[id] = nil
       limits.start(limits.task(id))
-      limits.task_failed(id, math.max(due, now / 1000))
+      limits.task_failed(id, math.max(read_score(due), now / 1000))
     end
     search.rank, bytes_left = search.rank - 1, bytes_left - #member
     if bytes_left <= 0 then return false end

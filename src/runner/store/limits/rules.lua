@@ -289,7 +289,7 @@ local function open_limits(queue)
   -- The µs until the first timer, or false.
   function self.next_timer()
     local first = redis.call('ZRANGE', queue.timers, 0, 0, 'WITHSCORES')[2]
-    return first and math.max(first - now, 0) or false
+    return first and math.max(math.floor(first - now), 0) or false
   end
 
   local function set_timers(is_quiet)

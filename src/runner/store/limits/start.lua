@@ -16,14 +16,15 @@
 --#include "records.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local entry, consumer, deliveries, id, has_come_back, may_be_uncharged, keeps_crashing = unpack(ARGV, 6, 12)
-local is_charged, batch, lane_list, kept_values = unpack(ARGV, 13, 16)
+local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8])
+local id, has_come_back, may_be_uncharged, keeps_crashing = unpack(ARGV, 9, 12)
+local is_charged, batch, lane_list, kept_values = ARGV[13], ARGV[14], ARGV[15], tonumber(ARGV[16])
 local last_fields = slice(ARGV, 17)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
 check_access(stream, 'XACK')
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
-if not pending or pending[4] ~= tonumber(deliveries) then return {'gone', false} end
+if not pending or pending[4] ~= deliveries then return {'gone', false} end
 if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
 local limits = limits_of(queue)
@@ -80,7 +81,7 @@ local stored = redis.call('XRANGE', stream, entry, entry)[1]
 -- Whoever reclaims a deleted entry reports it.
 if not stored then return {'gone', false} end
 task.fields = {}
-for i = 1, tonumber(kept_values), 2 do
+for i = 1, kept_values, 2 do
   if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
 end
 for i = 1, #last_fields, 2 do push_pair(task.fields, last_fields[i], last_fields[i + 1]) end

@@ -27,7 +27,7 @@ local function active_consumers(stream, group, ms)
   local names = {}
   for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', stream, group)) do
     info = to_map(info)
-    if info.idle < tonumber(ms) and info.name ~= group .. ':purged' then names[#names + 1] = info.name end
+    if info.idle < ms and info.name ~= group .. ':purged' then names[#names + 1] = info.name end
   end
   return names
 end

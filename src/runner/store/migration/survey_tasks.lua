@@ -6,7 +6,7 @@
 --#include "common.lua"
 
 local stream, retries, stream_outbox, retries_outbox = unpack(KEYS, 1, 4)
-local group_name, short_idle, long_idle = unpack(ARGV, 1, 3)
+local group_name, short_idle, long_idle = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3])
 
 if redis.call('EXISTS', unpack(KEYS)) == 0 then return {0, 0, 0, 0, 0, {}, {}} end
 
@@ -25,7 +25,7 @@ local function count_retries()
   if redis.call('EXISTS', retries) == 0 then return 0 end
   local last = 0
   for power = 30, 0, -1 do
-    local rank = last + 2 ^ power
+    local rank = last + math.floor(2 ^ power)
     if #redis.call('ZRANGE', retries, rank, rank) == 1 then last = rank end
   end
   return last + 1

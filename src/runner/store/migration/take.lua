@@ -16,7 +16,7 @@
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local outbox, source, cancelled, target = unpack(KEYS, 3, 6)
 local kind, group, scope, is_shared, deletes = ARGV[5], ARGV[6], ARGV[7], ARGV[8] == '1', ARGV[9] == '1'
-local least_idle, reclaim_delay = ARGV[10], ARGV[11]
+local least_idle, reclaim_delay = tonumber(ARGV[10]), ARGV[11]
 local seed = ARGV[4]
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end

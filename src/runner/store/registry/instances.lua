@@ -27,7 +27,7 @@ local function record_instance(instances, id, where, workers, lasts)
   for i = 1, #all, 2 do
     local seen = reported_at(all[i + 1])
     -- A record from the future is outdated, too: the clock has been set back.
-    if not seen or math.abs(now - seen) > tonumber(lasts) then redis.call('HDEL', instances, all[i]) end
+    if not seen or math.abs(now - seen) > lasts then redis.call('HDEL', instances, all[i]) end
   end
 end
 

@@ -16,13 +16,13 @@
 local instances, go_record, shared_retries, shared_delayed, capacity, schedules_key, own_delayed, registry_key =
   unpack(KEYS, 1, 8)
 local cancelled, workflow_delayed = KEYS[9], KEYS[10]
-local id, where, workers, lasts, group, ahead = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], tonumber(ARGV[6])
-local checks_schedules, queues, channel, longest_offer = ARGV[7] == '1', ARGV[8], ARGV[9], ARGV[10]
+local id, where, workers, lasts, group, ahead = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), ARGV[5], tonumber(ARGV[6])
+local checks_schedules, queues, channel, longest_offer = ARGV[7] == '1', ARGV[8], ARGV[9], tonumber(ARGV[10])
 
 -- Before the first write, after which a full server refuses nothing.
 local refusal = redis.pcall('ZADD', cancelled, 'XX', 0, '')
 local is_full = type(refusal) == 'table' and string.find(refusal.err, 'OOM command', 1, true) ~= nil
-record_for_go(go_record, id, lasts / 1000)
+record_for_go(go_record, id, math.floor(lasts / 1000))
 record_instance(instances, id, where, workers, lasts)
 local now = server_millis()
 

@@ -5,7 +5,7 @@
 --#include "instances.lua"
 
 local instances = KEYS[1]
-local id, where, workers, lasts, removes = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5] == '1'
+local id, where, workers, lasts, removes = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), ARGV[5] == '1'
 
 if removes then return redis.call('HDEL', instances, id) end
 record_instance(instances, id, where, workers, lasts)

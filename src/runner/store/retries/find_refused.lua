@@ -7,6 +7,7 @@
 -- member, its error, and its id with its fields.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/scores.lua"
 --#include "../includes/sets.lua"
 
 local retries = KEYS[1]
@@ -24,7 +25,7 @@ while tasks_left > 0 and bytes_left > 0 do
   local found, bytes = redis.call('ZRANGE', retries, rank, rank + count - 1, 'WITHSCORES'), 0
   for i = 1, #found, 2 do
     local member = found[i]
-    if tonumber(found[i + 1]) > latest then return {0, digests, rows} end
+    if read_score(found[i + 1]) > latest then return {0, digests, rows} end
     bytes = bytes + #member
     -- Searching a member is much quicker than decoding it.
     if #member <= MOST_BYTES and (string.find(member, one_text, 1, true) or string.find(member, other_text, 1, true)) then

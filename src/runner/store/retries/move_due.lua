@@ -12,7 +12,7 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 3, 7)
-local ahead = ARGV[5]
+local ahead = tonumber(ARGV[5])
 local queue = {stream = stream, seed = ARGV[4]}
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
@@ -44,7 +44,7 @@ while tasks_left > 0 and bytes_left > 0 do
   if #tasks == 0 then
     -- Tasks that are due later are not read: that takes long if they are large.
     local due = due_by(now + ahead, 1, 'WITHSCORES')[2]
-    return finish(due and due - now)
+    return finish(due and math.floor(due - now))
   end
   for i, task in ipairs(tasks) do
     -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.

@@ -27,7 +27,7 @@ local stream, group, deletes = queue.stream, queue.group, queue.deletes
 local now, limits = math.ceil(server_micros() / 1000), used_limits(queue)
 -- Entries that fail together are usually neighbours, so one call finds most of them.
 local known = {}
-for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', #values / 9)) do known[row[1]] = row end
+for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', math.floor(#values / 9))) do known[row[1]] = row end
 
 local failed, deleted, next_lock = {}, {}, 1
 for i = 1, #values, 9 do

@@ -18,7 +18,8 @@
 --#include "../registry/silence.lua"
 
 local schedules, declarations, instances = unpack(KEYS, 1, 3)
-local action, caller, declared_json, channel, record_lasts, records_json = unpack(ARGV, 1, 6)
+local action, caller, declared_json, channel = unpack(ARGV, 1, 4)
+local record_lasts, records_json = tonumber(ARGV[5]), ARGV[6]
 
 -- How long a declaration counts by itself, since the records may have been read before its instance started.
 local FRESH = 5000
@@ -102,7 +103,7 @@ local function live_instances()
   if is_after_outage(records, caller, now, record_lasts) then return {}, true end
   local live, has_anonymous = {}, false
   for i = 1, #records, 2 do
-    if is_within(tonumber(record_lasts), string.match(records[i + 1], '^%d+') or 0) then
+    if is_within(record_lasts, string.match(records[i + 1], '^%d+') or 0) then
       live[records[i]] = true
       -- Later releases append a tab and their stream.
       has_anonymous = has_anonymous or not string.find(records[i + 1], '\t', 1, true)

@@ -37,7 +37,7 @@ for i = 1, #values, STEP do
   end
   if not pending[entry] then
     -- Entries that end together are usually neighbours, so one call finds most of them.
-    local rows = redis.call('XPENDING', queue.stream, queue.group, entry, '+', i == 1 and #values / STEP or 8, consumer)
+    local rows = redis.call('XPENDING', queue.stream, queue.group, entry, '+', i == 1 and math.floor(#values / STEP) or 8, consumer)
     for j = 1, #rows do pending[rows[j][1]] = rows[j] end
   end
   local row = pending[entry]

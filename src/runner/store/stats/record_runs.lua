@@ -19,14 +19,16 @@ local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600
 -- Returns whether the task is new here.
 local function add_to_task(name, values)
   local task = {name = name, succeeded = tonumber(values[1]), runs = tonumber(values[3]), expired = tonumber(values[5]),
-    outcomes = values[7], last_success = 0}
+    longest = tonumber(values[6]), outcomes = values[7], last_success = 0}
   local before = update_step(history, 'task:' .. name, second, 6, function(step)
     for i = 1, 4 do step[i] = step[i] + values[i] end
-    step[5] = math.max(step[5], values[6])
+    step[5] = math.max(step[5], task.longest)
     if task.succeeded > 0 then step[6] = second end
   end)
   -- Older releases record their successes only there.
-  for time in string.gmatch((before or '') .. ',', ' (%d+),') do task.last_success = math.max(task.last_success, time) end
+  for time in string.gmatch((before or '') .. ',', ' (%d+),') do
+    task.last_success = math.max(task.last_success, tonumber(time))
+  end
   update_streaks(history, second, task)
   if task.expired > 0 then count_dropped(history, 'expired', name, second, task.expired) end
   return not before

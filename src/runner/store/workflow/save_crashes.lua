@@ -5,7 +5,8 @@
 --#include "records.lua"
 
 local hash, expiries, stream = KEYS[1], KEYS[2], KEYS[3]
-local group, entry, consumer, name, shared, excused, crashes, host = unpack(ARGV, 1, 8)
+local group, entry, consumer, name = unpack(ARGV, 1, 4)
+local shared, excused, crashes, host = tonumber(ARGV[5]), tonumber(ARGV[6]), ARGV[7], ARGV[8]
 
 local KEPT_STARTS = 6
 
@@ -22,7 +23,7 @@ end
 if host then starts[#starts + 1] = '\n' .. crashes .. ' ' .. host end
 
 local old_shared, old_excused = string.match(record, '^(%d+) (%d+)')
-local numbers = string.format('%.0f %.0f', math.max(shared, old_shared or 0), math.max(excused, old_excused or 0))
+local numbers = string.format('%.0f %.0f', math.max(shared, tonumber(old_shared) or 0), math.max(excused, tonumber(old_excused) or 0))
 -- Older releases need a space after the numbers.
 local lines = starts[1] and ' ' .. table.concat(starts, '', math.max(#starts - KEPT_STARTS + 1, 1)) or ''
 records.put(name, 30 * DAY, numbers .. lines)

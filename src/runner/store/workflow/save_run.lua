@@ -7,14 +7,15 @@
 
 local hash, expiries = KEYS[1], KEYS[2]
 local stream = KEYS[3]
-local group, entry, consumer, deliveries, name, line_number, text = unpack(ARGV, 1, 7)
+local group, entry, consumer, deliveries = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local name, line_number, text = ARGV[5], tonumber(ARGV[6]), ARGV[7]
 
 local records = open_records(hash, expiries)
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
-if not pending or pending[4] ~= tonumber(deliveries) then return 0 end
+if not pending or pending[4] ~= deliveries then return 0 end
 check_access(hash, 'HDEL')
 local lines = {string.match(records.get(name) or '\n', '^(.-)\n(.*)$')}
-lines[tonumber(line_number)] = text
+lines[line_number] = text
 records.put(name, 30 * DAY, table.concat(lines, '\n'))
 records.commit()
 return 1

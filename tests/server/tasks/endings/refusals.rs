@@ -7,11 +7,8 @@
 //! The trials would hold up the tasks for too long, so they run after all tasks have ended.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use std::{fs, iter, mem, thread};
+use std::{fs, mem};
 
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Client, Error, Monitor, Task, TaskState};
@@ -21,6 +18,7 @@ use super::{
     run_all,
 };
 use crate::connections::logins::set_user;
+use crate::support::command_proxy::CommandProxy;
 use crate::support::scripts::{ASSEMBLED, lua_files};
 use crate::support::{CAP, Server, rounds, wait_until};
 
@@ -69,8 +67,6 @@ const CONTENT: &str = r#"local lines, released = {}, {}
 #[test]
 fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused() {
     let server = Server::with(&["--databases", "1024"]);
-    // The scripts are recognized by their text.
-    server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
     COMMANDS
         .split(' ')
         .for_each(|command| set_user(&server, command, &["+@all", "~*", "&*", &format!("-{command}")]));
@@ -92,25 +88,15 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
         kinds: BTreeSet::new(),
         samples: Vec::new(),
     };
-    let (trials, listener) =
-        (Arc::new(Mutex::new(trials)), TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let (address, target, shared) =
-        (listener.local_addr().expect("an address"), server.address(), Arc::downgrade(&trials));
-    let proxy = thread::spawn(move || {
-        for (client, trials) in listener.incoming().map_while(|client| client.ok().zip(shared.upgrade())) {
-            let trials = Arc::downgrade(&trials);
-            thread::spawn(move || {
-                forward(client, TcpStream::connect(target)?, |command| {
-                    // The commands of the election must not wait for other scripts.
-                    if let Some(trials) =
-                        trials.upgrade().filter(|_| command.get(1).is_some_and(|it| ends_tasks(it)))
-                    {
-                        trials.lock().expect("no panic with it").sample(command);
-                    }
-                })
-            });
+    let trials = Arc::new(Mutex::new(trials));
+    let shared = Arc::clone(&trials);
+    let proxy = CommandProxy::start(&server, move |command| {
+        // The commands of the election must not wait for other scripts.
+        if command.get(1).is_some_and(|it| ends_tasks(it)) {
+            shared.lock().expect("no panic with it").sample(command);
         }
     });
+    let address = proxy.address;
     let [unique, coalescing] = [COALESCING, UNIQUE].map(|other| ALL & !(BY_NAME | IDEMPOTENCY_KEY | other));
     let with_key = coalescing & !(BATCH | LIMIT | SECOND_QUEUE) | IDEMPOTENCY_KEY;
     let mut cases = cases(&[unique, unique & !SECOND_QUEUE, RESULT | BY_NAME, coalescing, with_key]);
@@ -129,11 +115,6 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
         let faults = Vec::from_iter(samples.iter().flat_map(|sample| trials.faults_of(sample)));
         (BTreeSet::from_iter(samples.into_iter().map(|sample| sample.script)), faults)
     };
-    drop(trials);
-    // Each connection lets the proxy check whether it is still needed.
-    while TcpStream::connect(address).is_ok() && !proxy.is_finished() {
-        thread::sleep(Duration::from_millis(1));
-    }
     assert!(faults.is_empty(), "{faults:#?}");
     assert_eq!(tried, names);
 }
@@ -263,30 +244,4 @@ impl Trials {
             .query(&mut self.connection)
             .expect("the test's own script")
     }
-}
-
-/// Passes commands on, after showing each to `inspect`.
-fn forward(client: TcpStream, mut server: TcpStream, inspect: impl Fn(&[Vec<u8>])) -> io::Result<()> {
-    let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
-    to.set_nodelay(true).and(server.set_nodelay(true))?;
-    thread::spawn(move || io::copy(&mut from, &mut to));
-    let mut client = BufReader::new(client);
-    for command in iter::from_fn(|| read_command(&mut client)) {
-        inspect(&command);
-        server.write_all(&redis::Cmd::new().arg(&command).get_packed_command())?;
-    }
-    server.shutdown(Shutdown::Both)
-}
-
-fn read_command(client: &mut BufReader<TcpStream>) -> Option<Vec<Vec<u8>>> {
-    let read_length =
-        |client: &mut BufReader<TcpStream>| client.lines().next()?.ok()?.get(1..)?.parse::<usize>().ok();
-    (0..read_length(client)?)
-        .map(|_| {
-            let mut bytes = vec![0; read_length(client)? + 2];
-            client.read_exact(&mut bytes).ok()?;
-            bytes.truncate(bytes.len() - 2);
-            Some(bytes)
-        })
-        .collect()
 }

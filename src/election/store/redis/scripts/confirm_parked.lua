@@ -8,7 +8,7 @@
 --#include "includes/data_set.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, acknowledged, longest, replicas = unpack(ARGV)
+local id, acknowledged, longest, replicas = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 
 local refused = check_write(term_key)
 if refused then return refused end
@@ -20,7 +20,7 @@ if type(data_set) == 'table' then return data_set end
 if holder ~= 'hold/' .. id or data_set ~= acknowledged then return held(lease, term_key, holder) end
 
 local recorded = redis.call('HMGET', term_key, 'longest')[1]
-longest = math.max(tonumber(longest), tonumber(recorded) or 0)
+longest = math.max(longest, tonumber(recorded) or 0)
 local expires_at = server_millis() + longest
 redis.call('PEXPIRE', lease, digits(longest))
 record_data_set(term_key, data_set)

@@ -4,7 +4,7 @@
 --#include "includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)
-local missing, configured = unpack(ARGV)
+local missing, configured = ARGV[1], tonumber(ARGV[2])
 
 local refused = check_write(term_key)
 if refused then return refused end
@@ -14,7 +14,7 @@ local counted = tonumber(term[1])
 -- A late call must not forget a replica that has returned, or a second one.
 if not counted or term[2] ~= missing then return {'ghost'} end
 
-if counted - 1 > tonumber(configured) then
+if counted - 1 > configured then
   redis.call('HSET', term_key, 'counted', counted - 1)
   redis.call('HDEL', term_key, 'missing')
 else

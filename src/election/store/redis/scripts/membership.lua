@@ -31,7 +31,7 @@ for expires, life, names, state, member in string.gmatch(field('members') or '',
     own = names .. state
   elseif tonumber(expires) > now then
     -- A clock that was set back must not keep a dead member alive.
-    table.insert(members, {member, names, state, expires = math.min(expires, now + life), life = life})
+    table.insert(members, {member, names, state, expires = math.min(tonumber(expires), now + life), life = life})
   else
     changed = true
   end

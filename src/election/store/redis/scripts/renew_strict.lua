@@ -9,7 +9,7 @@
 --#include "includes/count_replicas.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, token, ttl, replicas, acknowledged = unpack(ARGV)
+local id, token, ttl, replicas, acknowledged = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), ARGV[5]
 
 local refused = check_write(term_key)
 if refused then return refused end

@@ -80,8 +80,8 @@ local function acquire(lease, term_key, caller, holder, park)
   -- The term is written first, so that a missing right never leaves a lease without a term.
   redis.call('HSET', term_key, 'token', token, 'holder', id, 'since', since, 'ttl', ttl, 'attempt', caller.attempt)
   if park then
-    redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', caller.longest)
-    if caller.replicas ~= '0' then redis.call('HSET', term_key, 'unconfirmed', token) end
+    redis.call('HSET', term_key, 'until', digits(now_ms + ttl), 'replicas', caller.replicas, 'longest', digits(caller.longest))
+    if caller.replicas > 0 then redis.call('HSET', term_key, 'unconfirmed', token) end
   elseif term[4] or term[5] or term[6] or term[7] then
     -- Strict mode has left `lineage`, `until`, `replicas` or `longest`. This instance is not strict, so the next one that is
     -- must park the lease first.

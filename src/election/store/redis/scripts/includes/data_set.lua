@@ -12,7 +12,7 @@ local function read_data_set(replicas)
   end
   local count, addresses = list_replicas(info)
   -- The rule of `most_replicas` in model/strictness.rs.
-  local most = replicas == '0' and 0 or replicas + 1
+  local most = replicas == 0 and 0 or replicas + 1
   if count > most then
     local problem = 'this server has ' .. count .. ' replicas, but strict mode is configured for ' .. replicas
       .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number'
@@ -20,7 +20,7 @@ local function read_data_set(replicas)
     -- This error is transient, because the server drops a dead connection after its repl-timeout.
     return redis.error_reply('ERR ' .. problem .. ' (some share an address or have none, so this may pass)')
   end
-  local syncs = replicas ~= '0' and string.match(redis.call('INFO', 'stats'), '\nsync_full(:[1-9]%d*)')
+  local syncs = replicas > 0 and string.match(redis.call('INFO', 'stats'), '\nsync_full(:[1-9]%d*)')
   return id .. (syncs or ''), count
 end
 

@@ -14,9 +14,9 @@
 
 local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, longest, replicas)
   local after_outage = rank:sub(-1) == '!'
-  return {id = id, ttl = ttl, floor = floor, attempt = attempt, rank = after_outage and rank:sub(1, -2) or rank,
-    wait = wait, after_outage = after_outage, metadata = metadata, name = name, kind = kind, longest = longest,
-    replicas = replicas}
+  return {id = id, ttl = ttl, floor = tonumber(floor), attempt = attempt, rank = after_outage and rank:sub(1, -2) or rank,
+    wait = tonumber(wait), after_outage = after_outage, metadata = metadata, name = name, kind = kind,
+    longest = tonumber(longest), replicas = tonumber(replicas)}
 end
 
 -- Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked. By then its
