@@ -23,7 +23,7 @@ failover    22  clusters, Sentinels and replicas whose primary is replaced, dies
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
-endings     10  every state of a task, with every way to end and every set of features
+endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
 chaos-bugs  30  twelve planted bugs, each of which the judge of `chaos` must notice

@@ -3,6 +3,7 @@
 //! Each case of a state and an ending is one group, with one task for each set of features.
 
 mod group;
+mod halfway;
 mod lua_54;
 mod refusals;
 mod test_client;

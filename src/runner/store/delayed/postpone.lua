@@ -6,6 +6,7 @@
 -- Returns the task's size and beginning, and whether it is a dead letter now; or nil if no large task is due.
 --#include "../../../lua/time.lua"
 --#include "../dead/letters.lua"
+--#include "../includes/access.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/scores.lua"
@@ -24,6 +25,7 @@ if not entry or read_score(score) > now / 1000000 or #entry <= large then return
 local beginning = string.sub(entry, 1, 100)
 for i = 1, #given_up do
   if given_up[i] == beginning then
+    check_access(delayed, 'ZREM')
     local id = try_add_delayed_letter(dead, entry, why)
     -- If this is refused, the task is postponed again.
     if type(id) == 'string' then

@@ -6,7 +6,10 @@
 local source, target = KEYS[1], KEYS[2]
 
 check_access(source, 'ZREM')
-check_access(target, 'ZADD')
 for i = 1, #ARGV, 2 do
-  if redis.call('ZREM', source, ARGV[i + 1]) == 1 then redis.call('ZADD', target, ARGV[i], ARGV[i + 1]) end
+  local score, member = ARGV[i], ARGV[i + 1]
+  if redis.call('ZSCORE', source, member) then
+    redis.call('ZADD', target, score, member)
+    redis.call('ZREM', source, member)
+  end
 end

@@ -15,10 +15,12 @@ local reply, entry_count = {strings}, 0
 
 while entry_count < most and bytes_left > 0 do
   local step = math.min(STEP, most - entry_count)
-  local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
-  if not found then break end
+  -- An error must not hide the entries that are delivered already. The next call meets it again.
+  local call = entry_count == 0 and redis.call or redis.pcall
+  local found = call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
+  local entries = found and found[1] and found[1][2]
+  if not (entries and entries[1]) then break end
 
-  local entries = found[1][2]
   for i = 1, #entries do
     local id, fields = entries[i][1], entries[i][2]
     entry_count = entry_count + 1

@@ -19,6 +19,7 @@
 -- a possible outage began, if an entry was left to its instance only because of that.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
+--#include "../includes/claims.lua"
 --#include "outage.lua"
 
 local stream, search, last_look = KEYS[1], KEYS[2], KEYS[3]
@@ -40,6 +41,7 @@ local function is_instance(holder) return string.sub(holder, #group + 1, #group 
 
 local claimed, deleted = {}, {}
 local function claim(id, count, has_waited)
+  if not claimed[1] then check_reading(stream) end
   if #redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', math.max(count, 1), 'JUSTID') == 0 then
     redis.call('XACK', stream, group, id)
     deleted[#deleted + 1] = id
@@ -51,60 +53,69 @@ local function claim(id, count, has_waited)
   left = left - 1
 end
 
-local holders = '\n' .. taken_from .. '\n'
-for _, holder in ipairs(by_holder) do
-  if holder[1] == suspects and left > 0 then
-    local entry = redis.call('XPENDING', stream, group, '-', '+', 1, suspects)[1]
-    claim(entry[1], entry[4], false)
-  elseif string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
-    for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
-      if left == 0 then return {claimed, deleted, 1, false, false} end
+-- Returns the script's reply if there is no room for all of them.
+local function claim_waiting()
+  local holders = '\n' .. taken_from .. '\n'
+  for _, holder in ipairs(by_holder) do
+    if holder[1] == suspects and left > 0 then
+      local entry = redis.call('XPENDING', stream, group, '-', '+', 1, suspects)[1]
       claim(entry[1], entry[4], false)
+    elseif string.find(holders, '\n' .. holder[1] .. '\n', 1, true) and not string.find(holder[1], '\n') then
+      for _, entry in ipairs(redis.call('XPENDING', stream, group, '-', '+', left + 1, holder[1])) do
+        if left == 0 then return {claimed, deleted, 1, false, false} end
+        claim(entry[1], entry[4], false)
+      end
     end
   end
 end
-if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false, false} end
-left = left + most_idle
 
-local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
-from, holder = from or '-', holder or ''
--- A key without expiry, or with a longer one than any consumer sets, is ignored: the clock was set back, or somebody
--- has changed the key.
-local lasts = redis.call('PTTL', search)
-if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then
-  return {claimed, deleted, 0, grace_pause or false, false}
-end
-local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
-local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
-local excused_since = false
-for _, entry in ipairs(pending) do
-  local idle = entry[3]
-  -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
-  -- time would stay 0 until the clock has caught up, so it is counted from now on.
-  if idle == 0 then redis.call('XCLAIM', stream, group, entry[2], 0, entry[1], 'JUSTID') end
-  if idle >= delay and string.sub(entry[2], 1, #unknown_prefix) == unknown_prefix then idle = idle - patience end
-  local remaining = delay + (excused or 0) - idle
-  -- Go reclaims once in each reclaim delay, so an entry that it has reclaimed becomes due just when it looks again.
-  if entry[4] > 1 and is_instance(entry[2]) then remaining = remaining - head_start end
-  if remaining > 0 then
-    pause = math.min(pause, remaining)
-    if excused and idle >= delay and is_instance(entry[2]) then excused_since = now - excused end
-  elseif left > 0 then
-    claim(entry[1], entry[4], idle ~= entry[3])
-  elseif idle == entry[3] and entry[4] <= 2 then
-    -- The next free worker of any instance takes it before new entries. One that keeps coming back must not starve those.
-    if #redis.call('XCLAIM', stream, group, returned, 0, entry[1], 'IDLE', idle, 'JUSTID') == 0 then
-      deleted[#deleted + 1] = entry[1]
-    end
-    if has_more == 0 then redis.pcall('PUBLISH', channel, '') end
-    has_more = 1
-  else
-    -- Another instance may have an idle worker for this entry.
-    redis.call('SET', search, entry[1] .. ' ', 'PX', lease)
-    return {claimed, deleted, has_more, 0, excused_since}
+-- Returns the script's reply.
+local function claim_idle()
+  if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false, false} end
+  left = most + most_idle - #claimed
+
+  local from, holder = string.match(redis.call('GET', search) or '', '^(%S+) (.*)$')
+  from, holder = from or '-', holder or ''
+  -- A key without expiry, or with a longer one than any consumer sets, is ignored: the clock was set back, or somebody
+  -- has changed the key.
+  local lasts = redis.call('PTTL', search)
+  if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then
+    return {claimed, deleted, 0, grace_pause or false, false}
   end
+  local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
+  local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
+  local excused_since = false
+  for _, entry in ipairs(pending) do
+    local idle = entry[3]
+    -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
+    -- time would stay 0 until the clock has caught up, so it is counted from now on.
+    if idle == 0 then redis.call('XCLAIM', stream, group, entry[2], 0, entry[1], 'JUSTID') end
+    if idle >= delay and string.sub(entry[2], 1, #unknown_prefix) == unknown_prefix then idle = idle - patience end
+    local remaining = delay + (excused or 0) - idle
+    -- Go reclaims once in each reclaim delay, so an entry that it has reclaimed becomes due just when it looks again.
+    if entry[4] > 1 and is_instance(entry[2]) then remaining = remaining - head_start end
+    if remaining > 0 then
+      pause = math.min(pause, remaining)
+      if excused and idle >= delay and is_instance(entry[2]) then excused_since = now - excused end
+    elseif left > 0 then
+      claim(entry[1], entry[4], idle ~= entry[3])
+    elseif idle == entry[3] and entry[4] <= 2 then
+      -- The next free worker of any instance takes it before new entries. One that keeps coming back must not starve those.
+      if #redis.call('XCLAIM', stream, group, returned, 0, entry[1], 'IDLE', idle, 'JUSTID') == 0 then
+        deleted[#deleted + 1] = entry[1]
+      end
+      if has_more == 0 then redis.pcall('PUBLISH', channel, '') end
+      has_more = 1
+    else
+      -- Another instance may have an idle worker for this entry.
+      redis.call('SET', search, entry[1] .. ' ', 'PX', lease)
+      return {claimed, deleted, has_more, 0, excused_since}
+    end
+  end
+  local is_end = #pending < 1000
+  from = is_end and '-' or '(' .. pending[1000][1]
+  redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
+  return {claimed, deleted, has_more, is_end and pause or 30, excused_since}
 end
-local is_end = #pending < 1000
-from = is_end and '-' or '(' .. pending[1000][1]
-redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
-return {claimed, deleted, has_more, is_end and pause or 30, excused_since}
+
+return keep_taken(claimed, function() return claim_waiting() or claim_idle() end) or {claimed, deleted, 0, 0, false}

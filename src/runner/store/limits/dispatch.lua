@@ -20,20 +20,24 @@ local sent_keys, lock_keys = slice(KEYS, 8, 7 + sent_count), slice(KEYS, 8 + sen
 local limits, idempotency, tasks = open_limits(queue), open_idempotency(sent_keys, window), cmsgpack.unpack(packed)
 -- First, so that a server that is out of memory refuses the tasks.
 check_access(limits.keys.held, 'ZADD')
-local ids = limits.reserve_ids(#tasks)
+local ids, locks = limits.reserve_ids(#tasks), {}
 for i, task in ipairs(tasks) do
   local shared_lock, scoped_lock, fields, lanes, value, lasts = lock_keys[2 * i - 1], lock_keys[2 * i], unpack(task)
   local first_id = idempotency.first_id(i)
   local lock, is_taken
-  if value and not first_id then lock, is_taken = choose_lock(shared_lock, scoped_lock, value) end
+  if value and not first_id and not locks[scoped_lock] then lock, is_taken = choose_lock(shared_lock, scoped_lock, value) end
   if lock and not is_taken or not (first_id or value) then
     if lock and lock == scoped_lock then fields[2] = with_lock(fields[2], lock) end
     idempotency.remember(i, limits.add(fields, lanes, ids[i]))
-    if lock then redis.call('SET', lock, value, 'PX', lasts) end
+    -- Sets nothing, since there is no such lock. It only fails if the server would refuse it.
+    if lock and not next(locks) then redis.call('SET', lock, value, 'XX', 'PX', lasts) end
+    if lock then locks[scoped_lock] = {lock, value, 'PX', lasts} end
   else
     ids[i] = first_id
   end
 end
 limits.commit()
+-- Only now, since a lock without its task would make the next dispatch a duplicate.
+for _, arguments in pairs(locks) do redis.call('SET', unpack(arguments)) end
 idempotency.commit()
 return ids

@@ -334,8 +334,9 @@ local function open_limits(queue)
       if self.tasks[task.id] then entries[#entries + 1] = make_entry(task) end
     end
     set_timers(is_quiet)
-    self.save()
+    -- First, since saving deletes the only other copy of these tasks.
     for _, entry in ipairs(entries) do append_admitted(queue, unpack(entry)) end
+    self.save()
   end
   return self
 end

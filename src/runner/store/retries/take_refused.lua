@@ -6,6 +6,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/claims.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/sets.lua"
@@ -22,24 +23,29 @@ local function refund_pause(fields, unused_ms)
 end
 
 check_access(retries, 'ZREM')
+check_reading(stream)
+-- No entry has such an id, so this only checks the permission and the group.
+redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '9999999999999999999-0')
 local now, fetched, moved, bytes_left = server_millis(), {}, {}, 1048576
-for _, member in ipairs(members) do
-  local due = redis.call('ZSCORE', retries, member)
-  if due then
-    local id, fields = unpack_failing(member)
-    refund_pause(fields, math.max(due - now, 0))
-    local entry_id = append(queue, next_id(queue), unpack(fields))
-    redis.call('ZREM', retries, member)
-    redis.pcall('ZREM', retries_index, id)
-    record_entry(limited_tasks, id, entry_id)
-    push_pair(moved, id, entry_id)
+keep_taken(fetched, function()
+  for _, member in ipairs(members) do
+    local due = redis.call('ZSCORE', retries, member)
+    if due then
+      local id, fields = unpack_failing(member)
+      refund_pause(fields, math.max(due - now, 0))
+      local entry_id = append(queue, next_id(queue), unpack(fields))
+      redis.call('ZREM', retries, member)
+      redis.pcall('ZREM', retries_index, id)
+      record_entry(limited_tasks, id, entry_id)
+      push_pair(moved, id, entry_id)
 
-    local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
-    local entry = found and found[1][2][1]
-    fetched[#fetched + 1] = entry and entry[1] or nil
-    bytes_left = bytes_left - #member - size_of(entry and entry[2] or {})
-    if bytes_left <= 0 then break end
+      local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
+      local entry = found and found[1][2][1]
+      fetched[#fetched + 1] = entry and entry[1] or nil
+      bytes_left = bytes_left - #member - size_of(entry and entry[2] or {})
+      if bytes_left <= 0 then break end
+    end
   end
-end
+end)
 index_entries(stream_index, stream, moved)
 return fetched

@@ -31,7 +31,7 @@ const TRIAL: usize = 1;
 const FIRST_SAMPLE: usize = 2;
 
 /// Replaces the keys of one database by those of another that match a pattern. No copy expires during the test.
-const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1])
+pub(super) const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.call('SELECT', ARGV[1])
     for i = 3, #ARGV do
       for _, key in ipairs(redis.call('KEYS', ARGV[i])) do redis.call('COPY', key, key, 'DB', ARGV[2]) end
     end
@@ -41,7 +41,7 @@ const COPY: &str = "redis.call('SELECT', ARGV[2]) redis.call('FLUSHDB') redis.ca
     end";
 
 /// The data without ids and times. A lock that is listed for release counts as released.
-const CONTENT: &str = r#"local lines, released = {}, {}
+pub(super) const CONTENT: &str = r#"local lines, released = {}, {}
     for _, key in ipairs(redis.call('KEYS', '*:ended-locks:*')) do
       released[key] = true
       for _, lock in ipairs(redis.call('ZRANGE', key, 0, -1)) do
