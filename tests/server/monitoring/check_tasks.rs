@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -193,6 +194,19 @@ fn a_task_that_runs_twice_fails_even_without_an_error() {
     let output = exits(start(&url, &[]), 3);
     assert_failed(&output, "plain", "ran 2 times instead of 1");
     assert_eq!(output.matches("FAILED").count(), 1, "{output}");
+}
+
+#[test]
+fn a_slow_server_is_not_called_broken() {
+    let server = Server::start();
+    let url = rewriting(&server, |words| {
+        if words.iter().any(|word| String::from_utf8_lossy(word).contains(r#""payload":""#)) {
+            thread::sleep(Duration::from_secs(2));
+        }
+    });
+    let output = exits(start(&url, &[]), 3);
+    assert!(!output.contains("has been stopped"), "{output}");
+    assert!(output.contains("-> the check ran out of time"), "{output}");
 }
 
 #[test]

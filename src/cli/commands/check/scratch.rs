@@ -9,7 +9,7 @@ use crate::base::{Instant, locked};
 use crate::election::store::Probe;
 use crate::election::{Group, RedisStore, RenewErrorPolicy};
 use crate::redis::{CallError, ErrorCode};
-use crate::runner::{Error, Queue, TaskRunner};
+use crate::runner::{Error, ErrorKind, Queue, TaskRunner};
 
 /// Longer than the default, since a slow answer is not what this command looks for.
 const CALL_LIMIT: Duration = Duration::from_secs(3);
@@ -139,6 +139,10 @@ impl ScratchGroup {
 
 impl ErrorList {
     pub(super) fn add(&self, error: &Error) {
+        // The clean-up stops the runners, even if the trial is still dispatching.
+        if error.kind() == ErrorKind::Stopped {
+            return;
+        }
         let mut errors = locked(&self.0);
         if errors.len() < MAX_ERRORS && errors.iter().all(|known| cause(known) != cause(error)) {
             errors.push(error.clone());

@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ACL_ADVICE: &str = "give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group, \
     and the commands that the guide's page on Redis lists for a task runner";
 const SERVER_ADVICE: &str = "fix the cause before you rely on this server for tasks";
+const SLOW_ADVICE: &str = "the check ran out of time, so the server may only be slow or far away; \
+    run it again from a machine near the server";
 
 /// What has worked, or what has not.
 type Verdict = Result<&'static str, String>;
@@ -40,13 +42,21 @@ pub(super) fn run(store: &RedisStore, name: &str) -> Result<Vec<Finding>, EarlyE
     let group = ScratchGroup::start(store, name).map_err(|error| CliError::Runtime(error.to_string()))?;
     let group = Arc::new(group);
 
-    let verdicts = collect_verdicts(&group, &signals);
+    let start = Instant::now();
+    let verdicts = collect_verdicts(&group, &signals, start);
+    let is_out_of_time = Instant::now() >= start + WAIT_LIMIT;
     let cleaned = clean_up(&group);
     if let (Err(_), Err(left)) = (&verdicts, &cleaned) {
         report(left);
     }
 
-    let advice = if group.errors.has_denial() { ACL_ADVICE } else { SERVER_ADVICE };
+    let advice = if group.errors.has_denial() {
+        ACL_ADVICE
+    } else if is_out_of_time {
+        SLOW_ADVICE
+    } else {
+        SERVER_ADVICE
+    };
     let mut findings = Vec::from_iter(verdicts?.into_iter().map(|(subject, verdict)| match verdict {
         Ok(text) => Finding::good(subject, text),
         Err(text) => Finding::problem(subject, text, advice),
@@ -64,8 +74,8 @@ pub(super) fn run(store: &RedisStore, name: &str) -> Result<Vec<Finding>, EarlyE
 fn collect_verdicts(
     group: &Arc<ScratchGroup>,
     signals: &Signals,
+    start: Instant,
 ) -> Result<Vec<(&'static str, Verdict)>, EarlyExit> {
-    let start = Instant::now();
     let incoming =
         spawn(group, move |group, verdicts| Trial { group, verdicts, end: start + WAIT_LIMIT }.run())?;
 
