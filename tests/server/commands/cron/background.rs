@@ -118,7 +118,7 @@ fn shortest_interval(job: &JobFixture) -> Duration {
         job.fleet.exits(&["--version"], 0);
         from.elapsed()
     });
-    Duration::from_secs((30 * median(&starts)).as_secs() + 1).min(CAP / 4)
+    Duration::from_secs((30 * median(&starts)).min(CAP / 5).as_secs() + 1)
 }
 
 #[test]
