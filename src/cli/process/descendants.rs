@@ -1,5 +1,6 @@
 //! The processes below this one: its children, their children, and so on.
 
+use std::collections::HashSet;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -51,11 +52,9 @@ fn all_but(except: Option<Pid>) -> Vec<Pid> {
 }
 
 /// The processes below this one that have not ended, apart from `except`.
-pub(crate) fn running_but(except: Option<Pid>) -> Vec<Pid> {
+pub(crate) fn running_but(except: Option<Pid>) -> HashSet<Pid> {
     // One look can miss a process that is being adopted.
-    let mut looks =
-        (0..2).map(|_| Vec::from_iter(all_but(except).into_iter().filter(|pid| !is_zombie(*pid))));
-    looks.find(|pids| !pids.is_empty()).unwrap_or_default()
+    (0..2).flat_map(|_| all_but(except)).filter(|pid| !is_zombie(*pid)).collect()
 }
 
 /// A process also has the state `Z` if only its main thread has ended.

@@ -4,9 +4,10 @@
 //! which from then on acts as if the shell had exited with 0.
 //!
 //! A stop must not kill the shell, since dash would skip its `EXIT` trap. Nor may the shell exit at once, since that trap may
-//! remove what the other processes need to save their work. Only the keeper knows all of those, so it *holds* the shell until
-//! they have ended.
+//! remove what the other processes need to save their work. So the keeper *holds* the shell while they handle the signal,
+//! for most of the grace period. A process that ignores the signal is not awaited, since the trap may be what ends it.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, PipeReader, PipeWriter};
@@ -16,33 +17,61 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::io::ioctl_fionread;
-use signal_hook::consts::SIGURG;
+use rustix::process::Pid;
+use signal_hook::consts::{SIGTERM, SIGURG};
+
+use super::descendants;
+use crate::base::Instant;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is.
 pub(crate) const SHORTEST_TRAP_TIME: Duration = Duration::from_millis(400);
-
-/// The longest stop of a run with a waiting shell: a grace period for the other processes, and then one for the trap.
-pub(crate) fn time_with_trap(grace: Duration) -> Duration {
-    grace.max(SHORTEST_TRAP_TIME).saturating_mul(2)
-}
+/// This part of the grace period is reserved for the trap.
+const TRAP_PART: u32 = 5;
+/// How long a service manager may take to signal the keeper after it has signalled the shell.
+const SIGNAL_SPREAD: Duration = Duration::from_millis(100);
+/// How often to note which processes would handle a stop.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
+/// How often to check whether they have ended. Only their own parents are notified of that.
+const STOP_CHECK: Duration = Duration::from_millis(25);
 
 /// The keeper's link to the shell. The shell opens the pipes through `/proc`, so the job inherits none of them.
 pub(crate) struct ShellLink {
     has_detached: Arc<AtomicBool>,
-    /// The shell saves its traps here and reads them back. It later writes a line to say that it is held.
+    /// The shell saves its traps here and reads them back. It later writes a line to say that it has got a stop signal.
     notes: PipeReader,
     /// A held shell reads this pipe until `hold` is closed.
     gate: PipeReader,
     hold: Option<PipeWriter>,
+    grace: Duration,
+    /// Whether the keeper has got SIGTERM, as when a service manager signals all processes.
+    is_keeper_signalled: Arc<AtomicBool>,
+    /// When the shell was found to have got a signal without a stop.
+    shell_signalled_at: Option<Instant>,
+    /// The processes that did not ignore SIGTERM before the stop. Many ignore it once their handler has begun.
+    awaited: HashSet<Pid>,
+    /// Set once a stop has begun.
+    release_by: Option<Instant>,
 }
 
 impl ShellLink {
-    pub(crate) fn open() -> io::Result<Self> {
+    pub(crate) fn open(grace: Duration) -> io::Result<Self> {
         let has_detached = Arc::default();
         signal_hook::flag::register(SIGURG, Arc::clone(&has_detached))?;
+        let is_keeper_signalled = Arc::default();
+        signal_hook::flag::register(SIGTERM, Arc::clone(&is_keeper_signalled))?;
         let (notes, _) = io::pipe()?;
         let (gate, hold) = io::pipe()?;
-        Ok(Self { has_detached, notes, gate, hold: Some(hold) })
+        Ok(Self {
+            has_detached,
+            notes,
+            gate,
+            hold: Some(hold),
+            grace,
+            is_keeper_signalled,
+            shell_signalled_at: None,
+            awaited: HashSet::new(),
+            release_by: None,
+        })
     }
 
     /// Adds the shell's side of the link to a line.
@@ -79,13 +108,57 @@ impl ShellLink {
         self.has_detached.load(Ordering::SeqCst)
     }
 
-    /// Whether the shell has got a stop signal, and waits for [`release`](Self::release).
-    pub(crate) fn is_held(&self) -> bool {
-        self.hold.is_some() && self.has_detached() && ioctl_fionread(&self.notes).is_ok_and(|bytes| bytes > 0)
+    /// Call this before the keeper signals the processes.
+    pub(crate) fn begin_stop(&mut self, shell: Pid) {
+        self.note_processes(shell);
+        self.limit_hold(self.grace);
     }
 
-    /// Lets the shell exit.
-    pub(crate) fn release(&mut self) {
-        self.hold = None;
+    /// Leaves the trap its part of a grace period that begins now.
+    pub(crate) fn limit_hold(&mut self, grace: Duration) {
+        let limit = Instant::now() + grace.saturating_sub(SHORTEST_TRAP_TIME.max(grace / TRAP_PART));
+        self.release_by = Some(self.release_by.map_or(limit, |earlier| earlier.min(limit)));
+    }
+
+    /// Releases the shell if that is due. A stop holds it until `latest` at most. Returns when to call this again.
+    pub(crate) fn advance(&mut self, shell: Pid, latest: Instant) -> Instant {
+        if self.hold.is_none() {
+            return Instant::NEVER;
+        }
+        self.note_processes(shell);
+
+        let now = Instant::now();
+        let release_at = match self.release_by {
+            Some(_) if self.awaited.is_disjoint(&descendants::running_but(Some(shell))) => now,
+            Some(limit) => limit.min(latest),
+            // A signal for the shell alone, such as a watchdog's `kill $$`, ends no other process.
+            None if self.is_shell_signalled() => *self.shell_signalled_at.get_or_insert(now) + SIGNAL_SPREAD,
+            None => return now + IDLE_CHECK,
+        };
+        if now >= release_at {
+            self.hold = None;
+        }
+        release_at.min(now + STOP_CHECK)
+    }
+
+    fn is_shell_signalled(&self) -> bool {
+        ioctl_fionread(&self.notes).is_ok_and(|bytes| bytes > 0)
+    }
+
+    /// Keeps `awaited` current until a stop begins, and notices a stop from outside.
+    fn note_processes(&mut self, shell: Pid) {
+        if self.release_by.is_some() {
+            return;
+        }
+        let mut found = descendants::running_but(Some(shell));
+        found.retain(|pid| !descendants::ignored_signals(*pid)(SIGTERM));
+
+        // After a signal from outside, handlers may have begun, so the previous look still counts.
+        if self.is_keeper_signalled.load(Ordering::SeqCst) {
+            self.limit_hold(self.grace);
+        } else if !self.is_shell_signalled() {
+            self.awaited.clear();
+        }
+        self.awaited.extend(found);
     }
 }

@@ -26,8 +26,6 @@ use crate::cli::output::exit_with;
 
 /// How often to look for a descendant that is waiting for the terminal. Only its own parent is notified of that.
 const TERMINAL_CHECK: Duration = Duration::from_millis(500);
-/// How often to check whether the children of a held shell have ended, for the same reason.
-const HELD_SHELL_CHECK: Duration = Duration::from_millis(25);
 
 /// The entry point of `taskrunner keeper`. The command's result goes to the supervisor, not into the exit status.
 pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
@@ -46,8 +44,8 @@ pub(crate) fn run(options: &KeeperOptions) -> ExitCode {
 /// Runs the command, and returns when it and everything below it have ended.
 fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) -> io::Result<Report> {
     descendants::adopt_orphans()?;
-    // Registered before the handlers below, so that its flag is set by the time SIGURG wakes this process.
-    let shell = options.detaches_last_command.then(ShellLink::open).transpose()?;
+    // Registered before the handlers below, so that its flags are set by the time a signal wakes this process.
+    let shell = options.detaches_last_command.then(|| ShellLink::open(options.grace)).transpose()?;
     let mut command = options.command.clone();
     if let Some(shell) = &shell
         && let Some(line) = command.last_mut()
@@ -80,8 +78,6 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         status: None,
         shell,
         waiting_shell: None,
-        trap_until: None,
-        grace: options.grace,
         deadline,
         stage: Stage::Running,
         cause: Cause::Exit,
@@ -107,10 +103,6 @@ struct Keeper<'a> {
     /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
     /// `&`. It does not count as a leftover process.
     waiting_shell: Option<Pid>,
-    /// The end of that shell's own grace period, from its release until it exits.
-    trap_until: Option<Instant>,
-    /// The supervisor may shorten it.
-    grace: Duration,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Instant,
     stage: Stage,
@@ -154,7 +146,8 @@ impl Keeper<'_> {
                 self.obey(order);
             }
             if let Next::SleepUntil(wake_at) = self.advance() {
-                self.sleep(wake_at)?;
+                let check_at = self.advance_shell();
+                self.sleep(wake_at.min(check_at))?;
             }
         }
         Ok(())
@@ -170,13 +163,20 @@ impl Keeper<'_> {
             }
             Stage::Running => self.advance_running(now),
             Stage::Lingering { until } => self.advance_lingering(now, until),
-            Stage::Stopping { until } if self.holds_shell() => self.advance_holding(now, until),
-            Stage::Stopping { until } => self.advance_stopping(now, self.trap_until.unwrap_or(until)),
+            Stage::Stopping { until } => self.advance_stopping(now, until),
             Stage::Killing => {
                 kill_all();
                 Next::SleepUntil(now + KILL_INTERVAL)
             }
         }
+    }
+
+    /// Holds or releases a waiting shell. Returns when to call this again.
+    fn advance_shell(&mut self) -> Instant {
+        let (Some(shell), Some(pid)) = (&mut self.shell, self.waiting_shell) else { return Instant::NEVER };
+        // If the lease runs out, the other processes and the trap share the little time that is left.
+        let trap_time = SHORTEST_TRAP_TIME.max(self.options.warning / 2);
+        shell.advance(pid, self.deadline.saturating_sub(trap_time))
     }
 
     /// When the command gets SIGTERM, unless a renewal arrives.
@@ -201,13 +201,8 @@ impl Keeper<'_> {
     /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
     /// supervisor stops it.
     fn advance_lingering(&mut self, now: Instant, until: Instant) -> Next {
-        // The shell is held here if somebody else has signalled it, as a service manager does with all processes.
-        if self.holds_shell() && descendants::running_but(self.waiting_shell).is_empty() {
-            self.release_shell();
-        }
         if now < until {
-            let check_at = if self.holds_shell() { now + HELD_SHELL_CHECK } else { Instant::NEVER };
-            return Next::SleepUntil(until.min(check_at).min(self.warn_at()));
+            return Next::SleepUntil(until.min(self.warn_at()));
         }
 
         // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
@@ -219,46 +214,13 @@ impl Keeper<'_> {
         Next::NewStage
     }
 
-    fn holds_shell(&self) -> bool {
-        self.waiting_shell.is_some() && self.shell.as_ref().is_some_and(ShellLink::is_held)
-    }
-
-    fn release_shell(&mut self) {
-        if let Some(shell) = &mut self.shell {
-            shell.release();
-        }
-    }
-
-    /// Releases the waiting shell once the other processes have ended, or were killed after the grace period (`until`).
-    fn advance_holding(&mut self, now: Instant, until: Instant) -> Next {
-        // Without a grace period no work can be saved, so the trap gets the little time that there is.
-        if self.grace.is_zero() {
-            self.release_shell();
-            return Next::NewStage;
-        }
-
-        let others = descendants::running_but(self.waiting_shell);
-        if !others.is_empty() {
-            // The trap must run before the lease's deadline, too.
-            let reserved = SHORTEST_TRAP_TIME.min(self.options.warning / 2);
-            let kill_at = until.min(self.deadline.saturating_sub(reserved));
-            if now < kill_at {
-                return Next::SleepUntil(kill_at.min(now + HELD_SHELL_CHECK));
-            }
-            self.announce_kill(now, until);
-            descendants::signal_all(&others, Signal::KILL);
-        }
-
-        self.release_shell();
-        self.trap_until = Some(self.end_of_grace());
-        Next::NewStage
-    }
-
     /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
     fn advance_stopping(&mut self, now: Instant, until: Instant) -> Next {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
-            self.announce_kill(now, until);
+            let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
+            let names = descendants::describe_all(self.waiting_shell);
+            self.supervisor.print(&format!("killing {names}, still running {when}"));
             self.stage = Stage::Killing;
             return Next::NewStage;
         }
@@ -266,7 +228,7 @@ impl Keeper<'_> {
         // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
         // processes get SIGTERM when a quarter of the grace period, or of the warning before the deadline, is left.
         let last_quarter = Instant::min(
-            until.saturating_sub(self.grace / 4),
+            until.saturating_sub(self.options.grace / 4),
             self.deadline.saturating_sub(self.options.warning / 4),
         );
         if now < last_quarter {
@@ -274,18 +236,6 @@ impl Keeper<'_> {
         }
         self.terminate_the_rest();
         Next::SleepUntil(kill_at)
-    }
-
-    fn announce_kill(&mut self, now: Instant, until: Instant) {
-        let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-        let names = descendants::describe_all(self.waiting_shell);
-        self.supervisor.print(&format!("killing {names}, still running {when}"));
-    }
-
-    /// When a grace period ends that begins now.
-    fn end_of_grace(&self) -> Instant {
-        let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
-        Instant::now() + self.grace.max(shortest)
     }
 
     /// Notes which processes have ended or were suspended. Returns whether any are left.
@@ -346,7 +296,6 @@ impl Keeper<'_> {
     /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
     fn detached_command_ended(&mut self, status: ExitStatus) {
         self.waiting_shell = None;
-        self.trap_until = None;
         if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
             self.supervisor.send(&Message::DetachedFailed(status));
         }
@@ -366,11 +315,10 @@ impl Keeper<'_> {
             }
             Order::Stop => self.stop_once(Cause::Order),
             Order::StopWithin(grace) => {
-                self.grace = self.grace.min(grace);
-                if let Stage::Stopping { until } = self.stage {
-                    self.stage = Stage::Stopping { until: until.min(self.end_of_grace()) };
-                }
                 self.stop_once(Cause::Order);
+                if let Some(shell) = &mut self.shell {
+                    shell.limit_hold(grace);
+                }
             }
         }
     }
@@ -399,8 +347,12 @@ impl Keeper<'_> {
             self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
-            self.stage = Stage::Stopping { until: self.end_of_grace() };
+            let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            self.stage = Stage::Stopping { until: Instant::now() + self.options.grace.max(shortest) };
             self.cause = cause;
+            if let Some(shell) = &mut self.shell {
+                shell.begin_stop(self.command);
+            }
         }
 
         self.signal_group(getpgrp(), signal);

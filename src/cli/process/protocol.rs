@@ -19,7 +19,7 @@ pub(crate) enum Order {
     StopWith(i32),
     /// The same with SIGTERM, unless the grace period has begun already.
     Stop,
-    /// Like `Stop`, and shorten the grace period to this.
+    /// Like `Stop`, but the supervisor allows only this grace period.
     StopWithin(Duration),
 }
 

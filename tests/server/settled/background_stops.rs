@@ -56,14 +56,41 @@ fn the_exit_trap_waits_however_the_run_is_stopped() {
     }
 }
 
+/// So the trap has all the time that the grace period, a handover or the lease leaves.
 #[test]
-fn a_slow_exit_trap_finishes_after_a_process_that_had_to_be_killed() {
+fn the_exit_trap_does_not_wait_for_a_process_that_ignores_the_signal() {
+    let script = "trap '' TERM; echo > ready; until [ -e stop ]; do sleep 0.1; done; echo ended >> out";
+    let traps = ["touch stop; wait", "kill -9 $!; echo ended >> out", "(sleep 1; touch stop) &"];
+    for shell in SHELLS {
+        for signal in [Signal::TERM, Signal::INT] {
+            side_by_side(traps, |trap| {
+                let (job, machine) =
+                    left_running(shell, &format!("trap '{trap}' EXIT; sh job.sh &"), script, "1h");
+                machine.signal(signal);
+                assert_eq!(job.fleet.wait_for_lines("out", 1), ["ended"], "{shell}, {signal:?}: {trap}");
+            });
+        }
+    }
+}
+
+#[test]
+fn the_exit_trap_runs_within_the_grace_period_although_a_handler_never_ends() {
     side_by_side(SHELLS, |shell| {
-        let line = "echo worked >> out; trap 'sleep 1; echo cleaned >> out' EXIT; sh job.sh &";
-        let (job, machine) = left_running(shell, line, STUBBORN, "6s");
+        let line = "echo worked >> out; trap 'kill -0 $! && echo cleaned >> out' EXIT; sh job.sh &";
+        let script = "trap 'sleep 600' TERM; echo > ready; sleep 600 & wait";
+        let (job, _machine) = left_running(shell, line, script, "8s");
         job.control("run");
         assert_eq!(job.fleet.wait_for_lines("out", 3), ["worked", "cleaned", "worked"], "{shell}");
-        machine.prints("killing \"sleep\"");
+    });
+}
+
+#[test]
+fn a_signal_for_the_shell_alone_runs_the_exit_trap() {
+    side_by_side(SHELLS, |shell| {
+        let script = "echo > ready; until [ -e late ]; do sleep 0.1; done; kill $1; exec sleep 600";
+        let (job, _machine) = left_running(shell, &format!("{CLEAN_UP}; sh job.sh $$ &"), script, "1h");
+        job.fleet.write("late", "");
+        assert_eq!(job.fleet.wait_for_lines("out", 1), ["cleaned"], "{shell}");
     });
 }
 

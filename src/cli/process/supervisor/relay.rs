@@ -12,7 +12,7 @@ use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::base::Instant;
 use crate::cli::output::report;
 use crate::cli::process::background::BackgroundLimit;
-use crate::cli::process::detached::{SHORTEST_TRAP_TIME, time_with_trap};
+use crate::cli::process::detached::SHORTEST_TRAP_TIME;
 use crate::cli::process::link::KeeperLink;
 use crate::cli::process::protocol::Order;
 use crate::cli::process::signals::{CHECK_INTERVAL, STOP_SIGNALS};
@@ -240,14 +240,9 @@ impl<'a> Relay<'a> {
             && let Some(limit) = self.background_limit()
             && Instant::now() >= limit.stop_at
         {
-            if self.has_waiting_shell() {
-                // Only the keeper can kill the other processes and spare the shell.
-                self.link.send(Order::StopWithin(limit.grace));
-                self.kill_at = Some(Instant::now() + time_with_trap(limit.grace) + KEEPER_ALLOWANCE);
-            } else {
-                self.link.send(Order::Stop);
-                self.kill_at = Some(Instant::now() + limit.grace);
-            }
+            self.link.send(Order::StopWithin(limit.grace));
+            let shortest = if self.has_waiting_shell() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            self.kill_at = Some(Instant::now() + limit.grace.max(shortest));
         }
     }
 
@@ -261,13 +256,7 @@ impl<'a> Relay<'a> {
     /// Sends the keeper an order to stop. Only the first one starts the grace period.
     fn stop(&mut self, order: Order) {
         self.link.send(order);
-        let invocation = self.supervisor.invocation;
-        let allowed = if invocation.detaches_last_command {
-            time_with_trap(invocation.grace)
-        } else {
-            invocation.grace
-        };
-        self.kill_at.get_or_insert(Instant::now() + allowed + KEEPER_ALLOWANCE);
+        self.kill_at.get_or_insert(Instant::now() + self.supervisor.invocation.grace + KEEPER_ALLOWANCE);
     }
 
     /// Sends the keeper the lease's deadline, if a renewal has moved it.
