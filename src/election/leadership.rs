@@ -11,7 +11,6 @@ mod heartbeat;
 mod run_scope;
 mod service_start;
 mod spawn;
-mod start_calls;
 mod state;
 
 use std::fmt;
@@ -48,7 +47,7 @@ pub struct Leadership {
     since: Instant,
     lost: Receiver<()>,
     /// Set if this was given to the start of a service.
-    start: Option<Arc<start_calls::StartCalls>>,
+    start: Option<Arc<service_start::StartChecks>>,
     /// Set if this was given to a run of `every`.
     run: Option<Arc<RunScope>>,
 }

@@ -38,17 +38,12 @@ fn a_start_that_follows_its_term_is_rebalanced() {
 
 #[test]
 fn a_slow_start_keeps_its_shard_although_the_term_is_in_use() {
-    let first_steps: [(&str, Step); 4] = [
+    let first_steps: [(&str, Step); 2] = [
         ("spawns jobs", |term| {
             for job in [sleep, poll, take_guards] {
                 term.spawn(move |term| job(&term));
             }
             Ok(())
-        }),
-        ("checks once on each thread", |term| on_threads(term, |term| Ok(term.check()?))),
-        ("takes several guards", |term| {
-            let _guards = [term.hold_release()?, term.hold_release()?, term.hold_release()?];
-            Ok(term.check()?)
         }),
         ("prepares to await the end", |term| {
             let _ended = term.ended();
@@ -72,6 +67,42 @@ fn a_slow_start_keeps_its_shard_although_the_term_is_in_use() {
         second.wait_until_ready(CAP).expect("it joins");
         assert!(terms.values().all(|term| term.sleep(TTL).is_ok()), "{name}");
         assert!(terms.values().all(Leadership::is_valid), "{name}");
+
+        drop(finish);
+        wait_until(|| second.held().len() == 1);
+    });
+}
+
+#[test]
+fn a_slow_start_that_seems_to_follow_its_term_keeps_the_lease_until_it_returns() {
+    let first_steps: [(&str, Step); 4] = [
+        ("starts a watcher", |term| {
+            let term = term.clone();
+            thread::spawn(move || receive(&term));
+            Ok(())
+        }),
+        ("takes guards in turn", |term| Ok((0..3).try_for_each(|_| term.hold_release().map(drop))?)),
+        ("checks once on each thread", |term| on_threads(term, |term| Ok(term.check()?))),
+        ("polls the end once", |term| {
+            _ = pin!(term.ended()).poll(&mut Context::from_waker(Waker::noop()));
+            Ok(())
+        }),
+    ];
+    side_by_side(first_steps, |(name, first_step)| {
+        let store = MemoryStore::new();
+        let (finish, finished) = unbounded::<()>();
+        let first = instance(&store, move |term| {
+            first_step(term)?;
+            finished.recv_timeout(2 * CAP).ok();
+            Ok(())
+        });
+        wait_until(|| first.held().len() == 2);
+        let second = instance(&store, |_| Ok(()));
+        wait_until(|| first.held().len() == 1);
+
+        // Longer than the grace period and the lease together.
+        thread::sleep(3 * TTL);
+        assert!(second.held().is_empty() && first.health().is_ok(), "{name}");
 
         drop(finish);
         wait_until(|| second.held().len() == 1);

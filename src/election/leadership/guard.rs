@@ -61,7 +61,6 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
-        self.note_new_guard();
         match self.shared().try_add_guard(self.token()) {
             true => Ok(ReleaseGuard {
                 leadership: self.clone(),
@@ -107,7 +106,8 @@ impl Drop for ReleaseGuard {
             HAS_UNWOUND_GUARD.set(true);
             self.leadership.report_failure(Error::guard_panicked());
         }
-        self.leadership.note_dropped_guard();
+        // A loop may check its term only by taking one guard after another.
+        self.leadership.note_check();
         let shared = self.leadership.shared();
         if shared.remove_guard() && self.wakes_driver {
             (shared.step_down)(self.leadership.token());

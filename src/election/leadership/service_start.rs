@@ -3,21 +3,32 @@
 //! A slow start would not notice the end of its term, so its shard is not rebalanced. But a start can also be the whole job,
 //! and return only when the term ends. It shows that by *following* the term: it waits on it, or asks about it repeatedly.
 //! The threads that it gives the term to count as part of it, since it may be joining them.
+//!
+//! That is a guess, so a rebalanced shard keeps its lease until the start has returned.
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::Leadership;
-use super::start_calls::{StartCalls, ThreadCalls};
+use super::{Leadership, SharedState};
+
+/// How often a start has checked its term. All clones of the `Leadership` that it is given share the count.
+pub(super) type StartChecks = AtomicU32;
 
 /// One check may precede a slow step, but a second suggests a loop.
 const CHECKS_OF_A_LOOP: u32 = 2;
-/// A start may guard one step, or take several guards for its threads. Only a loop keeps dropping them.
-const DROPPED_GUARDS_OF_A_LOOP: u32 = 2;
 
 thread_local! {
     /// The term whose start this thread is in. The start may also get that term elsewhere, such as from `Shards::held`.
     static STARTING: RefCell<Option<Leadership>> = const { RefCell::new(None) };
+}
+
+impl SharedState {
+    /// Whether the start of the latest term's service has returned.
+    pub(crate) fn has_service_started(&self) -> bool {
+        let state = self.lock();
+        state.started_service == state.last_token
+    }
 }
 
 impl Leadership {
@@ -28,6 +39,15 @@ impl Leadership {
         let started = start(leadership);
         self.note_waiting();
         STARTING.set(None);
+
+        let mut state = self.shared().lock();
+        state.started_service = Some(self.token());
+        let has_ended = state.term_with(self.token()).is_none();
+        drop(state);
+        if has_ended {
+            // Wakes the driver, since the grace period may begin only now.
+            (self.shared().step_down)(self.token());
+        }
         started
     }
 
@@ -43,37 +63,24 @@ impl Leadership {
 
     /// Notes that the calling thread waits on this term.
     pub(super) fn note_waiting(&self) {
-        self.note_call(|_| true);
+        self.add_checks(CHECKS_OF_A_LOOP);
     }
 
     pub(super) fn note_check(&self) {
-        self.note_call(|calls| {
-            calls.checks += 1;
-            calls.checks >= CHECKS_OF_A_LOOP
-        });
+        self.add_checks(1);
     }
 
-    pub(super) fn note_new_guard(&self) {
-        self.note_call(|calls| calls.dropped_guards >= DROPPED_GUARDS_OF_A_LOOP);
-    }
-
-    pub(super) fn note_dropped_guard(&self) {
-        self.note_call(|calls| {
-            calls.dropped_guards += 1;
-            false
-        });
-    }
-
-    fn note_call(&self, count: impl FnOnce(&mut ThreadCalls) -> bool) {
-        if let Some(calls) = self.start.clone().or_else(|| self.start_on_this_thread())
-            && calls.add(count)
+    fn add_checks(&self, count: u32) {
+        if let Some(checks) = self.start.clone().or_else(|| self.start_on_this_thread())
+            && checks.load(Ordering::Relaxed) < CHECKS_OF_A_LOOP
+            && checks.fetch_add(count, Ordering::Relaxed) + count >= CHECKS_OF_A_LOOP
             && let Some(term) = self.shared().lock().term_with(self.token())
         {
             term.can_be_stopped = true;
         }
     }
 
-    fn start_on_this_thread(&self) -> Option<Arc<StartCalls>> {
+    fn start_on_this_thread(&self) -> Option<Arc<StartChecks>> {
         let is_this_term = |term: &&Self| Arc::ptr_eq(&term.shared, &self.shared) && term.token == self.token;
         // The destructor of another thread-local value may be the caller.
         STARTING.try_with(|term| term.borrow().as_ref().filter(is_this_term)?.start.clone()).ok()?

@@ -45,7 +45,9 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
-        let Ok(guard) = self.hold_release() else { return self.note_setback(Setback::Interrupted) };
+        let Ok(guard) = self.outside_start().hold_release() else {
+            return self.note_setback(Setback::Interrupted);
+        };
         self.with_heartbeat(Heartbeat::job_began);
         let (leadership, counted) = (self.outside_start(), self.count_job_in_run());
         let body = move || {

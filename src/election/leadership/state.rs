@@ -73,6 +73,8 @@ pub(super) struct ElectorState {
     pub(super) has_ended_early: bool,
     /// Whether its leader work is running.
     pub(super) is_working: bool,
+    /// The token of the last term in which a service's start has returned.
+    pub(super) started_service: Option<u64>,
     /// Whether a run of `every` is in progress.
     pub(super) is_in_run: bool,
     /// Why the last term ended, if it did so during such a run.

@@ -197,6 +197,8 @@ pub(crate) struct Machine {
     is_guarded: bool,
     /// Whether callbacks without a guard have yet to return for the latest term.
     has_callbacks: bool,
+    /// See [`Machine::await_start`].
+    awaits_start_until: Option<Instant>,
     /// See [`Input::SetBlocked`].
     is_blocked: bool,
     /// A shard gets no release notifications, and does not keep track of the leader while it may not contend.
@@ -312,6 +314,7 @@ impl Machine {
             is_candidate: true,
             is_guarded: false,
             has_callbacks: false,
+            awaits_start_until: None,
             is_blocked: false,
             is_shard: false,
             vacant_looks: 0,
@@ -468,6 +471,12 @@ impl Machine {
         self.has_callbacks = has_callbacks;
     }
 
+    /// Postpones the grace period of a step-down while a service is starting, at most until then. A stop or the loss of the
+    /// lease ends that wait. Call this before [`handle`](Self::handle).
+    pub(crate) fn await_start(&mut self, until: Option<Instant>) {
+        self.awaits_start_until = until;
+    }
+
     fn work_started(&mut self, token: u64) {
         match &mut self.phase {
             Phase::Leading(term) if term.token == token => term.has_work = true,
@@ -576,6 +585,10 @@ impl Machine {
     fn end_term_with_pause(&mut self, now: Moment, reason: Reason, wait: Duration, out: &mut Vec<Effect>) {
         let Phase::Leading(term) = &mut self.phase else { return };
         let (token, error) = (term.token, term.error.take());
+        let grace_from = match self.awaits_start_until {
+            Some(until) if reason == Reason::SteppedDown => until.max(now.at),
+            _ => now.at,
+        };
         self.phase = Phase::Releasing(Releasing {
             reason: Some(reason),
             expired_unexplained: reason == Reason::Expired && error.is_none(),
@@ -583,7 +596,7 @@ impl Machine {
             lets_expire: reason == Reason::Silent,
             has_work: term.has_work,
             pause: if reason.is_failure() { wait } else { Duration::ZERO },
-            overrun_at: (term.has_work || self.is_guarded).then_some(now.at + self.timing.grace_period),
+            overrun_at: (term.has_work || self.is_guarded).then_some(grace_from + self.timing.grace_period),
             callbacks_until: self.has_callbacks.then_some(now.at + self.timing.callback_limit()),
             ..Releasing::new(token, now.at, term.last_sent_at + self.timing.ttl)
         });
@@ -686,6 +699,11 @@ impl Machine {
         let Phase::Releasing(term) = &mut self.phase else { return };
         if is_idle && now.at >= term.expires_at {
             term.may_hold_lease = false;
+        }
+        let awaits_start = self.awaits_start_until.is_some() && self.stop_by.is_none() && term.may_hold_lease;
+        if !awaits_start && !term.lets_expire {
+            // A grace period that was postponed begins now.
+            term.overrun_at = term.overrun_at.map(|at| at.min(now.at + self.timing.grace_period));
         }
         let (token, ended_at) = (term.token, term.ended_at);
         if let Some(overrun_at) = term.overrun_at {

@@ -23,6 +23,8 @@ pub(crate) enum Command {
     StepDown { pause: Duration, failure: Option<Error>, done: Sender<Result<(), Error>> },
     /// Switch contention on or off, and report when that has taken effect.
     SetCandidate { is_candidate: bool, done: Option<Sender<Result<(), Error>>> },
+    /// Switch contention off. If the service is still starting, keep the lease for it, until the term is `longest_start` old.
+    Rebalance { longest_start: Duration },
     /// Give this term up, or release its lease if it has ended and no guard is left.
     EndTerm { token: u64 },
     /// The job of this term has failed.

@@ -54,6 +54,8 @@ pub(crate) struct Election {
     sent_at: Instant,
     /// Whether leader work runs, of this term or an earlier one.
     work_runs: bool,
+    /// See [`Machine::await_start`].
+    awaits_start_until: Option<Instant>,
     /// Whether a guard existed at the last input.
     is_guarded: bool,
     /// How the last release ended.
@@ -106,6 +108,7 @@ impl Election {
             waiting: Vec::new(),
             sent_at: now.at,
             work_runs: false,
+            awaits_start_until: None,
             is_guarded: false,
             outcome: Ok(()),
             activity: None,
@@ -203,10 +206,16 @@ impl Election {
                 }
                 Some(Input::SetCandidate(is_candidate))
             }
+            Command::Rebalance { longest_start } => {
+                if let Some(term) = self.shared.leadership() {
+                    self.awaits_start_until = Some(term.since() + longest_start);
+                }
+                Some(Input::SetCandidate(false))
+            }
             Command::EndTerm { token } if self.term == Some(token) => {
                 Some(Input::StepDown { pause: self.timing.wait })
             }
-            // Its last guard may be gone.
+            // Its last guard may be gone, or its service's start may have returned.
             Command::EndTerm { .. } => Some(Input::Tick),
             Command::Fail { token, if_ended: IfEnded::Ignore, .. } if self.term != Some(token) => None,
             Command::Fail { token, error, .. } => {
@@ -337,6 +346,8 @@ impl Election {
         }
         let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
         self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
+        self.awaits_start_until.take_if(|_| !self.work_runs || self.shared.has_service_started());
+        self.machine.await_start(self.awaits_start_until);
         let was_in_use = self.machine.is_in_use();
         let is_guarded = self.shared.decide(|is_guarded| {
             self.machine.set_guarded(is_guarded);

@@ -30,6 +30,8 @@ pub(crate) type Holders = HashMap<Box<str>, Arc<Leader>>;
 pub(crate) enum ShardOrder {
     Start,
     SetCandidate(bool),
+    /// Stop contending, because the assignment has changed.
+    Rebalance,
     /// The shard was removed, and its lease and work are gone.
     Stop,
 }
@@ -403,7 +405,8 @@ impl Balancer {
             let is_wanted = is_wanted || shard.is_candidate && shard.is_starting;
             if is_wanted != shard.is_candidate && (shard.is_active() || take_one(&mut room)) {
                 (shard.is_candidate, self.has_changed) = (is_wanted, true);
-                self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(is_wanted)));
+                let order = if is_wanted { ShardOrder::SetCandidate(true) } else { ShardOrder::Rebalance };
+                self.orders.push((Arc::clone(name), order));
             }
         }
     }

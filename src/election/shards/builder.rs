@@ -50,13 +50,10 @@ impl ShardsBuilder {
     /// Sets a service that runs once for each held shard. `start` gets the shard's name.
     ///
     /// The rules are those of [`Builder::service`](crate::election::Builder::service). Each shard has its own thread, so
-    /// shards start and stop in parallel, and a failure moves only its own shard. A shard is not rebalanced while it
-    /// starts, unless that takes over five minutes or the start follows its term in one of these ways:
+    /// shards start and stop in parallel, and a failure moves only its own shard.
     ///
-    /// - It waits in [`Leadership::sleep`], or on [`Leadership::lost`] or [`Leadership::ended`].
-    /// - It checks the term more than once, or calls [`Leadership::hold_release`] in a loop.
-    /// - A thread that it has given the term to does either. A job of [`Leadership::spawn`] does not count, so use that
-    ///   for threads that begin before a slow step.
+    /// Rebalancing moves a shard only after its start has returned, or has taken five minutes. If the start waits on its term
+    /// or checks it repeatedly, rebalancing ends the term to make it return.
     ///
     /// Defaults to no service.
     ///

@@ -241,6 +241,10 @@ impl Coordinator {
                 ShardOrder::SetCandidate(is_candidate) => {
                     self.send(&name, Command::SetCandidate { is_candidate, done: None });
                 }
+                ShardOrder::Rebalance => {
+                    let longest_start = if self.has_service { LONGEST_START } else { Duration::ZERO };
+                    self.send(&name, Command::Rebalance { longest_start });
+                }
                 ShardOrder::Stop => {
                     self.send(&name, Command::Stop);
                     let mut state = self.state.lock();

@@ -342,9 +342,10 @@ impl Fleet {
                     let earlier = self.instances[who].elections.insert(Arc::clone(name), election);
                     assert!(earlier.is_none(), "two elections for shard {name}");
                 }
-                ShardOrder::SetCandidate(is_candidate) => {
+                ShardOrder::SetCandidate(_) | ShardOrder::Rebalance => {
+                    let is_candidate = *order == ShardOrder::SetCandidate(true);
                     let number = self.instances[who].elections[name].number;
-                    self.handle(&(who, Arc::clone(name), number), Input::SetCandidate(*is_candidate));
+                    self.handle(&(who, Arc::clone(name), number), Input::SetCandidate(is_candidate));
                 }
                 ShardOrder::Stop => {
                     let election = self.instances[who].elections.remove(name).expect("it was started");
