@@ -88,11 +88,12 @@ fn open_due(status: &GroupStatus, tried: &[&RunRecord]) -> Option<SystemTime> {
 }
 
 /// A record keeps its schedule when the command goes on without one. A requested run has no due time either, but its
-/// instance has declared the schedule.
-fn is_scheduled(status: &GroupStatus) -> bool {
+/// instance or a later one has declared the schedule.
+pub(crate) fn is_scheduled(status: &GroupStatus) -> bool {
     let has_declared =
         |run: &RunRecord| status.job.declared.as_ref().is_some_and(|(_, id)| *id == run.instance);
     status.next_due.is_some()
+        || status.job.is_left_scheduled
         || status.last_run.as_ref().is_none_or(|run| run.due.is_some() || has_declared(run))
 }
 

@@ -20,6 +20,10 @@ pub struct JobState {
     pub(crate) announced: Option<SystemTime>,
     /// A digest of the command, and the id of the leader that has declared it and the schedule.
     pub declared: Option<(String, String)>,
+    /// Whether nobody leads, and the last leader had declared the schedule.
+    pub(crate) is_left_scheduled: bool,
+    /// The instance that has completed the latest run of `once_per`.
+    pub(crate) once_per_by: Option<String>,
     pub(crate) resumed_at: Option<SystemTime>,
     pub is_run_requested: bool,
     /// Whether its leader has found that the last run hangs.
@@ -52,6 +56,9 @@ impl RawRecord {
         JobState {
             announced: self.get(fields::NEXT_DUE).or(self.get(fields::ANNOUNCED)),
             declared: self.get(fields::COMMAND).zip(self.get(fields::DECLARED_BY)),
+            is_left_scheduled: self.holder.is_none()
+                && self.text(fields::DECLARED_BY).is_some_and(|id| Some(id) == self.text(fields::HOLDER)),
+            once_per_by: self.get(fields::PERIODIC_RUN_BY),
             resumed_at: self.get(fields::RESUMED).filter(|at| *at <= self.now()),
             is_run_requested: self.has(fields::RUN_REQUEST, last_start),
             is_hung: self.has(fields::HUNG, last_start),

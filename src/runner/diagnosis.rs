@@ -34,7 +34,7 @@ pub(crate) fn of_queue(
     let mut problems = Vec::from_iter(error.map(|error| unreadable(&subject, &error.to_string())));
     if let Ok(QueueSnapshot { stats, details, .. }) = read {
         let queue = &QueueView { group, subject, leader, stats, details, stuck_after, is_server_full };
-        problems.extend(backlog::problem(queue));
+        problems.extend(backlog::problems(queue));
         problems.extend(overdue::problems(queue));
         problems.extend(runs::problems(queue));
         problems.extend(failures::problems(queue));

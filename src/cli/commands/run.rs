@@ -44,7 +44,10 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
-    let _link = LinkWatch::start("restart taskrunner to use the new one");
+    // Cron enters the link again for each run, and would mail the warning.
+    let may_give_up = options.tries_once() || options.try_for.is_some();
+    let is_single_run = options.once_per.is_some() || may_give_up && !options.restart;
+    let _link = if is_single_run { None } else { LinkWatch::start("restart taskrunner to use the new one") };
 
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;

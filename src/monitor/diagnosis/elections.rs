@@ -74,7 +74,7 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
             (problem.error(&commonest_error(&failed.errors)), "Fix the cause of the job's error.")
         }
         None if group.status.kind == Some(GroupKind::Queue) => {
-            (problem, "Look for workers that crash, or that are stopped before their tasks are done.")
+            (problem, "Look for workers that crash, exit early, or are stopped before their tasks are done.")
         }
         None => (
             problem,
@@ -85,15 +85,22 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
-/// Whether a task queue's short terms were successes: each worker has stopped cleanly, and the last has left no task undone.
+/// Whether a task queue's short terms were successes: tasks have run, each worker has stopped cleanly, and the last has left
+/// no task undone.
 fn works_in_bursts(group: &GroupSnapshot, check: Check) -> bool {
     let ended = Vec::from_iter(group.terms.iter().filter(|term| term.end.is_some()).take(JUDGED_TERMS));
-    let Some(latest) = ended.first() else { return false };
+    let (Some(latest), Some(first)) = (ended.first(), ended.last()) else { return false };
     let is_clean =
         |term: &&TermRecord| matches!(term.end, Some(TermEnd::Released(Reason::Stopped) | TermEnd::Unused));
     // A task that arrived during that term may have come too late for it.
     let has_older_task = |queue: &QueueSnapshot| queue.stats.oldest > Some(check.age(latest.started_at));
-    ended.iter().all(is_clean) && !group.queues.values().flatten().any(has_older_task)
+    // The time of a run is rounded down to a second.
+    let has_run_task = |queue: &QueueSnapshot| {
+        queue.details.last_runs.values().any(|at| *at + Duration::from_secs(1) >= first.started_at)
+    };
+
+    let queues = || group.queues.values().flatten();
+    ended.iter().all(is_clean) && queues().any(has_run_task) && !queues().any(has_older_task)
 }
 
 fn leaderless(group: &GroupSnapshot) -> Option<Problem> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{relative, span};
 use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
-use crate::jobs::undone::{UndoneWork, hang_limit};
+use crate::jobs::undone::{UndoneWork, hang_limit, is_scheduled};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::{FailedRuns, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
@@ -17,8 +17,8 @@ use crate::runner::{Problem, ProblemKind, Severity};
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// A shorter run does not suggest that a job hangs.
 const SHORT_RUN: Duration = Duration::from_secs(60);
-/// A supervisor starts a service again sooner than this.
-const BETWEEN_RUNS: Duration = Duration::from_secs(30);
+/// A supervisor starts a service again sooner than this. Kubernetes backs off for up to five minutes.
+const BETWEEN_RUNS: Duration = Duration::from_secs(6 * 60);
 /// A deploy rarely interrupts one run this often.
 const MANY_INTERRUPTIONS: usize = 5;
 
@@ -239,13 +239,18 @@ fn longest_expected(group: &GroupSnapshot, run: &RunRecord) -> Option<Duration> 
     let by_interval = usual.map(|usual| SHORT_RUN.max(2 * usual));
 
     // Without a success, nothing says how long its runs should take.
-    let should_end = run.due.is_some() || takes_requests(status) || is_started_by_timer(&group.runs);
+    let should_end = run.due.is_some() || takes_requests(status) || is_started_by_timer(group);
     let by_history = (should_end && longest_success.is_some()).then(|| hang_limit(&group.runs));
     by_interval.into_iter().chain(by_history).min()
 }
 
-/// Whether the two runs before the newest have each succeeded long before the next one began, as under the system's cron.
-fn is_started_by_timer(runs: &[RunRecord]) -> bool {
+/// Whether the previous run was one of `once_per`, or the previous two have each succeeded long before the next one began.
+fn is_started_by_timer(group: &GroupSnapshot) -> bool {
+    let runs = &group.runs[..];
+    if runs.get(1).is_some_and(|run| group.status.job.once_per_by.as_ref() == Some(&run.instance)) {
+        return true;
+    }
+
     let rests_between = |earlier: &RunRecord, later: &RunRecord| {
         earlier.outcome == RunOutcome::Succeeded
             && earlier.ended_at.is_some_and(|end| end + BETWEEN_RUNS <= later.started_at)
@@ -343,7 +348,9 @@ pub(super) fn disagreement(group: &GroupSnapshot) -> Option<Problem> {
 
 /// Whether `taskrunner job` can run, pause and abort it.
 fn takes_requests(status: &GroupStatus) -> bool {
-    status.schedule.is_some() && status.job.is_obeyed_by(status.lease.leader.as_ref())
+    let leader = status.lease.leader.as_ref();
+    // A job that has moved to the system's cron keeps its old schedule, and has no leader between its runs.
+    status.schedule.is_some() && status.job.is_obeyed_by(leader) && (leader.is_some() || is_scheduled(status))
 }
 
 /// While a pause is in force, nobody expects the job's work to be done.

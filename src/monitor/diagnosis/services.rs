@@ -58,7 +58,7 @@ fn early_ends(runs: &[RunRecord], check: Check) -> Vec<&RunRecord> {
 /// Whether a run has succeeded, or an operator or the command has ended it on purpose.
 fn has_ended_well(run: &RunRecord, all: &[RunRecord]) -> bool {
     // If the command is restarted, what a run leaves behind was probably the service.
-    let is_restarted = || all.iter().any(|other| is_restart(run, other) || is_restart(other, run));
+    let is_restarted = || all.iter().any(|other| is_restart(run, other));
     let leftovers =
         run.detail.split_once(RunRecord::LEFTOVERS).map(|(_, names)| names.trim_start_matches(": "));
     let is_daemon = leftovers.is_some_and(|names| !are_agents(names)) && is_restarted();
@@ -70,7 +70,9 @@ fn has_ended_well(run: &RunRecord, all: &[RunRecord]) -> bool {
 }
 
 /// `--restart` starts the next run in the same term, and a supervisor such as systemd in a new one.
-fn is_restart(earlier: &RunRecord, later: &RunRecord) -> bool {
-    let is_prompt = earlier.ended_at.is_some_and(|end| between(end, later.started_at) < RESTART_WITHIN);
-    earlier.number < later.number && (earlier.token == later.token || is_prompt)
+/// Machines on which cron starts a job follow each other promptly too, but the first of them follows nobody.
+fn is_restart(run: &RunRecord, other: &RunRecord) -> bool {
+    let shares_term = other.token == run.token && other.number != run.number;
+    let is_prompt = other.ended_at.is_some_and(|end| between(end, run.started_at) < RESTART_WITHIN);
+    shares_term || other.number < run.number && is_prompt
 }

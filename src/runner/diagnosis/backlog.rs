@@ -11,13 +11,15 @@ use crate::base::text::{counted, duration, number};
 use crate::runner::model::{LimitInfo, Stats, WaitReason};
 use crate::runner::text::task_name;
 
-/// The most fundamental reason only.
-pub(super) fn problem(queue: &QueueView<'_>) -> Option<Problem> {
-    paused(queue)
-        .or_else(|| unserved(queue))
-        .or_else(|| stalled(queue))
-        .or_else(|| backed_up(queue))
-        .or_else(|| growing(queue))
+/// The most fundamental reason only. A stall that no instance reports is inferred, so it does not replace the backlog.
+pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
+    let reported_stall = || stalled(queue, queue.stats.stalled, "every worker has been on the same task");
+    if let Some(problem) = paused(queue).or_else(|| unserved(queue)).or_else(reported_stall) {
+        return vec![problem];
+    }
+
+    let inferred_stall = stalled(queue, standstill(queue), "none of its running tasks has ended");
+    inferred_stall.into_iter().chain(backed_up(queue).or_else(|| growing(queue))).collect()
 }
 
 fn paused(queue: &QueueView<'_>) -> Option<Problem> {
@@ -57,14 +59,9 @@ fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
     })
 }
 
-fn stalled(queue: &QueueView<'_>) -> Option<Problem> {
+fn stalled(queue: &QueueView<'_>, time: Option<Duration>, state: &str) -> Option<Problem> {
     let (stats, runs) = (queue.stats, &queue.details.runs);
-    let is_long =
-        |time: &Duration| stats.waiting > 0 && Stats { stalled: Some(*time), ..stats.clone() }.is_stalled();
-    let (time, state) = match stats.stalled.filter(is_long) {
-        Some(time) => (time, "every worker has been on the same task"),
-        None => (standstill(queue).filter(is_long)?, "none of its running tasks has ended"),
-    };
+    let time = time.filter(|_| stats.waiting > 0 && Stats { stalled: time, ..stats.clone() }.is_stalled())?;
     // The queue's average says little about a kind of task that is always slow.
     if !runs.is_empty() && runs.iter().all(|run| pace(queue, run) == Pace::Expected) {
         return None;

@@ -288,8 +288,13 @@ fn a_nightly_run_is_a_warning_from_its_hang_limit_on_however_it_is_started() {
     assert_eq!(both(600, 1), NOTHING);
     assert_eq!(both(3600, 1800), NOTHING, "it is always slow");
 
-    let restarted = command(&[(Succeeded, DAY + 2), (Succeeded, DAY + 1), (Running, DAY)]);
-    assert_eq!(verdicts(restarted), NOTHING, "a service may run for ever");
+    let mut restarted = command(&[(Succeeded, DAY + 600), (Succeeded, DAY + 300), (Running, DAY)]);
+    for run in &mut restarted.runs[1..] {
+        run.ended_at = Some(run.started_at);
+    }
+    assert_eq!(verdicts(restarted.clone()), NOTHING, "a service may run for ever after a backoff");
+    restarted.status.job.once_per_by = Some("web-1/id".to_owned());
+    assert_eq!(verdicts(restarted), ["warning long_run: history"]);
 }
 
 #[test]
@@ -307,9 +312,19 @@ fn a_failed_job_is_only_a_warning_while_a_pause_is_in_force() {
 }
 
 #[test]
+fn an_old_pause_does_not_excuse_a_job_that_has_moved_to_the_systems_cron() {
+    let mut job = command(&[(Failed, 60)]);
+    job.status.lease.leader = None;
+    job.status.schedule = Some("every 1h".to_owned());
+    job.status.job.declared = Some((String::new(), "web-1/earlier".to_owned()));
+    job.status.paused_since = Some(ago(3600));
+    assert_eq!(verdicts(job)[0], FAILED[0]);
+}
+
+#[test]
 fn a_command_that_leaves_processes_behind_is_a_daemon_only_if_it_is_restarted_at_once() {
-    let started_every = |seconds: u64| {
-        let mut group = command(&[6, 5, 4, 3, 2, 1].map(|count| (Succeeded, count * seconds)));
+    let started_at = |starts: [u64; 6]| {
+        let mut group = command(&starts.map(|start| (Succeeded, start)));
         for run in &mut group.runs {
             run.token = run.number;
             run.ended_at = Some(run.started_at + Duration::from_secs(3));
@@ -317,8 +332,9 @@ fn a_command_that_leaves_processes_behind_is_a_daemon_only_if_it_is_restarted_at
         }
         verdicts(group)
     };
-    assert_eq!(started_every(4), ["warning failing: history"]);
-    assert_eq!(started_every(60), NOTHING);
+    assert_eq!(started_at([24, 20, 16, 12, 8, 4]), ["warning failing: history"]);
+    assert_eq!(started_at([360, 300, 240, 180, 120, 60]), NOTHING);
+    assert_eq!(started_at([128, 124, 68, 64, 8, 4]), NOTHING, "cron starts it on two machines");
 }
 
 #[test]

@@ -438,6 +438,10 @@ fn a_queue_is_stalled_beside_idle_workers_only_if_nothing_in_it_moves() {
     assert_eq!(capped(|_| {}), ["critical stalled: queue show 1-0"]);
     assert_eq!(capped(|queue| queue.details.runs = vec![run(300, Some(200))]), NOTHING);
     assert_eq!(capped(|queue| queue.details.last_runs = [("mail".to_owned(), ago(3))].into()), NOTHING);
+    assert_eq!(
+        capped(|queue| queue.stats.unattended = Some(90 * SECOND)),
+        ["critical stalled: queue show 1-0", "warning backlog: queue workers"]
+    );
     assert_eq!(capped(|queue| queue.stats.running = 2), NOTHING);
     assert_eq!(capped(|queue| queue.stats.unattended = Some(SECOND)), NOTHING);
 }

@@ -26,6 +26,9 @@ fn a_moved_link_is_named_and_one_that_is_only_written_again_is_not() {
     fs::write(root.join("crontab"), "@every 1s echo hello\n").expect("a writable directory");
     let unmoved = start("same", "same", "run --group a --every 1s -- echo hello");
     point("same", "old");
+    fs::write(root.join("slow"), "echo hello; exec sleep 600").expect("a writable directory");
+    let by_cron = start("nightly", "nightly", "run --group e --once-per 1d -- sh ../slow");
+    point("nightly", "new");
     let moved = [
         ("live", start("live", "live", "run --group b --every 1s -- echo hello")),
         ("current", start("current", "", "run --group c --restart -- echo hello")),
@@ -37,5 +40,7 @@ fn a_moved_link_is_named_and_one_that_is_only_written_again_is_not() {
     for (link, machine) in &moved {
         machine.prints(&format!("the link {} now leads to another directory", root.join(link).display()));
     }
-    assert!(!unmoved.printed().contains("the link"), "{}", unmoved.printed());
+    for machine in [unmoved, by_cron] {
+        assert!(!machine.printed().contains("the link"), "{}", machine.printed());
+    }
 }

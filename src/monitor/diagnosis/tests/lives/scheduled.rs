@@ -213,6 +213,18 @@ fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_n
 }
 
 #[test]
+fn a_job_that_is_resumed_without_a_machine_is_critical_even_if_its_last_run_was_by_hand() -> Result<(), String>
+{
+    let mut life = Life::new(1, |_| {});
+    life.job.run_by_hand_and_abort();
+    life.job.restart_machine();
+    life.job.pause();
+    life.job.advance(2 * life.interval, [Behavior::Succeeds; 3], life.usual);
+    life.job.resume();
+    life.fail_with(Fault::NoMachine)
+}
+
+#[test]
 fn the_judge_notices_planted_bugs() {
     let bugs: [(Bug, &str); 5] = [
         // A new leader, a skip and a repeat each restart the clock.

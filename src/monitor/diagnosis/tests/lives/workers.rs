@@ -156,16 +156,32 @@ fn workers_that_crash_or_leave_tasks_undone_are_reported_and_those_that_finish_a
 }
 
 #[test]
+fn a_worker_that_keeps_exiting_without_running_a_task_is_reported() {
+    let mut life = Life { workers: Vec::new(), last_run: 0, oldest_task: None };
+    for _ in 0..7 {
+        life.burst(Worker::IsStopped, 3);
+    }
+    life.oldest_task = None;
+    assert_eq!(life.judge(|_| {}), Ok(()));
+}
+
+#[test]
 fn the_judge_notices_planted_bugs() {
     fn queue(group: &mut GroupSnapshot) -> &mut QueueSnapshot {
         group.queues.values_mut().flatten().next().expect("it has a queue")
     }
+    fn pretend_tasks_are_done(group: &mut GroupSnapshot) {
+        if group.terms[0].end.is_some() {
+            queue(group).stats.oldest = None;
+            queue(group).details.last_runs.insert("mail".to_owned(), ago(0));
+        }
+    }
     let bugs: [(Bug, &str); 5] = [
         (|group| group.terms.clear(), "Finishes"),
         (|group| group.terms.retain(|term| term.end != Some(TermEnd::Abandoned)), "Crashes"),
-        (|group| queue(group).stats.oldest = None, "IsStopped"),
+        (pretend_tasks_are_done, "IsStopped"),
         (|group| queue(group).details.runs.clear(), "Hangs"),
-        (|group| queue(group).details.last_runs.clear(), "LacksHandler"),
+        (|group| queue(group).details.dead_letters.clear(), "LacksHandler"),
     ];
     for (number, (bug, verdict)) in bugs.into_iter().enumerate() {
         let found = search(1..1000, |seed| live(seed, bug)).expect_err("the bug is noticed");
