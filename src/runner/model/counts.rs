@@ -17,7 +17,8 @@ pub(crate) struct Counts {
     pub(crate) crashes: u32,
     /// How long the task has waited for an instance that can read its payload.
     pub(crate) unreadable_ms: u64,
-    /// A limit has held the task back before any run had a result, so it can still expire although it names its group.
+    /// A limit has held the task back, or an instance has refused it, before any run had a result. So it can still expire,
+    /// although it names its group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unstarted: bool,
     /// Set once the task has failed permanently and the callback for failed tasks has failed, too.

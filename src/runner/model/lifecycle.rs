@@ -25,8 +25,9 @@
 //! | held | about to start, but a limit has no permit left | limited |
 //! | delayed | due | waiting |
 //! | delayed | due, but another task holds its unique lock | ended |
-//! | delayed | due, but unreadable or repeatedly too large to move | dead |
+//! | delayed | due, but invalid or repeatedly too large to move | dead |
 //! | waiting | fetched | held |
+//! | held | the leader could not take its unique lock for it | waiting, or ended if another task holds the lock |
 //! | held | it succeeds, or [belongs to another group](belongs_to_other_group) | ended |
 //! | held | cancelled, and it has not started or has returned | ended |
 //! | held | about to start for the first time, but past its deadline | ended, or dead if it may have started |
