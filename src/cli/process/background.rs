@@ -92,3 +92,24 @@ impl Background {
         Some(BackgroundLimit { stop_at: needed_at.max(exit.at + linger), grace })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_linger_and_the_grace_period_each_take_at_most_a_third_of_the_interval() {
+        let background = Background::default();
+        background.make_way_for(
+            &Schedule::every(Duration::from_secs(3)),
+            SystemTime::now(),
+            SystemTime::now(),
+        );
+        // The shell ends after the next due time, so only the linger delays the stop.
+        let at = Instant::now() + Duration::from_secs(10);
+        background.exit.get_or_init(|| ShellExit { status: ExitStatus::default(), at });
+
+        let limit = background.limit(Duration::from_secs(3600), false).expect("the shell has exited");
+        assert_eq!((limit.stop_at, limit.grace), (at + Duration::from_secs(1), Duration::from_secs(1)));
+    }
+}
