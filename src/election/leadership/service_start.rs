@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::{Leadership, SharedState};
+use super::Leadership;
 
 /// How often a start has checked its term. All clones of the `Leadership` that it is given share the count.
 pub(super) type StartChecks = AtomicU32;
@@ -21,14 +21,6 @@ const CHECKS_OF_A_LOOP: u32 = 2;
 thread_local! {
     /// The term whose start this thread is in. The start may also get that term elsewhere, such as from `Shards::held`.
     static STARTING: RefCell<Option<Leadership>> = const { RefCell::new(None) };
-}
-
-impl SharedState {
-    /// Whether the start of the latest term's service has returned.
-    pub(crate) fn has_service_started(&self) -> bool {
-        let state = self.lock();
-        state.started_service == state.last_token
-    }
 }
 
 impl Leadership {

@@ -453,6 +453,12 @@ impl SharedState {
         self.announce_end(term);
     }
 
+    /// Whether the start of the latest term's service has returned.
+    pub(crate) fn has_service_started(&self) -> bool {
+        let state = self.lock();
+        state.started_service == state.last_token
+    }
+
     /// Whether the elector has ended without a crash.
     pub(crate) fn has_stopped(&self) -> bool {
         let kind = |error: Error| error.kind();
