@@ -17,10 +17,14 @@ pub(crate) struct Counts {
     pub(crate) crashes: u32,
     /// How long the task has waited for an instance that can read its payload.
     pub(crate) unreadable_ms: u64,
-    /// A limit has held the task back, or an instance has refused it, before any run had a result. So it can still expire,
-    /// although it names its group.
+    /// A limit has held the task back, or a worker has taken its owed lock, before any run had a result. So it can still
+    /// expire, although it names its group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unstarted: bool,
+    /// Like `is_unstarted`, after an instance could not read the payload. Older releases ignore it. With `is_unstarted`, they
+    /// would let a coalescing task replace a later one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_only_refused: bool,
     /// Set once the task has failed permanently and the callback for failed tasks has failed, too.
     pub(crate) given_up: Option<GivenUp>,
 }
@@ -66,11 +70,17 @@ impl Counts {
     /// Adds the deliveries of the task's current entry. All but the last have ended without a result.
     pub(super) fn delivered(mut self, deliveries: u32) -> Self {
         self.is_unstarted &= deliveries == 0;
+        self.is_only_refused &= deliveries == 0;
         if self.given_up.is_none() {
             self.attempts = self.attempts.saturating_add(deliveries);
             self.crashes = self.crashes.saturating_add(deliveries.saturating_sub(1));
         }
         self
+    }
+
+    /// Whether the task was put back without a run, and can still expire.
+    pub(super) fn can_expire(&self) -> bool {
+        self.is_unstarted || self.is_only_refused
     }
 
     /// The counts as if the current attempt had not begun.

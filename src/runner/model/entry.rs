@@ -71,7 +71,7 @@ impl Entry {
     /// Whether the task ran as an earlier entry. It may have failed, postponed itself, or been requeued.
     pub(crate) fn has_run(&self) -> bool {
         // A task that was only delayed has a `retry` field too, but without a group.
-        self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().is_unstarted
+        self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().can_expire()
     }
 
     /// The number of this attempt, from 1.

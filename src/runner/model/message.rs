@@ -83,6 +83,9 @@ pub(crate) struct TaskMessage<'a> {
 }
 
 impl<'a> TaskMessage<'a> {
+    /// Precedes the value of a lock that a worker has yet to take.
+    const OWED_PREFIX: &'static str = "owed:";
+
     /// Reads an entry's field. The error says what is wrong with it.
     pub(crate) fn parse(field: &'a [u8]) -> Result<Self, String> {
         object(field, "message of a task")
@@ -105,6 +108,16 @@ impl<'a> TaskMessage<'a> {
         // The Go version leaves out the key if the task has none.
         let name = if self.unique_key.is_empty() { &self.task_name } else { &self.unique_key };
         Some(UniqueLock { name: name.to_string(), value: self.unique_lock_value.to_string() })
+    }
+
+    /// Leaves it to a worker to take the task's lock, with this value.
+    pub(crate) fn owe_lock(&mut self, value: &str) {
+        self.unique_lock_value = format!("{}{value}", Self::OWED_PREFIX).into();
+    }
+
+    /// The value of the lock that a worker has yet to take.
+    pub(crate) fn owed_lock_value(&self) -> Option<&str> {
+        self.unique_lock_value.strip_prefix(Self::OWED_PREFIX).filter(|_| !self.unique)
     }
 
     /// How long its lock lasts, at most 100 years: servers refuse times that end beyond their clock's range.

@@ -1,5 +1,9 @@
 //! An instance that cannot read a payload changes nothing about its task. `endings::unreadable` tries every feature.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use serde::de::{self, Deserialize, Deserializer};
 use taskrunner::runner::{Retry, Task};
 
 use super::*;
@@ -55,11 +59,7 @@ fn a_run_that_postpones_itself_restarts_the_wait_for_an_instance_that_can_read_i
 fn an_idle_instance_does_not_keep_downloading_a_task_that_it_cannot_read() {
     const SIZE: usize = 200_000;
     let bench = Bench::new("downloads");
-    let store = r#"local fields = {'payload', ARGV[1], 'counts', '{"unreadable_ms":600000}', 'retry', '1-1 0 '}
-        local member = cmsgpack.pack('1-1', fields, 'could not read the payload of a task')
-        redis.call('ZADD', KEYS[1], redis.call('TIME')[1] * 1000 + 59000, member)"#;
-    let message = format!(r#"{{"task_name":"note","payload":"{}"}}"#, "a".repeat(SIZE));
-    bench.server.command(&["EVAL", store, "1", &bench.retries(), &message]);
+    store_refused(&bench, &"a".repeat(SIZE));
     let sent = || {
         let info = bench.server.command(&["INFO", "stats"]);
         let bytes = info.text().lines().find_map(|line| line.strip_prefix("total_net_output_bytes:"));
@@ -73,4 +73,66 @@ fn an_idle_instance_does_not_keep_downloading_a_task_that_it_cannot_read() {
     // One download has the message twice, and the monitor gets some bytes too.
     let sent = sent();
     assert!((2 * SIZE..6 * SIZE).contains(&sent), "{sent}");
+}
+
+#[test]
+fn a_payload_that_becomes_readable_does_not_wait_for_the_next_offer() {
+    static IS_LOADED: AtomicBool = AtomicBool::new(false);
+    struct Late;
+    impl<'de> Deserialize<'de> for Late {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            <String as Deserialize>::deserialize(deserializer)?;
+            if IS_LOADED.swap(true, Ordering::Relaxed) { Ok(Self) } else { Err(de::Error::custom("not yet")) }
+        }
+    }
+
+    let bench = Bench::new("readable-later");
+    store_refused(&bench, "a");
+    let (ran, runs) = unbounded();
+    let note = move |_: &Context, _: Late| ran.send(());
+    let _idle = bench.reclaiming().task("note", note).start().expect("it starts");
+    assert_eq!(runs.recv_timeout(CAP), Ok(()));
+}
+
+#[test]
+fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
+    let bench = Bench::new("foreign-value");
+    let task = Task::new("note").unique_by(HOUR, u32::to_string);
+    let (began, runs) = unbounded();
+    let hold = move |context: &Context, number: u32| {
+        began.send(number).ok();
+        context.sleep(HOUR)
+    };
+    let builder = bench.builder().workers(2).interrupt_after(Duration::ZERO);
+    let _runner = builder.task(task, hold).start().expect("it starts");
+
+    for value in ["a", "b"] {
+        let message =
+            format!(r#"{{"unique":false,"unique_lock_value":"{value}","task_name":"note","payload":1}}"#);
+        bench.server.command(&["XADD", STREAM, "*", "payload", &message]);
+        assert_eq!(runs.recv_timeout(CAP), Ok(1));
+    }
+}
+
+/// Version 0.1.3 takes a coalescing task with `is_unstarted` for the latest of its key.
+#[test]
+fn a_refused_task_does_not_look_new_to_older_releases() {
+    let bench = Bench::new("refused-counts");
+    let runner = bench.builder().task("note", noting::<u32>().0).start().expect("it starts");
+    let mut commands = bench.server.monitor(CAP);
+    let task = Task::<String>::new("note");
+    task.prepare(runner.client()).expires_at(SystemTime::now() + HOUR).send("a").expect("it is dispatched");
+
+    let retry = commands.find(|command| command.contains(r#"] "ZADD""#) && command.contains("unreadable_ms"));
+    let retry = retry.expect("it is refused");
+    assert!(!retry.contains("is_unstarted"), "{retry}");
+}
+
+/// Stores a refused task whose next offer is almost a minute away.
+fn store_refused(bench: &Bench, text: &str) {
+    let store = r#"local fields = {'payload', ARGV[1], 'counts', '{"unreadable_ms":600000}', 'retry', '1-1 0 '}
+        local member = cmsgpack.pack('1-1', fields, 'could not read the payload of a task')
+        redis.call('ZADD', KEYS[1], redis.call('TIME')[1] * 1000 + 59000, member)"#;
+    let message = format!(r#"{{"task_name":"note","payload":"{text}"}}"#);
+    bench.server.command(&["EVAL", store, "1", &bench.retries(), &message]);
 }

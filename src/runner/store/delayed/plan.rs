@@ -74,7 +74,7 @@ pub(crate) fn plan_task(
         ..task.message(name_and_value, delayed.payload)
     };
     if owes_lock {
-        message.unique_lock_value = new_lock(String::new()).value.into();
+        message.owe_lock(&new_lock(String::new()).value);
     }
     Ok(MoveTarget::Stream { message: message.to_json(), lock })
 }

@@ -3,10 +3,12 @@
 //! An instance that cannot read a payload *refuses* the task, which then waits among the retries to be offered again.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use redis::Value;
 
 use super::{RetryStore, move_keys};
+use crate::base::Instant;
 use crate::redis::CallError;
 use crate::runner::model::{Entry, LONGEST_OFFER_MS};
 use crate::runner::store::reply::lossy;
@@ -20,8 +22,8 @@ const TAKE_REFUSED: Script = script!("retries/take_refused");
 /// How many failing tasks one call reads, unless they are large.
 const STEP: u32 = 500;
 
-/// How many unreadable messages a search remembers. Beyond that it starts afresh.
-const MAX_REMEMBERED: usize = 100_000;
+/// A search remembers unreadable tasks for a millisecond per this many bytes, which limits the traffic of trying them again.
+const BYTES_PER_MS: u64 = 4;
 
 /// A task as the set of retries stores it.
 pub(crate) struct StoredRetry(Vec<u8>);
@@ -33,11 +35,25 @@ pub(crate) struct RefusedCursor {
     rank: u64,
     /// The digests of the messages that this instance cannot read. A collision only leaves a task to the ordinary offers.
     unreadable: HashSet<u32>,
+    /// The total size of their tasks.
+    unreadable_bytes: u64,
+    /// When it last forgot them.
+    forgot_at: Option<Instant>,
+}
+
+impl RefusedCursor {
+    /// Forgets the unreadable messages after a while, since reading one may depend on state that the program loads later.
+    fn forget_if_due(&mut self, now: Instant) {
+        let pause = Duration::from_millis((self.unreadable_bytes / BYTES_PER_MS).min(LONGEST_OFFER_MS));
+        if self.forgot_at.is_none_or(|forgot_at| now >= forgot_at + pause) {
+            *self = Self { rank: self.rank, forgot_at: Some(now), ..Self::default() };
+        }
+    }
 }
 
 impl RetryStore<'_> {
     /// Searches the next part of the set of retries, and returns the refused tasks that `can_read` accepts, without removing
-    /// them. It downloads any other only once. It advances `cursor`, which wraps around to the start.
+    /// them. It skips the others for a while. It advances `cursor`, which wraps around to the start.
     pub(crate) fn find_refused(
         &mut self,
         cursor: &mut RefusedCursor,
@@ -53,12 +69,10 @@ impl RetryStore<'_> {
         let (next_rank, mut wanted, _): StepReply = self.session.query(&key, &eval)?;
         cursor.rank = next_rank;
 
+        cursor.forget_if_due(Instant::now());
         wanted.retain(|digest| !cursor.unreadable.contains(digest));
         if wanted.is_empty() {
             return Ok(Vec::new());
-        }
-        if cursor.unreadable.len() >= MAX_REMEMBERED {
-            cursor.unreadable.clear();
         }
 
         let (_, _, rows): StepReply = self.session.query(&key, eval.arg(wanted))?;
@@ -66,6 +80,7 @@ impl RetryStore<'_> {
         for (digest, member, error, entry) in rows {
             let Some(entry) = Entry::from_value(entry).filter(&can_read) else {
                 cursor.unreadable.insert(digest);
+                cursor.unreadable_bytes += member.len() as u64;
                 continue;
             };
             if is_refused(&entry, &lossy(&error)) {

@@ -92,7 +92,7 @@ fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) 
     if let Transition::Retry(_, counts @ Counts { given_up: None, .. }) = &mut transition {
         match kind {
             // A refusal is no start, so the task can still expire.
-            FailureKind::UnreadablePayload => counts.is_unstarted = task.start_deadline().is_some(),
+            FailureKind::UnreadablePayload => counts.is_only_refused = task.start_deadline().is_some(),
             // This instance has read the payload, which ends the wait for one that can.
             _ => counts.unreadable_ms = 0,
         }

@@ -1,6 +1,6 @@
 //! Taking the unique lock of a delayed task whose payload the leader could not read.
 //!
-//! Such a task *owes* its lock: its message has a value for one, but is not marked as unique. The first worker that can read
+//! Such a task *owes* its lock: its message has a marked value for one, but is not unique yet. The first worker that can read
 //! the key takes the lock, and puts the task back with a message that names it. So whatever ends the task releases the lock.
 
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::runner::worker::settlement::{ScheduledRetry, Settlement};
 /// Deals with a task that owes its lock. `None` for any other, and if the task is not unique on this instance.
 pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
     let HeldTask { instance, queue, .. } = *task;
-    let message =
-        task.message.ok().filter(|message| !message.unique && !message.unique_lock_value.is_empty())?;
+    let message = task.message.ok()?;
+    let value = message.owed_lock_value()?;
     let declared = &task.handler?.task;
     if task.is_cancelled() || task.entry().counts().given_up.is_some() || !fits_script(task.entry()) {
         return None;
@@ -32,7 +32,7 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         }
     };
 
-    let lock = UniqueLock { name, value: message.unique_lock_value.to_string() };
+    let lock = UniqueLock { name, value: value.to_owned() };
     let taken = queue.store.session(&mut instance.worker_connection(queue)).locks().take_late(&lock, lasts);
     match taken {
         Ok(Some(lock)) => put_back(task, declared, message, &lock),
