@@ -120,6 +120,8 @@ cargo test --no-run --lib --test local --test compat --test server
 if [ -z "$tier" ]; then
     for suite in "${suites[@]}" doc; do "$action" "$suite" "${filters[@]}"; done
 else
+    # Many tests panic on purpose, and a first backtrace can hold up their threads for seconds.
+    export RUST_BACKTRACE=0
     for suite in "${suites[@]}"; do list "$suite" "${filters[@]}" --skip tasks::endings::; done | add_tiers >"$work/tiers"
     for suite in "${suites[@]}"; do
         names=$(awk -v tier="$tier" -v suite="$suite" '(tier == "all" || $1 == tier) && $2 == suite { print $3 }' "$work/tiers")
