@@ -14,6 +14,7 @@ mod spawn;
 mod state;
 
 use std::fmt;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,8 +47,8 @@ pub struct Leadership {
     token: u64,
     since: Instant,
     lost: Receiver<()>,
-    /// Set if this was given to the start of a service.
-    start: Option<Arc<service_start::StartChecks>>,
+    /// Set if this was given to the start of a service. Counts how often that start has checked its term.
+    start_checks: Option<Arc<AtomicU32>>,
     /// Set if this was given to a run of `every`.
     run: Option<Arc<RunScope>>,
 }

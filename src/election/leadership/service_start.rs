@@ -12,9 +12,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::Leadership;
 
-/// How often a start has checked its term. All clones of the `Leadership` that it is given share the count.
-pub(super) type StartChecks = AtomicU32;
-
 /// One check may precede a slow step, but a second suggests a loop.
 const CHECKS_OF_A_LOOP: u32 = 2;
 
@@ -26,7 +23,7 @@ thread_local! {
 impl Leadership {
     /// Calls the start of this term's service.
     pub(crate) fn start_service<T>(&self, start: impl FnOnce(Self) -> T) -> T {
-        let leadership = Self { start: Some(Arc::default()), ..self.clone() };
+        let leadership = Self { start_checks: Some(Arc::default()), ..self.clone() };
         STARTING.set(Some(leadership.clone()));
         let started = start(leadership);
         self.note_waiting();
@@ -50,7 +47,7 @@ impl Leadership {
 
     /// The same term for a spawned job. A start cannot join such a job, so the job says nothing about the start.
     pub(super) fn outside_start(&self) -> Self {
-        Self { start: None, ..self.clone() }
+        Self { start_checks: None, ..self.clone() }
     }
 
     /// Notes that the calling thread waits on this term.
@@ -63,7 +60,7 @@ impl Leadership {
     }
 
     fn add_checks(&self, count: u32) {
-        if let Some(checks) = self.start.clone().or_else(|| self.start_on_this_thread())
+        if let Some(checks) = self.start_checks.clone().or_else(|| self.start_on_this_thread())
             && checks.load(Ordering::Relaxed) < CHECKS_OF_A_LOOP
             && checks.fetch_add(count, Ordering::Relaxed) + count >= CHECKS_OF_A_LOOP
             && let Some(term) = self.shared().lock().term_with(self.token())
@@ -72,9 +69,9 @@ impl Leadership {
         }
     }
 
-    fn start_on_this_thread(&self) -> Option<Arc<StartChecks>> {
+    fn start_on_this_thread(&self) -> Option<Arc<AtomicU32>> {
         let is_this_term = |term: &&Self| Arc::ptr_eq(&term.shared, &self.shared) && term.token == self.token;
         // The destructor of another thread-local value may be the caller.
-        STARTING.try_with(|term| term.borrow().as_ref().filter(is_this_term)?.start.clone()).ok()?
+        STARTING.try_with(|term| term.borrow().as_ref().filter(is_this_term)?.start_checks.clone()).ok()?
     }
 }

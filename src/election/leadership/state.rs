@@ -472,7 +472,7 @@ impl SharedState {
 
     pub(super) fn leadership_of(self: &Arc<Self>, term: &ProvenTerm) -> Leadership {
         let (token, since, lost) = (term.token, term.since, term.lost.1.clone());
-        Leadership { shared: Arc::clone(self), token, since, lost, start: None, run: None }
+        Leadership { shared: Arc::clone(self), token, since, lost, start_checks: None, run: None }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ElectorState> {
