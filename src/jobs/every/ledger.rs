@@ -23,14 +23,14 @@ pub(super) enum Next {
     /// This run is recorded as started. The store read its clock for that after `asked_at`.
     Run { run: RunRecord, asked_at: Instant },
     /// This period's run is done.
-    Period(NextRun),
+    Period(UpcomingRun),
     /// This period's last run has failed, and its backoff has not passed.
-    Retry(NextRun),
+    Retry(UpcomingRun),
 }
 
 /// When the next run is due.
 #[derive(Clone, Copy)]
-pub(super) struct NextRun {
+pub(super) struct UpcomingRun {
     /// By the store's clock.
     pub(super) at: SystemTime,
     /// The time until then.
@@ -78,7 +78,7 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    pub(super) fn end_with_success(&self, run: &RunRecord) -> Result<NextRun, Error> {
+    pub(super) fn end_with_success(&self, run: &RunRecord) -> Result<UpcomingRun, Error> {
         self.update(|record, updates| Ok(self.write_success(run, record, updates)))
     }
 
@@ -92,7 +92,7 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    fn write_success(&self, run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) -> NextRun {
+    fn write_success(&self, run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) -> UpcomingRun {
         write_end(run, record, updates);
         updates.push(fields::LAST_DUE.set(run.due));
         announce(self.job.period.next_run(Some(run.started_at), record.now()), record, updates)
@@ -209,9 +209,9 @@ fn write_end(run: &RunRecord, record: &RawRecord, updates: &mut Vec<Update>) {
 }
 
 /// Announces the next run.
-fn announce(at: SystemTime, record: &RawRecord, updates: &mut Vec<Update>) -> NextRun {
+fn announce(at: SystemTime, record: &RawRecord, updates: &mut Vec<Update>) -> UpcomingRun {
     if !record.has(fields::NEXT_DUE, Some(at)) {
         updates.extend(next_due_updates(Some(at)));
     }
-    NextRun { at, pause: between(record.now(), at) }
+    UpcomingRun { at, pause: between(record.now(), at) }
 }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::job::EveryJob;
-use super::ledger::{Ledger, Next, NextRun};
+use super::ledger::{Ledger, Next, UpcomingRun};
 use crate::base::{
     Backoff, Instant, defer_on_this_thread, locked, log, message_of, since_epoch, with_causes,
 };
@@ -62,7 +62,7 @@ impl<'a> EveryTerm<'a> {
     }
 
     /// Fails if the term ends first.
-    fn wait_for(&self, next_run: NextRun) -> Result<(), Error> {
+    fn wait_for(&self, next_run: UpcomingRun) -> Result<(), Error> {
         self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(true));
         if let Some(clock) = self.job.manual_clock() {
             while clock.date(self.job.group.lease()) < next_run.at {
@@ -145,7 +145,7 @@ impl<'a> EveryTerm<'a> {
 
     /// Only this write keeps the next leader from repeating the run. So it is tried for as long as the lease lasts. Fails only
     /// when the term has ended.
-    fn record_success(&self, run: &RunRecord) -> Result<NextRun, Error> {
+    fn record_success(&self, run: &RunRecord) -> Result<UpcomingRun, Error> {
         // This instance does not repeat the run, whatever happens to the record.
         *locked(&self.job.last_success) = Some(run.clone());
         let end_of_term = match self.retry_during_term(|| self.ledger.end_with_success(run)) {
