@@ -37,8 +37,7 @@ impl Monitor {
     pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
         let mut groups = Vec::from_iter(self.groups()?.into_iter().map(GroupSnapshot::of));
         let deadline = Instant::now() + SNAPSHOT_LIMIT;
-        let mut unread =
-            Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished() || group.may_be_daemon()));
+        let mut unread = Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished()));
         // Those that are in use must not wait behind any number of old ones.
         unread.sort_by_key(|group| !group.may_be_live());
 

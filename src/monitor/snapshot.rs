@@ -95,7 +95,7 @@ impl GroupSnapshot {
     }
 
     /// Whether it has no schedule, and its last run has left processes behind.
-    pub(super) fn may_be_daemon(&self) -> bool {
+    fn may_be_daemon(&self) -> bool {
         let has_leftovers = |run: &RunRecord| run.detail.contains(RunRecord::LEFTOVERS);
         self.status.schedule.is_none() && self.status.last_run.as_ref().is_some_and(has_leftovers)
     }

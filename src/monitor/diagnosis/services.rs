@@ -15,8 +15,6 @@ use crate::runner::{Problem, ProblemKind};
 const MANY_STARTS: usize = 5;
 /// A run that lasts this long has stayed up.
 const SHORT_RUN: Duration = Duration::from_secs(60);
-/// A supervisor starts a service again within this time.
-const RESTART_WITHIN: Duration = Duration::from_secs(10);
 
 /// A command's terms say nothing, since one that cron starts has a short one for each run. So its runs are counted instead.
 pub(super) fn restarting(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -57,8 +55,8 @@ fn early_ends(runs: &[RunRecord], check: Check) -> Vec<&RunRecord> {
 
 /// Whether a run has succeeded, or an operator or the command has ended it on purpose.
 fn has_ended_well(run: &RunRecord, all: &[RunRecord]) -> bool {
-    // If the command is restarted, what a run leaves behind was probably the service.
-    let is_restarted = || all.iter().any(|other| is_restart(run, other));
+    // Only `--restart` has several runs in a term. There, what a run leaves behind was probably the service.
+    let is_restarted = || all.iter().any(|other| other.token == run.token && other.number != run.number);
     let leftovers =
         run.detail.split_once(RunRecord::LEFTOVERS).map(|(_, names)| names.trim_start_matches(": "));
     let is_daemon = leftovers.is_some_and(|names| !are_agents(names)) && is_restarted();
@@ -67,12 +65,4 @@ fn has_ended_well(run: &RunRecord, all: &[RunRecord]) -> bool {
         || run.detail.starts_with(RunRecord::ABORTED)
         || is_asked_for(Reason::Resigned)
         || is_asked_for(Reason::SteppedDown)
-}
-
-/// `--restart` starts the next run in the same term, and a supervisor such as systemd in a new one.
-/// Machines on which cron starts a job follow each other promptly too, but the first of them follows nobody.
-fn is_restart(run: &RunRecord, other: &RunRecord) -> bool {
-    let shares_term = other.token == run.token && other.number != run.number;
-    let is_prompt = other.ended_at.is_some_and(|end| between(end, run.started_at) < RESTART_WITHIN);
-    shares_term || other.number < run.number && is_prompt
 }

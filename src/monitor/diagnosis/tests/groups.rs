@@ -322,19 +322,18 @@ fn an_old_pause_does_not_excuse_a_job_that_has_moved_to_the_systems_cron() {
 }
 
 #[test]
-fn a_command_that_leaves_processes_behind_is_a_daemon_only_if_it_is_restarted_at_once() {
-    let started_at = |starts: [u64; 6]| {
-        let mut group = command(&starts.map(|start| (Succeeded, start)));
+fn a_command_that_leaves_processes_behind_is_a_daemon_only_under_restart() {
+    let with_tokens = |token_of_run: fn(u64) -> u64| {
+        let mut group = command(&[24, 20, 16, 12, 8, 4].map(|start| (Succeeded, start)));
         for run in &mut group.runs {
-            run.token = run.number;
+            run.token = token_of_run(run.number);
             run.ended_at = Some(run.started_at + Duration::from_secs(3));
             run.detail = format!("exit status 0{}", RunRecord::LEFTOVERS);
         }
         verdicts(group)
     };
-    assert_eq!(started_at([24, 20, 16, 12, 8, 4]), ["warning failing: history"]);
-    assert_eq!(started_at([360, 300, 240, 180, 120, 60]), NOTHING);
-    assert_eq!(started_at([128, 124, 68, 64, 8, 4]), NOTHING, "cron starts it on two machines");
+    assert_eq!(with_tokens(|_| 1), ["warning failing: history"], "all runs are in one term");
+    assert_eq!(with_tokens(|number| number), NOTHING, "cron starts it on six machines");
 }
 
 #[test]

@@ -29,8 +29,6 @@ enum End {
     /// Its process dies, and records nothing.
     Crashes,
     Resigns,
-    /// It starts a daemon, and exits with status 0.
-    Daemonizes,
 }
 
 struct Service {
@@ -75,9 +73,6 @@ impl Service {
             End::Fails => Some((RunOutcome::Failed, "exit status 1".to_owned())),
             End::IsStopped => Some((RunOutcome::Interrupted, format!("stopped ({})", Reason::Stopped))),
             End::Resigns => Some((RunOutcome::Interrupted, format!("stopped ({})", Reason::Resigned))),
-            End::Daemonizes => {
-                Some((RunOutcome::Succeeded, format!("exit status 0{}", RunRecord::LEFTOVERS)))
-            }
             End::Crashes => None,
         };
         if let Some((outcome, detail)) = &result {
@@ -127,7 +122,7 @@ impl Service {
     /// Ends every run early, for longer than the history reaches back.
     fn keep_ending(&mut self, random: &mut StdRng) -> Result<(), String> {
         let any = [End::Fails, End::IsStopped, End::Crashes];
-        let ends = pick(random, &[&any[..], &any[..1], &any[1..2], &any[2..], &any[1..], &[End::Daemonizes]]);
+        let ends = pick(random, &[&any[..], &any[..1], &any[1..2], &any[2..], &any[1..]]);
         // The first one ends a run that has lasted.
         self.restart_after(3 * HOUR, End::IsStopped);
         for early_ends in 1..60 {
