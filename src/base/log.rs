@@ -77,7 +77,9 @@ pub(crate) use {
 ///
 /// The macros call this at compile time. Code that moves to another folder therefore builds only once its target is named here.
 pub(crate) const fn target_of(module: &'static str) -> &'static str {
-    if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
+    if is_within(module, WORKER) {
+        worker_target(module)
+    } else if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
         module
     } else if is_within(module, "taskrunner::redis")
         || is_within(module, "taskrunner::records")
@@ -90,6 +92,39 @@ pub(crate) const fn target_of(module: &'static str) -> &'static str {
     } else {
         panic!("this module has no log target; give it one in log::target_of")
     }
+}
+
+const WORKER: &str = "taskrunner::runner::worker";
+
+/// Each module within [`WORKER`] that logs, and its target. A released target stays when its code moves.
+const WORKER_TARGETS: &[(&str, &str)] = &[
+    ("intake::fetch", "taskrunner::runner::worker::fetch"),
+    ("instance::queue", "taskrunner::runner::worker::queue"),
+    ("holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
+    ("holding::returns", "taskrunner::runner::worker::returns"),
+    ("running::admission", "taskrunner::runner::worker::admission"),
+    ("running::crashes", "taskrunner::runner::worker::crashes"),
+    ("running::expiry", "taskrunner::runner::worker::expiry"),
+    ("running::handler", "taskrunner::runner::worker::handler"),
+    ("running::failure", "taskrunner::runner::worker::process::failure"),
+    ("running::settle", "taskrunner::runner::worker::process::settle"),
+    ("settling::operation", "taskrunner::runner::worker::settler::operation"),
+    ("upkeep", "taskrunner::runner::worker::keeper"),
+    ("upkeep::leader_check", "taskrunner::runner::worker::leader_check"),
+    ("upkeep::poll", "taskrunner::runner::worker::poll"),
+];
+
+const fn worker_target(module: &str) -> &'static str {
+    let (_, path) = module.split_at(WORKER.len() + "::".len());
+    let mut row = 0;
+    while row < WORKER_TARGETS.len() {
+        let (listed, target) = WORKER_TARGETS[row];
+        if path.len() == listed.len() && is_within(path, listed) {
+            return target;
+        }
+        row += 1;
+    }
+    panic!("this module has no log target; give it one in log::WORKER_TARGETS")
 }
 
 const fn is_within(module: &str, parent: &str) -> bool {
@@ -209,6 +244,28 @@ impl<K: Eq + Hash> WarningLimit<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_worker_keeps_its_released_targets() {
+        let released = [
+            "fetch",
+            "queue",
+            "heartbeat",
+            "returns",
+            "admission",
+            "crashes",
+            "expiry",
+            "handler",
+            "process::failure",
+            "process::settle",
+            "settler::operation",
+            "keeper",
+            "leader_check",
+            "poll",
+        ];
+        let targets = WORKER_TARGETS.iter().map(|(path, _)| target_of(format!("{WORKER}::{path}").leak()));
+        assert_eq!(Vec::from_iter(targets), released.map(|name| format!("{WORKER}::{name}")));
+    }
 
     #[test]
     fn an_error_that_repeats_itself_is_a_warning_once_a_minute_and_a_new_one_at_once() {

@@ -20,7 +20,7 @@ use super::leader::term::CapacityPolicy;
 use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Task};
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::EventCallbacks;
-use super::worker::handler::Handler;
+use super::worker::running::handler::Handler;
 use crate::election::{self, RedisStore};
 use crate::schedule::Schedule;
 

@@ -10,8 +10,13 @@ use crate::runner::shared::callbacks::{CallbackEvent, EventCallbacks};
 use crate::runner::store::{BoundedConnection, Subscriber};
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::{StopSignal, Threads};
+use crate::runner::worker::holding::heartbeat;
 use crate::runner::worker::instance::Instance;
-use crate::runner::worker::{fetch, heartbeat, keeper, listen, process, reclaim};
+use crate::runner::worker::intake::fetch;
+use crate::runner::worker::intake::reclaim;
+use crate::runner::worker::running;
+use crate::runner::worker::upkeep;
+use crate::runner::worker::upkeep::listen;
 
 /// What the threads that run the user's callbacks and closures own.
 pub(super) struct CallbackThreads {
@@ -43,7 +48,7 @@ pub(super) fn spawn_threads(
 ) -> Result<(), Error> {
     let TaskRunner { instance, threads, .. } = runner;
     spawn_callbacks(instance, &threads.callbacks, callback_threads)?;
-    process::resize_pool(instance, instance.settings.workers)?;
+    running::resize_pool(instance, instance.settings.workers)?;
     spawn_keepers(instance, &threads.keepers, settlers)?;
     spawn_fetchers(instance, &threads.fetchers)
 }
@@ -80,7 +85,7 @@ fn spawn_keepers(
             heartbeat::keep_alive(instance, &instance.queues[index], connection);
         })?;
     }
-    spawn_connected(instance, threads, "tr-keeper", true, keeper::keep)?;
+    spawn_connected(instance, threads, "tr-keeper", true, upkeep::keep)?;
 
     let mut subscriber = Subscriber::to_topics(&instance.store, &instance.stores())?;
     spawn(instance, threads, "tr-listen", false, move |instance| {

@@ -22,13 +22,13 @@ use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::QueueStore;
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
-use crate::runner::worker::handler::Handler;
-use crate::runner::worker::health::HealthState;
+use crate::runner::worker::holding::pool::Pool;
+use crate::runner::worker::instance::health::HealthState;
+use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
-use crate::runner::worker::metrics::{QueueCounters, TaskMetricsByQueue};
-use crate::runner::worker::pool::Pool;
-use crate::runner::worker::queue::QueueState;
-use crate::runner::worker::settler;
+use crate::runner::worker::running::handler::Handler;
+use crate::runner::worker::running::metrics::{QueueCounters, TaskMetricsByQueue};
+use crate::runner::worker::settling;
 use crate::schedule::Schedule;
 
 /// What the options stand for, once they are found to be valid.
@@ -242,10 +242,10 @@ fn served_queues(stores: Vec<Arc<QueueStore>>, settings: &Settings) -> ServedQue
     let mut queues = Vec::new();
     let mut settlers = Vec::<SettlerBody>::new();
     for (index, store) in stores.into_iter().filter(|store| store.options.weight > 0).enumerate() {
-        let (sender, receiver) = bounded(settler::MAX_UNRECEIVED);
+        let (sender, receiver) = bounded(settling::MAX_UNRECEIVED);
         queues.push(QueueState::new(index, store, settings.largest_batch(), sender));
         settlers.push(Box::new(move |instance, connection| {
-            settler::run(instance, &instance.queues[index], &receiver, connection);
+            settling::run(instance, &instance.queues[index], &receiver, connection);
         }));
     }
     ServedQueues { queues, settlers }

@@ -45,7 +45,7 @@ use crate::runner::store::{
 };
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
-use crate::runner::worker::keeper;
+use crate::runner::worker::upkeep;
 use crate::server::wait::CAP;
 use crate::server::{Reply, Server};
 

@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 
 use crate::runner::diagnosis::Problem;
 use crate::runner::model::{QueueSnapshots, Stats, TaskState};
-use crate::runner::worker::metrics::AtomicHistogram;
+use crate::runner::worker::running::metrics::AtomicHistogram;
 
 /// The collector's metrics, each with the group in its `name` label.
 pub(crate) fn render(group: &str, collector: impl Collector) -> String {

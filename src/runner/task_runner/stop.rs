@@ -13,9 +13,11 @@ use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
 use crate::runner::threads::{GracePeriod, run_in_parallel};
+use crate::runner::worker::holding::returns;
+use crate::runner::worker::instance::queue::{QueueState, all_of};
 use crate::runner::worker::instance::{Instance, QueueSchedules};
-use crate::runner::worker::queue::{QueueState, all_of};
-use crate::runner::worker::{history, keeper, returns};
+use crate::runner::worker::upkeep;
+use crate::runner::worker::upkeep::history;
 
 /// How long a thread with nothing left to do takes to end, on a busy machine.
 const THREAD_END: Duration = Duration::from_millis(500);
@@ -224,7 +226,7 @@ impl TaskRunner {
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
             &leave_queues,
-            &|| keeper::report_timings(instance, &mut connect()),
+            &|| upkeep::report_timings(instance, &mut connect()),
             &|| instance.store.session(&mut connect()).instances().remove(&instance.id, &instance.host),
             &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
             &|| {

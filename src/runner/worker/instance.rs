@@ -1,5 +1,8 @@
 //! What the threads of one task runner share. It knows none of their code.
 
+pub(crate) mod health;
+pub(crate) mod queue;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,13 +10,13 @@ use std::time::Duration;
 
 use crossbeam_channel::select;
 
-use super::handler::Handler;
-use super::health::HealthState;
-use super::metrics::QueueCounters;
-use super::pool::Pool;
-use super::queue::QueueState;
-use super::settlement::{Reassignment, Settlement};
-use super::suspects::RunningSuspects;
+use self::health::HealthState;
+use self::queue::QueueState;
+use super::holding::pool::Pool;
+use super::running::handler::Handler;
+use super::running::metrics::QueueCounters;
+use super::running::suspects::RunningSuspects;
+use super::settling::settlement::{Reassignment, Settlement};
 use crate::election::{Elector, Leader};
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
@@ -240,7 +243,7 @@ impl Instance {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Sends a settlement to the queue's [settler](super::settler::run), and waits while its channel is full.
+    /// Sends a settlement to the queue's [settler](super::settling::run), and waits while its channel is full.
     ///
     /// If the settler has panicked, the entry stays pending, and another instance runs it again.
     pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {

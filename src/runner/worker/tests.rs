@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 
-use super::settlement::{Acknowledgement, ScheduledRetry, Settlement};
+use super::settling::settlement::{Acknowledgement, ScheduledRetry, Settlement};
 use crate::runner::client::Context;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{Counts, Entry};

@@ -1,72 +1,191 @@
-//! The chore that forwards each queue's outbox, releases the locks that scripts have left, and deletes its expired records.
+//! The periodic work of every instance: its own record, its timings, the capacity that the
+//! leader has decided, and the tasks that should end. Messages from other instances make some of it run at once.
 
-use std::sync::atomic::Ordering;
+pub(crate) mod history;
+mod leader_check;
+pub(super) mod limits;
+pub(crate) mod listen;
+mod overdue;
+mod poll;
+pub(super) mod records;
+
+use std::sync::Arc;
 use std::time::Duration;
 
+use crossbeam_channel::never;
+
+use self::history::{RECORD_RUNS_EVERY, record_runs};
+use self::leader_check::LeaderCheck;
+use self::overdue::end_overdue_tasks;
+use self::poll::PollState;
+use self::records::keep_up;
 use super::instance::Instance;
-use super::queue::{QueueState, all_of};
-use crate::base::{Instant, locked};
+use super::instance::queue::all_of;
+use super::running::resize_pool;
+use crate::base::text::counted;
+use crate::base::{Instant, log};
+use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::store::BoundedConnection;
+use crate::runner::shared::callbacks::CallbackEvent;
+use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
+use crate::runner::store::{BoundedConnection, CapacityDecision, Topic, unless_polled};
 
-/// While a queue has records. It also bounds the wait after another instance died while forwarding.
-const UPKEEP_EVERY: Duration = Duration::from_secs(2);
-/// While no queue has any, in case a notification was lost.
-const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
-/// How long forwarding may keep the other chores waiting.
-const FORWARD_FOR: Duration = Duration::from_millis(50);
+/// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
+const DECLARE_EVERY: Duration = Duration::from_secs(60);
+const CHECK_INTERRUPTIONS_EVERY: Duration = Duration::from_secs(1);
+const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
+/// How often the capacity is read, in case a message was missed.
+const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
+/// How often to check whether a Go instance leads.
+const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
+/// How often to warn about that.
+const WARN_OF_GO_LEADER_EVERY: Duration = Duration::from_secs(10 * 60);
 
-/// Returns when to run again.
-pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -> Result<Instant, Error> {
-    let mut pause = IDLE_CHECK_EVERY;
-    all_of(&instance.queues, |queue| {
-        keep_up_queue(instance, queue, connection).map(|next| pause = pause.min(next))
-    })?;
-    Ok(Instant::now() + pause)
+/// What the keeper's chores use.
+struct KeeperState<'a> {
+    instance: &'a Arc<Instance>,
+    connection: &'a mut BoundedConnection,
+    poll: PollState,
+    /// The last decision of a leader that was applied here.
+    applied: Option<CapacityDecision>,
+    /// When the schedules were last declared, and after how many of the connections' interruptions.
+    declared: Option<(Instant, u64)>,
+    leader_check: LeaderCheck,
 }
 
-/// Sees to what the last tasks have left, since this may be the queue's last instance.
-pub(super) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
-    let (store, limit) = (&queue.store, connection.call_limit() / 4);
-    let report = |error| instance.report_unless(&instance.exiting, error);
-    if queue.has_records.load(Ordering::Relaxed)
-        && let Err(error) = store
-            .session(connection)
-            .outbox()
-            .forward_and_leave(&mut locked(&queue.forwarder), limit, report)
-            .and_then(|()| store.session(connection).locks().release_ended(limit))
-    {
-        report(error);
+/// Runs the periodic chores until `exiting` is set.
+pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
+    let now = Instant::now();
+    let chore = Chore::<KeeperState<'_>>::new;
+    let chores = vec![
+        chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
+        chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
+        chore(now, |keeper| Ok(keeper.declare_schedules()?)),
+        chore(now + REPORT_TIMINGS_EVERY, |keeper| {
+            report_timings(keeper.instance, keeper.connection)?;
+            Ok(Instant::now() + REPORT_TIMINGS_EVERY)
+        }),
+        chore(now + RECORD_RUNS_EVERY, |keeper| {
+            record_runs(keeper.instance, keeper.connection)?;
+            Ok(Instant::now() + RECORD_RUNS_EVERY)
+        }),
+        chore(now, |keeper| Ok(Instant::now() + warn_of_go_leader(keeper.instance))),
+        chore(now, |keeper| Ok(keeper.leader_check.run(keeper.instance, keeper.connection)?)),
+        chore(now, |keeper| Ok(keep_up(keeper.instance, keeper.connection)?)).woken_by(Topic::UpkeepNeeded),
+        chore(now, |keeper| Ok(end_overdue_tasks(keeper.instance)?)),
+    ];
+    let Instance { wakeups, callbacks, exiting, .. } = &**instance;
+    let mut chores = ChoreLoop { chores, wakeups, callbacks, exiting };
+    let mut keeper = KeeperState {
+        instance,
+        connection,
+        poll: PollState::default(),
+        applied: None,
+        declared: None,
+        leader_check: LeaderCheck::default(),
+    };
+    let mut events = instance.elector.events();
+    loop {
+        match chores.wait(&events) {
+            WakeReason::Ending => return,
+            WakeReason::Received(event) => {
+                if !report_election(instance, event) {
+                    events = never();
+                }
+            }
+            WakeReason::Chore => {}
+        }
+        chores.run_most_overdue(&mut keeper);
     }
 }
 
-fn keep_up_queue(
-    instance: &Instance,
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-) -> Result<Duration, Error> {
-    let mut session = queue.store.session(connection);
-    let has_records = session.records().needs_upkeep()?;
-    queue.has_records.store(has_records, Ordering::Relaxed);
-    if !has_records {
-        return Ok(IDLE_CHECK_EVERY);
+/// Reports an error of the election, without which nobody does the leader's chores. Returns false if there will be no
+/// more events.
+fn report_election(instance: &Instance, event: Option<Event>) -> bool {
+    let error = match event {
+        Some(Event::Error(error)) => error,
+        Some(event) => return !matches!(event, Event::Stopped),
+        // The elector has crashed: if it is stopped, its last event is `Stopped`.
+        None => {
+            instance.callbacks.report(election::Error::crashed().into());
+            return false;
+        }
+    };
+    if !instance.stopping.is_set() {
+        // The election has logged it.
+        instance.callbacks.send(CallbackEvent::Error(error.into()));
+    }
+    true
+}
+
+/// Logs a warning if a Go instance leads. Returns after what time to check again.
+fn warn_of_go_leader(instance: &Instance) -> Duration {
+    let Some(leader) = instance.go_leader() else { return CHECK_LEADER_EVERY };
+    let periodic = if instance.schedules.is_empty() { "" } else { "no periodic task runs until then; " };
+    log::warn!(
+        "group {:?}: the Go instance {:?} leads and moves the delayed tasks; it can change long numbers in them, run cancelled \
+         ones, and never run those that it does not know; {periodic}restart it, and an instance of this version will lead",
+        instance.store.keys.group,
+        leader.id,
+    );
+    WARN_OF_GO_LEADER_EVERY
+}
+
+impl KeeperState<'_> {
+    /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
+    fn declare_schedules(&mut self) -> Result<Instant, Error> {
+        let Self { instance, connection, declared, .. } = self;
+        if instance.schedules.is_empty() {
+            return Ok(Instant::NEVER);
+        }
+        let (now, interruptions) =
+            (Instant::now(), instance.schedules.iter().map(|(store, _)| store.interruptions()).sum());
+        // After a failover or a restart, the server may lack them.
+        if declared.is_none_or(|(at, before)| at + DECLARE_EVERY <= now || before != interruptions) {
+            all_of(&instance.schedules, |(store, schedules)| {
+                store.session(connection).schedules().declare(&instance.id, schedules, declared.is_none())
+            })?;
+            *declared = Some((now, interruptions));
+        }
+        Ok(now + CHECK_INTERRUPTIONS_EVERY)
     }
 
-    let pruned = session.records().prune()?;
-    for id in pruned.expired_batches {
-        let what = format!(
-            "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
-             was deleted, waited for 30 days, or ran on a Go or older instance"
-        );
-        instance.callbacks.report_of(Some(&"expired batches".into()), Error::new(ErrorKind::Lost, what));
+    /// Reads the leader's last decision about the number of workers, and applies it if it is new. Without a decision
+    /// the configured number applies.
+    fn apply_capacity(&mut self) -> Result<Instant, Error> {
+        let Self { instance, connection, applied, .. } = self;
+        let decision = instance.store.session(connection).capacity().read()?;
+        let next = Instant::now() + unless_polled(&instance.store, READ_CAPACITY_EVERY);
+        let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
+        let Some(decision) = decision.filter(is_new) else { return Ok(next) };
+        if instance.stopping.is_set() {
+            return Ok(next);
+        }
+        let settings = &instance.settings;
+        let workers =
+            decision.workers.map_or(settings.workers, |workers| workers.clamp(1, settings.max_workers()));
+        log::debug!("{}, as the leader with token {} decided", counted(workers, "worker"), decision.token);
+        match resize_pool(instance, workers) {
+            Ok(()) => *applied = Some(decision),
+            Err(error) => {
+                instance.report_unless(&instance.exiting, error);
+                return Ok(Instant::now() + READ_CAPACITY_EVERY);
+            }
+        }
+        Ok(next)
     }
+}
 
-    // First, so that a unique follow-up finds its lock free.
-    let has_locks = session.locks().release_ended(FORWARD_FOR);
-    let report = |error| instance.report_unless(&instance.exiting, error);
-    let has_messages = session.outbox().forward(&mut locked(&queue.forwarder), FORWARD_FOR, report)?;
-    let has_finished = session.finished().prune()?;
-
-    let has_more = has_locks? || pruned.has_more || has_finished || has_messages;
-    Ok(if has_more { Duration::ZERO } else { UPKEEP_EVERY })
+/// Reports the run times since the last report.
+pub(crate) fn report_timings(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
+    let times = instance.handlers.iter().map(|(name, handler)| (name, &handler.times));
+    let limit = connection.remaining();
+    let report = instance
+        .timing_reporter
+        .with(limit, |reporter| reporter.report(&mut instance.store.session(connection), times));
+    report.unwrap_or_else(|| {
+        let metrics = &instance.store.keys.metrics;
+        let what = format!("could not report timings to {metrics:?}: an earlier report has not ended");
+        Err(Error::new(ErrorKind::Transient, what))
+    })
 }

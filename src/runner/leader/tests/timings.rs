@@ -124,7 +124,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
             let mut unanswered = 0;
             for _ in 0..ROUNDS {
                 (0..AT_ONCE).for_each(|_| instance.handlers["a"].times.add(Duration::from_millis(3)));
-                match keeper::report_timings(instance, &mut connection) {
+                match upkeep::report_timings(instance, &mut connection) {
                     Err(error) if error.kind() == ErrorKind::Unknown => unanswered += 1,
                     _ => {}
                 }
@@ -144,7 +144,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
                     let instance = &runner.instance;
                     let mut connection = instance.store.connection(&instance.exiting, CAP);
                     let until = Instant::now() + CAP;
-                    while let Err(error) = keeper::report_timings(instance, &mut connection) {
+                    while let Err(error) = upkeep::report_timings(instance, &mut connection) {
                         assert!(Instant::now() < until, "{}", error.to_string());
                     }
                 }

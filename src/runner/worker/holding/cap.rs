@@ -1,0 +1,52 @@
+//! The cap on the workers of one queue. The pool enforces it. Each fetcher asks for no more than fits, and what several
+//! of them get beyond that is handed back if it stalls.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+#[derive(Debug)]
+pub(crate) struct WorkerCap {
+    max: usize,
+    /// How many workers are taking the queue's entries.
+    workers: AtomicUsize,
+    /// How many of its entries wait in the pool or run.
+    entries: AtomicUsize,
+}
+
+/// Counts a worker against a cap.
+pub(crate) struct CappedWorker(Arc<WorkerCap>);
+
+impl WorkerCap {
+    pub(crate) fn new(max: u32) -> Arc<Self> {
+        Arc::new(Self { max: max as usize, workers: AtomicUsize::new(0), entries: AtomicUsize::new(0) })
+    }
+
+    /// How many more entries could start at once.
+    pub(crate) fn room(&self) -> u32 {
+        self.max.saturating_sub(self.entries.load(Ordering::SeqCst)) as u32
+    }
+
+    pub(crate) fn add_entries(&self, count: usize) {
+        self.entries.fetch_add(count, Ordering::SeqCst);
+    }
+
+    pub(crate) fn remove_entries(&self, count: usize) {
+        self.entries.fetch_sub(count, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_reached(&self) -> bool {
+        self.workers.load(Ordering::SeqCst) >= self.max
+    }
+
+    /// The caller has checked [`is_reached`](Self::is_reached) under the pool's lock, which it still holds.
+    pub(crate) fn enter(self: &Arc<Self>) -> CappedWorker {
+        self.workers.fetch_add(1, Ordering::SeqCst);
+        CappedWorker(Arc::clone(self))
+    }
+}
+
+impl Drop for CappedWorker {
+    fn drop(&mut self) {
+        self.0.workers.fetch_sub(1, Ordering::SeqCst);
+    }
+}

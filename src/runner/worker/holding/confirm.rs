@@ -1,0 +1,122 @@
+//! Asking the server whether this instance still holds its entries. `custody.rs` says when that is needed.
+
+use crate::redis::{CallError, Generation};
+use crate::runner::error::Error;
+use crate::runner::shared::fetched::EntryBatch;
+use crate::runner::store::{BoundedConnection, HeartbeatRequest, Holding, WithCancelled, on_one_server};
+use crate::runner::worker::instance::Instance;
+use crate::runner::worker::instance::queue::QueueState;
+
+/// Sends heartbeats for these batches, and marks the entries that this instance has lost.
+///
+/// It skips a batch for which `is_needed` is false by the caller's turn, since another thread may have confirmed it
+/// meanwhile. The connection must be kept [on one server](on_one_server) in this generation.
+pub(crate) fn confirm(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    generation: Generation,
+    batches: &[&EntryBatch],
+    is_needed: impl Fn(&EntryBatch) -> bool,
+) -> Result<(), CallError> {
+    let _turn = queue.custody.take_turn(connection)?;
+
+    let mut batches = Vec::from_iter(batches.iter().copied().filter(|batch| is_needed(batch)));
+    // A batch may be listed several times. Sorting by address within each consumer makes the duplicates adjacent.
+    batches.sort_by_key(|batch| (&batch.consumer, std::ptr::from_ref(*batch)));
+    batches.dedup_by_key(|batch| std::ptr::from_ref(*batch));
+
+    // The batches of one consumer share their calls.
+    for batches in batches.chunk_by(|one, other| one.consumer == other.consumer) {
+        // Its deadline must count from before the heartbeats are sent.
+        let confirmation = queue.confirmation(generation);
+        let entries = entries_to_confirm(batches, generation);
+        send_heartbeats(instance, queue, connection, &batches[0].consumer, &entries)?;
+
+        for batch in batches {
+            batch.confirm(confirmation);
+        }
+    }
+    Ok(())
+}
+
+/// An entry that the server is asked about.
+struct UnconfirmedEntry<'a> {
+    batch: &'a EntryBatch,
+    index: usize,
+    /// It was last confirmed in another generation, so this server may have another task under its id.
+    is_in_doubt: bool,
+}
+
+/// The entries that need heartbeats. For a batch from another generation also the lost and deleted ones, since they may
+/// still be settled, and their ids may now belong to other tasks.
+fn entries_to_confirm<'a>(batches: &[&'a EntryBatch], generation: Generation) -> Vec<UnconfirmedEntry<'a>> {
+    let mut entries = Vec::new();
+    for &batch in batches {
+        let is_in_doubt = batch.confirmation().generation != generation;
+        let unconfirmed = |index| UnconfirmedEntry { batch, index, is_in_doubt };
+        if is_in_doubt {
+            entries.extend(batch.unsettled().map(unconfirmed));
+        } else {
+            entries.extend(batch.held().map(unconfirmed));
+        }
+    }
+    entries
+}
+
+/// Sends a heartbeat for each of a consumer's entries, in as many calls as that takes, and records the replies.
+fn send_heartbeats(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    consumer: &str,
+    entries: &[UnconfirmedEntry<'_>],
+) -> Result<(), CallError> {
+    let mut remaining = entries;
+    while !remaining.is_empty() {
+        let requests =
+            remaining.iter().map(|&UnconfirmedEntry { batch, index, is_in_doubt }| HeartbeatRequest {
+                entry: batch.entry(index),
+                is_in_doubt,
+                has_started: batch.has_started(index),
+                could_expire: batch.could_expire(index),
+            });
+        let WithCancelled { reply: holdings, cancelled } =
+            queue.store.session(connection).pending().heartbeat(consumer, requests)?;
+        queue.fetched.cancel(&cancelled);
+
+        for (holding, &UnconfirmedEntry { batch, index, .. }) in holdings.iter().zip(remaining) {
+            match holding {
+                Holding::Held => {}
+                // The heartbeat that found it deleted has also ended its delivery. No other instance has taken it over.
+                Holding::Lost if batch.is_deleted(index) => {}
+                Holding::Lost => batch.set_lost(index),
+                Holding::Foreign => batch.set_foreign(index),
+                Holding::Deleted => {
+                    let is_news = batch.set_deleted(index);
+                    if is_news {
+                        instance.report_deleted(queue, &batch.entry(index).id);
+                    }
+                }
+            }
+        }
+        remaining = &remaining[holdings.len()..];
+    }
+    Ok(())
+}
+
+/// Confirms a batch before one of its tasks starts.
+pub(crate) fn confirm_for_start(
+    instance: &Instance,
+    queue: &QueueState,
+    batch: &EntryBatch,
+) -> Result<(), Error> {
+    let stream = &queue.store.keys.stream;
+    let mut connection = queue.store.connection(&instance.exiting, instance.settings.call_limit);
+    on_one_server(&mut connection, stream, |connection, generation| {
+        confirm(instance, queue, connection, generation, &[batch], |batch| !queue.is_confirmed(batch))
+    })
+    .map_err(|error| {
+        Error::call(format!("check that this instance still holds its tasks of the stream {stream:?}"), error)
+    })
+}

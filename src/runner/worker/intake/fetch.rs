@@ -1,0 +1,422 @@
+//! Fetching new entries: as many as the workers can start soon, from the queue whose turn it is.
+//!
+//! A fetcher checks the empty queues between its turns, and blocks on them when all are empty. A cluster cannot read
+//! several queues with one command, so there each empty queue is left to a watcher until it has entries again. The
+//! same holds if a queue has a cap on its workers, since a blocked fetcher would not notice that it has room again.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::reclaim::Reclaimer;
+use super::throughput::Throughput;
+use crate::base::{Instant, log};
+use crate::redis::{CallError, Outcome};
+use crate::runner::backoff::ChoreTimer;
+use crate::runner::error::Error;
+use crate::runner::model::{Entry, Turns};
+use crate::runner::settings::MAX_PLAIN_READ;
+use crate::runner::store::{
+    BoundedConnection, READ_BYTES, ReadRequest, may_lack_group, on_one_server, read_new,
+};
+use crate::runner::worker::holding::returns::recover;
+use crate::runner::worker::instance::queue::QueueState;
+use crate::runner::worker::instance::{Delivery, Instance};
+use crate::runner::worker::running::expiry::uncount_expiring;
+
+/// How long a queue counts as empty while others have entries.
+const EMPTY_FOR: Duration = Duration::from_millis(2);
+/// How often a fetcher without room checks for entries that go before the prefetched ones.
+const OVERTAKE_EVERY: Duration = Duration::from_millis(10);
+/// How soon a fetcher notices that a queue was resumed or may be tried again: while it sleeps, and while it blocks.
+const SHORT_SLEEP: Duration = Duration::from_millis(50);
+const SHORT_BLOCK: Duration = Duration::from_millis(500);
+
+/// The thread `tr-fetch-N`: fetches new entries as this consumer, until the task runner stops.
+pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
+    let Instance { pool, settings, stopping, .. } = instance;
+    let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
+    let mut throughput = Throughput::new(Instant::now());
+
+    while !stopping.is_set() {
+        let finished = pool.finished();
+        let workers = pool.threads() as u64;
+        let round_trip = fetcher.round_trip.unwrap_or_default();
+        throughput.measure(finished, workers, round_trip, Instant::now());
+
+        let most_held = workers.saturating_add(throughput.ahead());
+        fetcher.turns.limit_debts(most_held, |index| instance.queues[index].is_empty.load(Ordering::Relaxed));
+
+        let batch = settings.batch_for(round_trip);
+        let fetch_count =
+            |idle, reserved| throughput.fetch_count(idle, reserved, settings.fetchers).min(batch);
+        match pool.reserve(fetch_count) {
+            // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
+            // workers for idle, and fetch entries for them too.
+            Some(reservation) => fetcher.take_turn(reservation.count()),
+            None => {
+                let timeout = fetcher.overtake_prefetched();
+                pool.wait_for_room(finished + throughput.least_room(), timeout, stopping);
+            }
+        }
+    }
+}
+
+/// The thread `tr-watch`: waits for the first entry whenever the queue is empty, until the task runner stops.
+pub(crate) fn watch(instance: &Instance, queue: &QueueState, consumer: &str, shared: &mut BoundedConnection) {
+    let mut watcher = Fetcher::new(instance, std::slice::from_ref(queue), consumer, shared);
+
+    while !instance.stopping.is_set() {
+        if queue.is_empty.load(Ordering::Relaxed) && watcher.is_usable(0) {
+            watcher.read(&[0], 1, Some(instance.settings.block));
+            instance.wake_fetcher.wake();
+        } else {
+            queue.wake_watcher.wait(&instance.stopping, SHORT_SLEEP);
+        }
+    }
+}
+
+/// The state of one fetching thread. Its methods name a queue by its index in `sources`.
+struct Fetcher<'a> {
+    instance: &'a Instance,
+    consumer: Arc<str>,
+    /// A connection from the pool that the settler uses too, for checking that acknowledging works.
+    shared: &'a mut BoundedConnection,
+    /// Its own connection, on which a read may block.
+    connection: BoundedConnection,
+    sources: Vec<FetchSource<'a>>,
+    turns: Turns,
+    /// How long the fastest fetch took.
+    round_trip: Option<Duration>,
+}
+
+/// What a fetcher keeps for each queue.
+struct FetchSource<'a> {
+    queue: &'a QueueState,
+    reclaimer: Reclaimer<'a>,
+    /// The backoff after an error, which holds up no other queue.
+    retry: ChoreTimer,
+    /// When the queue was last read successfully.
+    read_at: Instant,
+}
+
+/// The queues that a fetcher may read now.
+struct UsableQueues {
+    /// Those that probably have entries.
+    ready: Vec<usize>,
+    /// Those that were empty at their last read, unless watchers wait for them.
+    empty: Vec<usize>,
+}
+
+impl<'a> Fetcher<'a> {
+    fn new(
+        instance: &'a Instance,
+        queues: &'a [QueueState],
+        consumer: &str,
+        shared: &'a mut BoundedConnection,
+    ) -> Self {
+        let now = Instant::now();
+        let source = |queue| FetchSource {
+            queue,
+            reclaimer: Reclaimer::new(instance, queue),
+            retry: ChoreTimer::starting_at(now),
+            read_at: now,
+        };
+        let weights = queues.iter().map(|queue| queue.store.options.weight).collect();
+
+        Self {
+            instance,
+            consumer: consumer.into(),
+            connection: instance.store.blocking_connection(&instance.exiting, shared.call_limit()),
+            shared,
+            round_trip: None,
+            sources: queues.iter().map(source).collect(),
+            turns: Turns::new(weights, instance.settings.is_strict),
+        }
+    }
+
+    /// Fetches up to `count` entries from the queue whose turn it is, or waits for any queue to have some.
+    fn take_turn(&mut self, count: u32) {
+        let UsableQueues { ready, mut empty } = self.usable_queues();
+        let Some(next) = self.turns.next(ready.iter().copied()) else {
+            return self.wait_for_entries(&empty, count);
+        };
+
+        // A queue that was empty may have entries by now, and would then go first.
+        empty.retain(|&index| self.turns.may_precede(index, next));
+        let is_check_due = empty.iter().any(|&index| self.sources[index].read_at.elapsed() >= EMPTY_FOR);
+        if is_check_due && self.read(&empty, 1, None) > 0 {
+            return;
+        }
+
+        if self.sources[next].queue.has_returned.load(Ordering::Relaxed) {
+            self.claim_returned(next, count);
+        } else {
+            self.read(&[next], count, None);
+        }
+    }
+
+    fn usable_queues(&mut self) -> UsableQueues {
+        let mut usable = UsableQueues { ready: Vec::new(), empty: Vec::new() };
+        for index in 0..self.sources.len() {
+            let QueueState { is_empty, has_returned, .. } = self.sources[index].queue;
+            let is_ready = !is_empty.load(Ordering::Relaxed) || has_returned.load(Ordering::Relaxed);
+            let is_watched = !is_ready && self.instance.has_watchers();
+            if is_watched || !self.is_usable(index) {
+                continue;
+            }
+
+            if is_ready {
+                usable.ready.push(index);
+            } else {
+                usable.empty.push(index);
+            }
+        }
+        usable
+    }
+
+    /// Whether a queue may be read now. At the start and after an error, this asks the server.
+    fn is_usable(&mut self, index: usize) -> bool {
+        let FetchSource { queue, ref retry, .. } = self.sources[index];
+        if retry.next() > Instant::now() || queue.room_for(1) == 0 {
+            return false;
+        }
+
+        if let Err(error) = queue.prepare(self.shared) {
+            self.back_off(index, error);
+            return false;
+        }
+        queue.takes_entries()
+    }
+
+    /// Blocks on these empty queues for a limited time, and gives what arrives to the workers. Without any queues, it
+    /// sleeps briefly.
+    fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
+        let Instance { settings, wake_fetcher, stopping, .. } = self.instance;
+        if empty.is_empty() {
+            wake_fetcher.wait(stopping, SHORT_SLEEP);
+            return;
+        }
+
+        // A queue that is left out may become usable meanwhile.
+        let leaves_some_out = empty.len() < self.sources.len();
+        let block = if leaves_some_out { settings.block.min(SHORT_BLOCK) } else { settings.block };
+        // A larger read needs a script, which cannot block. The count applies to each queue, so several of them together
+        // could exceed the room.
+        let count = if empty.len() == 1 { count.min(MAX_PLAIN_READ) } else { 1 };
+        self.read(empty, count, Some(block));
+    }
+
+    /// Claims up to `count` entries that were handed back. They are older than the new ones, and so go first.
+    fn claim_returned(&mut self, index: usize, count: u32) {
+        let FetchSource { queue, reclaimer, .. } = &mut self.sources[index];
+        if queue.is_returning.load(Ordering::SeqCst) {
+            self.instance.wake_fetcher.wait(&self.instance.stopping, SHORT_SLEEP);
+            return;
+        }
+
+        // New entries may follow these, so the queue stays ready for a read.
+        queue.is_empty.store(false, Ordering::Relaxed);
+
+        // Another fetcher may have filled the cap since `is_usable` checked it.
+        let count = queue.room_for(count).max(1);
+        let takes_extra = false;
+        match reclaimer.claim(&mut self.connection, count, takes_extra) {
+            Ok((claimed, _)) => self.turns.fetched(index, claimed),
+            Err(error) => self.back_off(index, error),
+        }
+    }
+
+    /// Under strict priority, fetches from the queues that outrank the entries in the pool, although that has no room.
+    /// The workers may be slower than expected, and urgent tasks must not wait for them.
+    ///
+    /// Returns the time until the next call.
+    fn overtake_prefetched(&mut self) -> Duration {
+        let Instance { pool, settings, .. } = self.instance;
+        if !settings.is_strict {
+            return Duration::MAX;
+        }
+        let Some(priority) = pool.lowest_next_priority() else { return Duration::MAX };
+
+        let mut higher =
+            Vec::from_iter((0..self.sources.len()).filter(|&index| self.weight(index) > priority));
+        higher.sort_by_key(|&index| self.weight(index));
+
+        for index in higher.into_iter().rev() {
+            let FetchSource { queue, read_at, .. } = self.sources[index];
+            let is_watched = self.instance.has_watchers() && queue.is_empty.load(Ordering::Relaxed);
+            if is_watched || !self.is_usable(index) {
+                continue;
+            }
+
+            // A lower queue is read only once this one has proved empty.
+            if read_at.elapsed() < OVERTAKE_EVERY || queue.has_returned.load(Ordering::Relaxed) {
+                break;
+            }
+            // Together, the fetchers ask for one entry for each worker.
+            let count = pool.target().div_ceil(settings.fetchers);
+            if self.read(&[index], count, None) > 0 {
+                break;
+            }
+        }
+        OVERTAKE_EVERY
+    }
+
+    fn weight(&self, index: usize) -> u32 {
+        self.sources[index].queue.store.options.weight
+    }
+
+    /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.
+    fn read(&mut self, indices: &[usize], count: u32, block: Option<Duration>) -> usize {
+        let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
+        // Several queues are only read with a count of 1, so only a single queue's limits matter. A count of 0 would read
+        // all entries.
+        let count = queues[0].room_for(count).min(queues[0].fetch_sizes().next()).max(1);
+
+        let deliveries = match self.request_entries(&queues, count, block) {
+            Ok(deliveries) => deliveries,
+            Err(error) => {
+                match indices {
+                    &[index] => self.read_failed(index, count, error),
+                    _ => self.joint_read_failed(&queues, count, &error),
+                }
+                return 0;
+            }
+        };
+
+        let mut deliveries = Vec::from_iter(indices.iter().copied().zip(deliveries));
+        if self.instance.settings.is_strict {
+            deliveries.sort_by_key(|&(index, _)| Reverse(self.weight(index)));
+        }
+
+        let mut total = 0;
+        for (index, delivery) in deliveries {
+            total += delivery.entries.len();
+            self.record_read(index, count, delivery);
+        }
+        total
+    }
+
+    /// Makes the call for [`read`](Self::read). Returns a delivery for each queue, or none at all if a stop or an
+    /// interruption has come first.
+    fn request_entries(
+        &mut self,
+        queues: &[&QueueState],
+        count: u32,
+        block: Option<Duration>,
+    ) -> Result<Vec<Delivery>, CallError> {
+        let Self { instance, consumer, connection, round_trip, .. } = self;
+        let interruptions = queues[0].store.interruptions();
+        for queue in queues {
+            recover(instance, queue, connection)?;
+        }
+        // A stop would otherwise have to wait for this call.
+        if instance.stopping.is_set() {
+            return Ok(Vec::new());
+        }
+
+        let stores = Vec::from_iter(queues.iter().map(|queue| &*queue.store));
+        let request = ReadRequest { queues: &stores, consumer, count, block };
+        let result: Result<_, CallError> =
+            on_one_server(connection, &stores[0].keys.stream, |connection, generation| {
+                // After another interruption the recovery has to run again first, since a new primary may deliver
+                // the same ids.
+                if queues[0].store.interruptions() != interruptions {
+                    return Ok(Vec::new());
+                }
+
+                let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));
+                let began = Instant::now();
+                let found = read_new(connection, &request, &instance.stopping)?;
+                *round_trip = Some(began.elapsed().min(round_trip.unwrap_or(Duration::MAX)));
+
+                let delivery = |(entries, confirmation)| Delivery { entries, confirmation };
+                Ok(Vec::from_iter(found.into_iter().zip(confirmations).map(delivery)))
+            });
+
+        // The server may have delivered entries that never arrived. The next recovery hands them back.
+        if result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
+            instance.store.changes().count_interruption();
+        }
+        result
+    }
+
+    /// Records a successful read of up to `asked` entries, and adds them to the pool.
+    fn record_read(&mut self, index: usize, asked: u32, delivery: Delivery) {
+        let FetchSource { queue, retry, read_at, .. } = &mut self.sources[index];
+        *read_at = Instant::now();
+        retry.succeeded(*read_at);
+        queue.has_group.store(true, Ordering::Release);
+
+        // A short read has emptied the queue, unless the byte limit has ended it. Reading again to confirm that would delay
+        // the next task.
+        let count = delivery.entries.len();
+        let bytes: usize = delivery.entries.iter().map(Entry::size).sum();
+        let is_empty = count < asked as usize && bytes < READ_BYTES;
+        queue.is_empty.store(is_empty, Ordering::Relaxed);
+
+        if count > 0 {
+            queue.fetch_sizes().record(count, bytes);
+            let cancelled = read_cancelled_ids(queue, &mut self.connection, &delivery.entries);
+            uncount_expiring(queue, &mut self.connection, &self.consumer, &delivery.entries);
+            self.instance.accept(queue, &self.consumer, delivery, &cancelled);
+            self.turns.fetched(index, count);
+        }
+        if is_empty {
+            queue.wake_watcher.wake();
+        }
+    }
+
+    /// Handles a failed read of `count` entries from one queue.
+    fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
+        let queue = self.sources[index].queue;
+        if may_lack_group(&error) {
+            if let Err(error) = self.instance.create_group(queue, &mut self.connection) {
+                self.back_off(index, error);
+            }
+            return;
+        }
+
+        // The reply may have been too large to arrive in time.
+        if error.outcome() == Outcome::Unknown {
+            queue.fetch_sizes().failed(count);
+        }
+        queue.can_acknowledge.store(false, Ordering::Relaxed);
+        self.back_off(index, queue.fetch_error(error));
+    }
+
+    /// Handles a failed read from several queues. Each is read by itself next, which shows whose error it is.
+    fn joint_read_failed(&self, queues: &[&QueueState], count: u32, error: &CallError) {
+        log::debug!("could not fetch from several queues: {error}");
+        for queue in queues {
+            queue.is_empty.store(false, Ordering::Relaxed);
+            queue.fetch_sizes().failed(count);
+        }
+        self.instance.stopping.wait(SHORT_SLEEP);
+    }
+
+    /// Reports a queue's error, and leaves that queue alone for a while.
+    fn back_off(&mut self, index: usize, error: Error) {
+        let FetchSource { queue, retry, .. } = &mut self.sources[index];
+        retry.failed(Instant::now());
+        // Its node may hang, and only its watcher can afford to wait for that.
+        queue.is_empty.store(self.instance.has_watchers(), Ordering::Relaxed);
+        self.instance.report_unless(&self.instance.stopping, error);
+    }
+}
+
+/// The ids that are cancelled, if any of these entries is a member of a batch. Cancelling a batch leaves its members in
+/// the stream.
+fn read_cancelled_ids(
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    entries: &[Entry],
+) -> HashSet<String> {
+    if !entries.iter().any(|entry| entry.tag().batch.is_some()) {
+        return HashSet::new();
+    }
+    // If this read fails, the first heartbeat repeats it.
+    queue.store.session(connection).cancellations().read_ids().unwrap_or_default()
+}

@@ -1,0 +1,100 @@
+//! The worker threads. A worker takes an entry from the pool, [`check`]s it, [`execute`](mod@execute)s its task and
+//! [`settle`]s it.
+
+mod admission;
+mod check;
+pub(super) mod crashes;
+mod execute;
+pub(super) mod expiry;
+mod failure;
+pub(crate) mod handler;
+mod held_task;
+pub(crate) mod metrics;
+mod owed_lock;
+mod settle;
+pub(super) mod suspects;
+
+use std::sync::Arc;
+
+use self::check::{DeliveryCheck, Verdict, check_delivery, check_task, look_up_task, parse_message};
+use self::execute::execute;
+use self::failure::settle_failure;
+use self::held_task::full_id;
+use self::settle::{settle_cancelled, settle_expired, settle_other_group, settle_success};
+use super::instance::Instance;
+use super::instance::queue::QueueState;
+use crate::base::caught;
+use crate::runner::error::Error;
+use crate::runner::model::NextInstance;
+use crate::runner::shared::fetched::EntryBatch;
+
+/// Sets the number of worker threads.
+pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), Error> {
+    instance.pool.resize(workers, || worker(instance))
+}
+
+/// Starts a substitute for each worker whose task is overdue: it runs on after its timeout or its cancellation.
+pub(crate) fn substitute_workers(instance: &Arc<Instance>, overdue: usize) -> Result<(), Error> {
+    instance.pool.substitute(overdue, || worker(instance))
+}
+
+/// The body of a new worker thread.
+fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
+    let instance = Arc::clone(instance);
+    move || work(&instance)
+}
+
+/// Processes entries until the pool shrinks or closes.
+fn work(instance: &Instance) {
+    let pool = &instance.pool;
+    // Until it is dropped, `capped` counts this worker against the queue's cap on workers, if there is one. `busy` is a
+    // similar guard for the pool's count of busy workers.
+    while let Some((shared_batch, capped)) = pool.next_batch() {
+        let queue = &instance.queues[shared_batch.queue];
+        let batch = &shared_batch.batch;
+
+        while let Some((index, busy)) = pool.take(&shared_batch) {
+            // The handler catches the user's panics, so this one is ours. The entry stays pending.
+            if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
+                let entry = batch.entry(index);
+                queue.leave_pending(&entry.id);
+                batch.end_heartbeats(index);
+                instance.report_worker_panic(&full_id(queue, entry), &panic);
+            }
+
+            // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
+            drop(busy);
+            if capped.is_some() {
+                instance.wake_fetcher.wake();
+            }
+        }
+    }
+}
+
+/// Checks one entry, executes its task if the checks allow it, and settles the entry.
+fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
+    let fetched = match check_delivery(instance, queue, batch, index) {
+        DeliveryCheck::Held(fetched) => fetched,
+        DeliveryCheck::OtherGroup(fetched) => return settle_other_group(instance, queue, fetched),
+        DeliveryCheck::HandBack(fetched) => {
+            return instance.reassign(queue, fetched, NextInstance::AnyAtOnce);
+        }
+        DeliveryCheck::Withdrawn => return,
+    };
+
+    let message = parse_message(batch.entry(index));
+    let task = look_up_task(instance, queue, fetched, &message);
+
+    let runnable = match check_task(&task) {
+        Verdict::Run(runnable) => runnable,
+        Verdict::Cancelled => return settle_cancelled(task),
+        Verdict::Expired => return settle_expired(task),
+        Verdict::Fail(failure) => return settle_failure(task, failure),
+        Verdict::Done => return,
+    };
+
+    match execute(&task, &runnable) {
+        Ok(effects) => settle_success(task, effects),
+        Err(failure) => settle_failure(task, failure),
+    }
+}

@@ -1,0 +1,212 @@
+//! Checking a fetched task against its rate and concurrency limits, just before it starts.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::handler::Handler;
+use super::held_task::{HeldTask, TaskFailure};
+use crate::base::log;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{
+    Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
+};
+use crate::runner::store::{Admission, StartReply, StartRequest, fits_script};
+use crate::runner::worker::intake::refused::expect_refusals;
+use crate::runner::worker::settling::settlement::{EndedTask, Settlement, StartedTask};
+use crate::runner::worker::upkeep::limits::set_timer;
+
+/// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
+pub(crate) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What its limits mean for a task that is about to start.
+pub(crate) enum LimitCheck {
+    /// No limit keeps the task from starting.
+    Passed,
+    Cancelled,
+    /// The task's limits cannot be applied to it.
+    Failed(TaskFailure<'static>),
+    /// The task was held back, replaced, taken over or handed back. The worker has nothing left to settle.
+    Done,
+}
+
+/// Checks a task's limits, and charges its start to them. It asks the server only if the entry's permit is not enough.
+pub(crate) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
+    let entry = task.entry();
+    let store = &task.queue.store;
+
+    // Skipping the members of a cancelled batch must not use up their rate.
+    if task.is_cancelled() && entry.tag().batch.is_some() {
+        return LimitCheck::Cancelled;
+    }
+
+    // A task that is unknown or was given up will not run, so it needs no permit.
+    let (Some(handler), Ok(message)) = (task.handler, task.message) else { return LimitCheck::Passed };
+    if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
+        return LimitCheck::Passed;
+    }
+
+    let limits = handler.task.limits();
+    let lanes = match limits.lanes(handler.task.name(), message.payload) {
+        Ok(lanes) => lanes,
+        Err(error) if error.kind() == ErrorKind::Payload => {
+            return could_not_start(task, FailureKind::UnreadablePayload, error);
+        }
+        Err(error) => return could_not_start(task, FailureKind::Failed(NextAttempt::ByBackoff), error),
+    };
+    handler.check_queue(&store.name);
+
+    // An offer that starts nothing uses up no rate.
+    let is_charged = !limits.has_rate() || handler.can_deserialize(message.payload);
+    let uses_rate = limits.has_rate() && is_charged;
+
+    // In a stream that keeps its entries, the permit may be another group's.
+    let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
+    // Only the server knows whether a later task waits to replace one that keeps crashing. One without attempts left fails instead.
+    let may_be_replaced = limits.coalesces() && entry.keeps_crashing() && task.has_attempt_left();
+    if has_permit && !uses_rate && !may_be_replaced {
+        return LimitCheck::Passed;
+    }
+
+    // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
+    let may_charge_later = has_permit && is_charged && !limits.has_slow_rate();
+    if may_charge_later && try_charge_later(task) {
+        return LimitCheck::Passed;
+    }
+
+    if lanes.is_empty() {
+        handler.warn_of_missing_limits();
+    }
+    if !fits_script(entry) {
+        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
+        return could_not_start(task, FailureKind::Permanent, error);
+    }
+
+    let request = StartRequest {
+        entry,
+        consumer: &task.fetched.batch.consumer,
+        lanes: &lanes,
+        expires: message.expires_at.is_some(),
+        may_be_uncharged: may_charge_later && entry.deliveries > 1,
+        may_be_replaced,
+        is_charged,
+    };
+    ask_server(task, &request)
+}
+
+/// Leaves it to the settler to charge the task's start. Returns false if the worker has to ask the server itself.
+fn try_charge_later(task: &HeldTask<'_>) -> bool {
+    let HeldTask { queue, fetched, .. } = task;
+    if fetched.batch.is_reclaimed() || task.is_cancelled() || queue.is_charge_failing.load(Ordering::Relaxed)
+    {
+        return false;
+    }
+
+    // The flag comes first, since the settler skips a task that does not have it.
+    fetched.set_uncharged(true);
+    let is_sent = queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok();
+    if !is_sent {
+        fetched.set_uncharged(false);
+    }
+    is_sent
+}
+
+/// Asks the server whether the task may start. If it may not, this also settles or releases the entry.
+fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let mut connection = instance.worker_connection(queue);
+    let StartReply { admission, timer } = match queue.store.session(&mut connection).limits().admit(request) {
+        Ok(reply) => reply,
+        Err(error) => {
+            hand_back_unchecked(task, error);
+            return LimitCheck::Done;
+        }
+    };
+    if let Some(timer) = timer {
+        set_timer(queue, timer);
+    }
+
+    match admission {
+        Admission::Run => LimitCheck::Passed,
+        Admission::Cancelled => {
+            fetched.batch.cancel(&HashSet::from([task.entry().task_id().to_owned()]));
+            LimitCheck::Cancelled
+        }
+        Admission::Replaced => {
+            if request.may_be_replaced {
+                let attempt = fetched.describe(task.name(), &queue.store.name);
+                log::warn!(
+                    "{attempt} does not start: it keeps crashing, and a later task with its key replaces it"
+                );
+            }
+
+            let replaced = EndedTask {
+                entry: fetched.clone(),
+                ending: Ending::Replaced,
+                effects: Effects::of_failure(task.result_ms(), String::new()),
+                lock: task.unique_lock(),
+            };
+            instance.settle(queue, Settlement::End(Box::new(replaced)));
+            LimitCheck::Done
+        }
+        Admission::Gone => {
+            if request.is_charged && task.entry().counts().unreadable_ms > 0 {
+                expect_refusals(queue);
+            }
+            fetched.end_heartbeats();
+            LimitCheck::Done
+        }
+        Admission::Duplicate => {
+            instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
+            LimitCheck::Done
+        }
+    }
+}
+
+fn could_not_start(task: &HeldTask<'_>, kind: FailureKind<'static>, cause: Error) -> LimitCheck {
+    LimitCheck::Failed(failure_to_start(task, kind, cause))
+}
+
+pub(crate) fn failure_to_start(
+    task: &HeldTask<'_>,
+    kind: FailureKind<'static>,
+    cause: Error,
+) -> TaskFailure<'static> {
+    let attempt = task.fetched.describe(task.name(), &task.queue.store.name);
+    let error = Error::with(cause.kind(), format!("{attempt} could not start"), cause);
+    TaskFailure { kind, error }
+}
+
+/// Reports why a check before a task's start has failed, and hands the entry back.
+pub(crate) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let is_permanent = error.kind() == ErrorKind::Permanent;
+    instance.report_unless(&instance.exiting, error);
+
+    if is_permanent {
+        instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
+    } else {
+        instance.stopping.wait(FAILURE_PAUSE);
+        instance.reassign(queue, fetched.clone(), NextInstance::AnyAtOnce);
+    }
+}
+
+/// Whether the entry's task needs or may hold permits.
+pub(crate) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
+    entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
+}
+
+/// The key of a task that coalesces.
+pub(crate) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
+    let limits = handler.task.limits();
+    if !limits.coalesces() {
+        return None;
+    }
+
+    // Most entries have the key in their permit, which saves calling the user's closure.
+    if let Some(lane) = entry.only_lane() {
+        return LaneList::key_of(str::from_utf8(lane).ok()?);
+    }
+    let lanes = limits.lanes(handler.task.name(), message.payload).ok()?;
+    LaneList::key_of(&lanes.coalescing_lane()?)
+}

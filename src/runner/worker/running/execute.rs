@@ -1,0 +1,193 @@
+//! A worker's second step: calling the task's handler, and recording the run in the metrics.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::admission::coalescing_key;
+use super::check::RunnableTask;
+use super::expiry::record_start;
+use super::handler::RunError;
+use super::held_task::{HeldTask, TaskFailure};
+use super::metrics::TaskOutcome;
+use crate::base::Instant;
+use crate::runner::client::Context;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{Effects, Entry, FailureKind, NextAttempt};
+use crate::runner::shared::fetched::TaskRun;
+use crate::runner::text::UNREADABLE_PAYLOAD;
+
+/// Runs the user's code for a task. Returns what follows from its success, such as a result and follow-ups.
+pub(super) fn execute(
+    task: &HeldTask<'_>,
+    runnable: &RunnableTask<'_>,
+) -> Result<Effects, TaskFailure<'static>> {
+    let HeldTask { instance, queue, .. } = task;
+    let RunnableTask { handler, message, .. } = runnable;
+
+    let run = begin_run(task, runnable);
+    let waited = time_in_queue(task.entry());
+    let context = new_context(task, runnable);
+    let result = handler.run(&instance.hooks, &context, message.payload);
+    run.set_ended();
+
+    let effects = std::mem::take(&mut context.workflow().effects);
+    // A saved checkpoint stays on the server even after a failure, so the upkeep of records must start.
+    if effects.has_saved {
+        instance.note_records(queue);
+    }
+
+    let times = RunDurations { waited, took: run.began.elapsed() };
+    let Err(error) = result else {
+        record_run(task, runnable, times, TaskOutcome::Succeeded, None);
+        return Ok(effects);
+    };
+
+    let cutoff = Cutoff::of(run.timeout, times.took, instance.interrupting.is_set());
+    let outcome = failed_outcome(&error, cutoff, task.is_cancelled());
+    let attempt_name = task.fetched.describe(handler.task.name(), &queue.store.name);
+    let failure = explain(error, &attempt_name, cutoff);
+    match outcome {
+        Some(outcome) => record_run(task, runnable, times, outcome, Some(&failure.error)),
+        None => task.count_rejected(),
+    }
+    Err(failure)
+}
+
+/// How long a task waited in the queue, and how long its run took.
+#[derive(Clone, Copy)]
+struct RunDurations {
+    waited: Duration,
+    took: Duration,
+}
+
+/// What had asked a failed run to end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cutoff {
+    /// The run reached this timeout.
+    Timeout(Duration),
+    /// The task runner is stopping. The error need not say so: the program may have closed what the task uses.
+    Stop,
+}
+
+impl Cutoff {
+    /// `None` if nothing had asked the run to end. `is_interrupting` is whether a stop is asking all tasks to end.
+    fn of(timeout: Option<Duration>, took: Duration, is_interrupting: bool) -> Option<Self> {
+        match timeout {
+            Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
+            _ if is_interrupting => Some(Self::Stop),
+            _ => None,
+        }
+    }
+}
+
+/// Publishes the run, so that the other threads can watch its timeout and ask it to end.
+///
+/// If the task has a deadline to start, this also records the start on the server, so that it cannot expire after a crash.
+fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a TaskRun {
+    let RunnableTask { handler, message, .. } = runnable;
+    // A message can ask for more frequent heartbeats, which are sent for its whole batch.
+    if let Some(interval) = message.heartbeat_interval() {
+        task.fetched.batch.limit_heartbeat_interval(interval);
+    }
+
+    let could_expire = task.start_deadline().is_some();
+    if could_expire && handler.can_deserialize(message.payload) {
+        record_start(task);
+    }
+
+    let mut run = TaskRun::new(handler.task.name(), Instant::now(), handler.timeout());
+    run.could_expire = could_expire;
+    task.fetched.begin(run)
+}
+
+/// The context that the handler receives.
+fn new_context(task: &HeldTask<'_>, runnable: &RunnableTask<'_>) -> Context {
+    let counts = &runnable.counts;
+    // Crashes use up no retries if retries are stored. Without crashes that does not matter, so this skips the look-up.
+    let stores_retry = counts.crashes == 0 || task.stores_retry();
+    Context {
+        entry: task.fetched.clone(),
+        scope: Arc::clone(&task.instance.scopes[task.queue.index]),
+        headers: OnceLock::new(),
+        workflow: Mutex::default(),
+        has_retry: task.retry_limits.has_retry(counts, stores_retry),
+    }
+}
+
+/// How long ago an entry was added. Its id has the server's time, so any clock skew is included.
+fn time_in_queue(entry: &Entry) -> Duration {
+    // A stream id is `<Unix ms>-<sequence number>`.
+    let added_ms = entry.id.split_once('-').and_then(|(ms, _)| ms.parse().ok());
+    let Some(added_ms) = added_ms else { return Duration::ZERO };
+
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    now.saturating_sub(Duration::from_millis(added_ms))
+}
+
+/// Adds a run to its handler's timings and metrics.
+fn record_run(
+    task: &HeldTask<'_>,
+    runnable: &RunnableTask<'_>,
+    times: RunDurations,
+    outcome: TaskOutcome,
+    error: Option<&Error>,
+) {
+    let RunnableTask { handler, message, .. } = runnable;
+    let metrics = handler.metrics.of(task.queue.index);
+    handler.times.add(times.took);
+    metrics.record(outcome, times.waited, times.took);
+
+    // A cancelled, postponed or interrupted run is neither a success nor a failure, so it leaves no details.
+    if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
+        let key = coalescing_key(handler, message, task.entry());
+        let error = error.map(Error::to_string);
+        metrics.record_details(key, error.as_deref());
+    }
+}
+
+/// How the metrics count a failed run. `None` if the payload was unreadable, so that the user's code never ran.
+fn failed_outcome(error: &RunError, cutoff: Option<Cutoff>, is_cancelled: bool) -> Option<TaskOutcome> {
+    let outcome = match error {
+        RunError::Payload(_) => return None,
+        RunError::Panicked(..) => TaskOutcome::Panicked,
+        RunError::Failed(..) if is_cancelled => TaskOutcome::Cancelled,
+        RunError::Failed(_, NextAttempt::Postponed(_)) => TaskOutcome::Postponed,
+        RunError::Failed(..) => match cutoff {
+            Some(Cutoff::Timeout(_)) => TaskOutcome::TimedOut,
+            Some(Cutoff::Stop) => TaskOutcome::Interrupted,
+            None => TaskOutcome::Failed,
+        },
+    };
+    Some(outcome)
+}
+
+/// Classifies a failed run, and builds its error. `attempt` names the run in that message.
+fn explain(error: RunError, attempt: &str, cutoff: Option<Cutoff>) -> TaskFailure<'static> {
+    let kind_of = |next| match cutoff {
+        Some(Cutoff::Stop) => FailureKind::Interrupted(next),
+        Some(Cutoff::Timeout(_)) | None => FailureKind::Failed(next),
+    };
+
+    match error {
+        RunError::Payload(error) => {
+            let what = format!("{UNREADABLE_PAYLOAD} of {attempt} as the type that the task takes");
+            let error = Error::with(ErrorKind::Payload, what, error);
+            TaskFailure { kind: FailureKind::UnreadablePayload, error }
+        }
+        RunError::Failed(error, next) => {
+            let what = match cutoff {
+                _ if matches!(next, NextAttempt::Postponed(_)) => format!("{attempt} asked to run later"),
+                Some(Cutoff::Timeout(timeout)) => {
+                    format!("{attempt} did not succeed within its timeout ({timeout:?})")
+                }
+                Some(Cutoff::Stop) => format!("{attempt} was interrupted by the stop"),
+                None => format!("{attempt} failed"),
+            };
+            TaskFailure { kind: kind_of(next), error: Error::with(ErrorKind::Failed, what, error) }
+        }
+        RunError::Panicked(panic, next) => {
+            let error = Error::with(ErrorKind::Panicked, format!("{attempt} panicked"), panic);
+            TaskFailure { kind: kind_of(next), error }
+        }
+    }
+}

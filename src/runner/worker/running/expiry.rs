@@ -1,0 +1,88 @@
+//! Tasks with a deadline to start.
+//!
+//! After a crash, the server must show which of the fetched tasks had started. So the first delivery of such a task counts
+//! only once a worker takes it, and its start is recorded before its handler runs. Older releases count at the fetch, and
+//! record late or never.
+
+use std::time::SystemTime;
+
+use super::held_task::HeldTask;
+use crate::base::{log, unix_ms};
+use crate::runner::error::Error;
+use crate::runner::model::{Entry, TaskMessage};
+use crate::runner::store::{BoundedConnection, RunUpdate};
+use crate::runner::worker::instance::queue::QueueState;
+
+/// What its deadline means for a fetched task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// It has no deadline, is in time, or has started before.
+    MayRun,
+    /// It is late, and has never started.
+    Expired,
+    /// It is late, and may have started. It must neither run nor vanish, so it fails permanently.
+    InDoubt,
+}
+
+/// Checks a task against its deadline in Unix ms. The server must agree that it is late, since our clock may be ahead.
+pub(crate) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry, Error> {
+    if unix_ms(SystemTime::now()) <= deadline {
+        return Ok(Expiry::MayRun);
+    }
+
+    let entry = task.entry();
+    let store = &task.queue.store;
+    let connection = &mut task.instance.worker_connection(task.queue);
+    let server_now = store
+        .session(connection)
+        .server_millis()
+        .map_err(|error| Error::call(format!("check whether task {} has expired", entry.task_id()), error))?;
+    if server_now <= deadline {
+        return Ok(Expiry::MayRun);
+    }
+
+    let has_started =
+        task.fetched.may_have_run() && store.session(connection).runs().has_record(entry.task_id())?;
+    if has_started {
+        Ok(Expiry::MayRun)
+    } else if entry.counts().crashes == 0 {
+        Ok(Expiry::Expired)
+    } else {
+        Ok(Expiry::InDoubt)
+    }
+}
+
+/// Takes back the first deliveries of the tasks that can expire. Call it before any worker gets these entries.
+pub(crate) fn uncount_expiring(
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    consumer: &str,
+    entries: &[Entry],
+) {
+    let can_expire = |entry: &&Entry| {
+        entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
+    };
+    let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
+
+    if let Err(error) = queue.store.session(connection).pending().uncount_deliveries(consumer, &ids) {
+        // This matters only after a crash, which then leaves them in doubt.
+        log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
+    }
+}
+
+/// Records on the server that a task with a deadline has started.
+///
+/// The task runs even if this fails, since its counted delivery keeps it from being dropped.
+pub(crate) fn record_start(task: &HeldTask<'_>) {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let connection = &mut instance.worker_connection(queue);
+    match queue.store.session(connection).runs().save(
+        fetched.entry(),
+        &fetched.batch.consumer,
+        RunUpdate::Start,
+    ) {
+        // If the entry is lost, its next heartbeat tells the task.
+        Ok(_) => instance.note_records(queue),
+        Err(error) => instance.report_unless(&instance.exiting, error),
+    }
+}

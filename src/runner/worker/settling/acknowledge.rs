@@ -1,0 +1,141 @@
+//! Acknowledging untracked tasks, which is the fast path.
+//!
+//! The same round trip deletes their entries and releases their locks. A deletion or a release that it does not achieve
+//! becomes an operation of its own.
+
+use std::sync::Arc;
+
+use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
+use super::settlement::Acknowledgement;
+use crate::base::text::counted;
+use crate::redis::CallError;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::{UniqueLock, belongs_to_other_group};
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::store::{Acknowledged, is_denied, locks_per_call};
+
+impl Operation for Acknowledgement {
+    /// A dropped acknowledgement would make its task run again, so the workers wait instead.
+    const MAX_WAITING: Option<usize> = None;
+
+    fn entry(&self) -> Option<&FetchedEntry> {
+        Some(&self.entry)
+    }
+
+    fn take_lock(&mut self) -> Option<UniqueLock> {
+        self.lock.take()
+    }
+
+    fn per_call<'a>(_: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        CAPACITY
+    }
+
+    fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let store = &context.queue.store;
+        let ids = items.iter().map(|item| &**item.entry.id());
+        let locks = items.iter().filter_map(|item| item.lock.as_ref());
+
+        // Another group's task has not ended, so it must stay in the index and in the set of cancelled tasks.
+        let own_entries = items
+            .iter()
+            .map(|item| item.entry.entry())
+            .filter(|entry| !belongs_to_other_group(entry, &store.keys.group, store.options.delete_on_ack));
+
+        let Acknowledged { deleted, mut unlocked } = store
+            .session(context.connection)
+            .endings()
+            .acknowledge(ids, locks, own_entries)
+            .map_err(|error| context.acknowledgement_failed(items.len(), error))?;
+
+        // `None` means that the queue keeps its entries.
+        match deleted {
+            Some(Err(error)) => delete_later(items, context, error),
+            Some(Ok(())) | None => context.is_delete_failing = false,
+        }
+
+        // `unlocked` has one reply for each lock, in order. On a cluster it has none, and all locks are released separately.
+        for lock in items.iter_mut().filter_map(Self::take_lock) {
+            let is_released = matches!(unlocked.next(), Some(Ok(())));
+            if !is_released {
+                context.unreleased.push(lock);
+            }
+        }
+
+        clear_and_end_heartbeats(items);
+        Ok(())
+    }
+}
+
+/// Queues the deletion of entries that their acknowledgement could not delete. Reports only the first failure in a row.
+fn delete_later(items: &[Acknowledgement], context: &mut OperationContext<'_>, error: CallError) {
+    if !context.is_delete_failing {
+        context.is_delete_failing = true;
+        context.report(deletion_error(context, items.len(), error));
+    }
+    context.undeleted.extend(items.iter().map(|item| Arc::clone(item.entry.id())));
+}
+
+/// Deletes acknowledged entries that could not be deleted before.
+impl Operation for UndeletedId {
+    fn send(ids: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let store = &context.queue.store;
+        store
+            .session(context.connection)
+            .endings()
+            .delete_entries(ids)
+            .map_err(|error| deletion_error(context, ids.len(), error))?;
+        ids.clear();
+        Ok(())
+    }
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        report_left_in_stream(context, count);
+    }
+}
+
+fn deletion_error(context: &OperationContext<'_>, count: usize, error: CallError) -> Error {
+    let stream = &context.queue.store.keys.stream;
+    Error::call(format!("delete {} that ended from the stream {stream:?}", counted(count, "task")), error)
+}
+
+/// Reports acknowledged entries that this instance no longer tries to delete.
+pub(super) fn report_left_in_stream(context: &OperationContext<'_>, count: usize) {
+    if count == 0 {
+        return;
+    }
+
+    let tasks = counted(count, "task");
+    let stream = &context.queue.store.keys.stream;
+    let what = format!("{tasks} that ended could not be deleted, and stay in the stream {stream:?}; trim it");
+    context.report(Error::new(ErrorKind::Lost, what));
+}
+
+/// Releases the locks that could not be released together with their tasks.
+impl Operation for UniqueLock {
+    fn per_call<'a>(context: &OperationContext<'_>, _: impl Iterator<Item = &'a Self>) -> usize {
+        locks_per_call(&context.queue.store)
+    }
+
+    fn send(locks: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
+        let mut replies = context.queue.store.session(context.connection).locks().release(locks);
+
+        // One error is enough to report, since the others have the same cause.
+        let mut first_error = None;
+
+        // There is one reply for each lock, in order. Only the locks that are worth another try stay.
+        locks.retain(|lock| {
+            let Some(Err(error)) = replies.next() else { return false };
+            let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
+            // A denied permission may be granted later. Any other permanent error means that the key is not a lock of ours.
+            let is_worth_retrying = error.kind() != ErrorKind::Permanent || is_denied(&error);
+            first_error.get_or_insert(error);
+            is_worth_retrying
+        });
+
+        first_error.map_or(Ok(()), Err)
+    }
+
+    fn report_dropped(context: &OperationContext<'_>, count: usize) {
+        context.report_dropped(count, "locks stay until they expire");
+    }
+}
