@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use super::store::RawRecord;
 use crate::base::{from_unix_us, unix_us};
 use crate::election::parse_token;
 
@@ -29,22 +28,6 @@ pub(crate) trait Encode {
 impl<T: Encode> Field<T> {
     pub(crate) fn set(self, value: impl Into<Option<T>>) -> Update {
         (self.name.into_owned(), value.into().encode())
-    }
-}
-
-impl RawRecord {
-    /// `None` if the field is absent or damaged, or has no value.
-    pub(crate) fn get<T: Parse>(&self, field: Field<T>) -> Option<T> {
-        T::parse(self.text(field)?)
-    }
-
-    /// Whether the field was set to this value, as precisely as it is stored.
-    pub(crate) fn has<T: Encode>(&self, field: Field<T>, value: Option<T>) -> bool {
-        self.text(field) == Some(&value.encode())
-    }
-
-    pub(crate) fn text<T>(&self, field: Field<T>) -> Option<&str> {
-        self.fields.get(&*field.name).map(String::as_str)
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use crate::base::Instant;
+use crate::records::value::{Encode, Field, Parse};
 use crate::redis::CallError;
 
 /// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
@@ -93,4 +94,20 @@ pub(crate) struct RawRecord {
     pub(crate) holder: Option<String>,
     pub(crate) remaining: Option<Duration>,
     pub(crate) fields: HashMap<String, String>,
+}
+
+impl RawRecord {
+    /// `None` if the field is absent or damaged, or has no value.
+    pub(crate) fn get<T: Parse>(&self, field: Field<T>) -> Option<T> {
+        T::parse(self.text(field)?)
+    }
+
+    /// Whether the field was set to this value, as precisely as it is stored.
+    pub(crate) fn has<T: Encode>(&self, field: Field<T>, value: Option<T>) -> bool {
+        self.text(field) == Some(&value.encode())
+    }
+
+    pub(crate) fn text<T>(&self, field: Field<T>) -> Option<&str> {
+        self.fields.get(&*field.name).map(String::as_str)
+    }
 }
