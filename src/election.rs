@@ -50,6 +50,10 @@ pub(crate) use elector::{EverySetup, GroupAddress, JobSignature, RetryBackoff};
 pub(crate) use leadership::{RunScope, Setback};
 pub(crate) use model::{Group, UNUSED, instance_name, parse_token};
 
+// For `monitor`.
+#[cfg(feature = "runner")]
+pub(crate) use rules::succession::UNSTABLE_TERMS;
+
 // These build on this folder, and only this file may name them.
 pub use crate::checks::Finding;
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};

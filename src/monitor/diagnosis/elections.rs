@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::streaks::failing_terms;
 use super::{jobs, services};
 use crate::base::text::relative;
-use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, TermRecord, instance_name};
+use crate::election::{GroupKind, Reason, RunOutcome, TermEnd, TermRecord, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
@@ -14,8 +14,6 @@ use crate::runner::{Problem, ProblemKind};
 
 /// A group's record never expires, so one that was shut down on purpose must stop being a problem at some point.
 const RETIRED_AFTER: Duration = Duration::from_secs(7 * 86400);
-/// As many as make an election unstable.
-const JUDGED_TERMS: usize = 5;
 
 pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let term = group.last_term.as_ref();
@@ -88,7 +86,7 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 /// Whether a task queue's short terms were successes: tasks have run, each worker has stopped cleanly, and the last has left
 /// no task undone.
 fn works_in_bursts(group: &GroupSnapshot, check: Check) -> bool {
-    let ended = Vec::from_iter(group.terms.iter().filter(|term| term.end.is_some()).take(JUDGED_TERMS));
+    let ended = Vec::from_iter(group.terms.iter().filter(|term| term.end.is_some()).take(UNSTABLE_TERMS));
     let (Some(latest), Some(first)) = (ended.first(), ended.last()) else { return false };
     let is_clean =
         |term: &&TermRecord| matches!(term.end, Some(TermEnd::Released(Reason::Stopped) | TermEnd::Unused));

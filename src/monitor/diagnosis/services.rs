@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::base::between;
-use crate::election::{Reason, instance_name};
+use crate::election::{Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::{RunOutcome, RunRecord, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, LONG_STREAK};
 use crate::runner::{Problem, ProblemKind};
 
-/// As many as make an election unstable.
-const MANY_STARTS: usize = 5;
 /// A run that lasts this long has stayed up.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
@@ -23,7 +21,7 @@ pub(super) fn restarting(group: &GroupSnapshot, check: Check) -> Option<Problem>
     // A deploy stops each machine once: the standbys, the leader, and one that is restarting.
     let machines = BTreeSet::from_iter(early.iter().map(|run| instance_name(&run.instance)));
     let deploy = machines.len().min(group.status.standbys.len() + 2);
-    if early.len() < MANY_STARTS || early.len() <= deploy || check.age(latest.started_at) > LONG_STREAK {
+    if early.len() < UNSTABLE_TERMS || early.len() <= deploy || check.age(latest.started_at) > LONG_STREAK {
         return None;
     }
 
