@@ -62,7 +62,7 @@ fn a_run_that_seems_to_hang_is_left_to_finish() {
     let stored = shop.server.command(&["HGET", &record, "last_run"]);
     let older = stored.text().replace(&micros(started), &micros(started - 10 * HOUR));
     shop.server.command(&["HSET", &record, "last_run", &older]);
-    shop.reports("long_run", &["critical", "is still running on db-1"]);
+    shop.reports("long_run", &["critical", "is still running on db-1", "its timeout if it has one"]);
     shop.keeps_reporting("long_run");
 
     fs::remove_file(shop.server.dir().join("slow")).expect("it exists");
