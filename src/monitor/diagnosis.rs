@@ -33,6 +33,13 @@ impl Snapshot {
         Self { stuck_after, ..self }
     }
 
+    /// The subject of the server's finding that this problem reports, such as `persistence`.
+    #[cfg(feature = "cli")]
+    pub(crate) fn subject_of(&self, problem: &Problem) -> Option<&'static str> {
+        let mut findings = self.server.iter().flatten();
+        Some(findings.find(|finding| server::problem(finding).as_ref() == Some(problem))?.subject)
+    }
+
     /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
     ///
     /// # Scheduled jobs

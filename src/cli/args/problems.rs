@@ -19,7 +19,7 @@ pub(crate) struct ProblemsOptions {
     pub(crate) critical: bool,
 
     /// Leave out the warnings of this kind, but not its critical problems; can be repeated
-    #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(ProblemKind::ALL.map(ProblemKind::as_str)))]
+    #[arg(long, value_name = "KIND", value_parser = warning_names())]
     pub(crate) ignore_warning: Vec<String>,
 
     /// How long a task may stand still before that is a problem
@@ -39,8 +39,17 @@ Covers elections, shards, scheduled commands, task queues and the server's
 settings, and changes nothing. If a shard has no holder, it waits up to 10 s to
 see whether that is only a handover.
 
+--ignore-warning server:persistence accepts a server without an append-only
+file, and keeps the warnings about its other settings.
+
 Exit status:
   0  no problems found
   1  Redis error or timeout, or the output could not be written
   2  invalid option or URL
   3  problems found";
+
+fn warning_names() -> PossibleValuesParser {
+    let kinds = ProblemKind::ALL.map(ProblemKind::as_str);
+    let settings = ["server:eviction", "server:persistence", "server:replicas"];
+    PossibleValuesParser::new(kinds.into_iter().chain(settings))
+}

@@ -22,7 +22,7 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     let snapshot = read(&Monitor::new(options.server.store()?), options)?;
     let mut problems = snapshot.problems();
     problems.retain(|problem| !options.critical || problem.severity == Severity::Critical);
-    let ignored = problems.extract_if(.., |problem| is_ignored(problem, options)).count();
+    let ignored = problems.extract_if(.., |problem| is_ignored(problem, &snapshot, options)).count();
     if let Some(reason) = why_unchecked(&snapshot) {
         report(&format!("the server's settings were not checked: {reason}"));
     }
@@ -50,9 +50,12 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     if problems.is_empty() { Ok(()) } else { Err(CliError::Status(FOUND)) }
 }
 
-fn is_ignored(problem: &Problem, options: &ProblemsOptions) -> bool {
-    problem.severity == Severity::Warning
-        && options.ignore_warning.iter().any(|kind| kind == problem.kind.as_str())
+fn is_ignored(problem: &Problem, snapshot: &Snapshot, options: &ProblemsOptions) -> bool {
+    let is_named = |name: &String| match name.strip_prefix("server:") {
+        Some(setting) => snapshot.subject_of(problem) == Some(setting),
+        None => name == problem.kind.as_str(),
+    };
+    problem.severity == Severity::Warning && options.ignore_warning.iter().any(is_named)
 }
 
 /// Reads again while a shard may be between two holders.

@@ -126,6 +126,22 @@ fn an_ignored_warning_hides_no_other_kind_and_nothing_critical() {
 }
 
 #[test]
+fn the_warning_about_one_setting_can_be_ignored_alone() {
+    let shop = Shop::new();
+    for (name, value) in [("appendonly", "no"), ("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")] {
+        shop.server.command(&["CONFIG", "SET", name, value]);
+    }
+
+    for (ignored, left) in [("persistence", "eviction"), ("eviction", "persistence")] {
+        let problems = shop.problems(&format!("--ignore-warning server:{ignored}"));
+        let summaries = Vec::from_iter(problems.iter().map(|it| it["summary"].clone()));
+        assert_eq!(summaries, [format!("Redis has an unsafe {left} setting")]);
+    }
+    assert_eq!(shop.problems("--ignore-warning server:replicas").len(), 2);
+    assert_eq!(shop.shell("taskrunner problems --ignore-warning server:memory").0, 2);
+}
+
+#[test]
 fn a_terminal_of_80_columns_gets_shorter_lines_than_a_pipe_and_whole_commands() {
     let shop = Shop::new();
     let error = "the disk is full, ".repeat(8) + "really";
