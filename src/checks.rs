@@ -70,9 +70,14 @@ impl RedisStore {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn check(&self, group: &str) -> Result<Vec<Finding>, Error> {
+        self.check_within(group, CHECK_LIMIT)
+    }
+
+    /// Like [`check`](Self::check), with another time limit.
+    pub(crate) fn check_within(&self, group: &str, limit: Duration) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
         let (mut probe, mut listener) = Probe::with_listener(self)?;
-        let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &probe.session().waker());
+        let deadline = Deadline::new(Instant::now() + limit, &probe.session().waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
 
         let (refusals, info) = match probe.try_rights(&group, &deadline) {

@@ -92,5 +92,9 @@ pub use crate::schedule::{Missed, Schedule};
 pub(crate) use client::{GroupOrphans, ServerQueues};
 pub(crate) use task_runner::page::{PageWriter, render};
 
+// For `check --tasks`, which deletes its scratch group by name.
+#[cfg(feature = "cli")]
+pub(crate) use store::{DelayedSet, QueueKeys, beside, replication, unique_lock};
+
 // That folder builds on this one, and only this file may name it.
 pub use crate::monitor::{GroupSnapshot, Monitor, Snapshot};

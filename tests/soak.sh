@@ -136,7 +136,7 @@ run() {
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)
         ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work::
-            "formats::format_$format::" scripts::the_server)
+            "formats::format_$format::" scripts::the_server check_tasks::it_passes_)
         while IFS= read -r server <&3; do
             printf '== %s\n' "${server##*/}"
             skip=(--skip simulation:: --skip properties:: --skip promtool_)

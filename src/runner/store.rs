@@ -80,6 +80,8 @@ pub(crate) use inspect::index::SweepCursor;
 pub(crate) use inspect::purge::Purged;
 pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
+#[cfg(feature = "cli")]
+pub(crate) use keys::{beside, replication, unique_lock};
 pub(crate) use limits::admit::{Admission, RepairCursor, StartReply, StartRequest, TimerRun};
 pub(crate) use locks::locks_per_call;
 pub(crate) use migration::MigrationStore;

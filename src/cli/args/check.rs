@@ -32,6 +32,7 @@ Without --group, it does not report the server's settings.
 
 Exit status:
   0  no problems found
-  1  Redis error or timeout (2 s), or the output could not be written
+  1  Redis error or timeout (2 s, or 6 s with --tasks), or the output could not
+     be written
   2  invalid option or URL
   3  problems found, or the Redis user is not allowed to read the settings";

@@ -7,8 +7,8 @@ mod trial;
 use std::mem;
 use std::process::ExitCode;
 
-use crate::base::escape_controls;
 use crate::base::text::counted;
+use crate::base::{Instant, escape_controls};
 use crate::cli::args::CheckOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};
 use crate::cli::process::EarlyExit;
@@ -19,18 +19,23 @@ const PROBLEM: u8 = 3;
 
 pub(crate) fn run(options: &CheckOptions) -> Result<ExitCode, CliError> {
     let store = options.server.store()?;
+    let start = Instant::now();
     let scratch = scratch::random_name();
     let mut problems = 0;
 
     // Even without a group, this fails early if the server does not answer or refuses the login.
-    let mut found = store.check(options.group.as_ref().unwrap_or(&scratch))?;
+    let checked = options.group.as_ref().unwrap_or(&scratch);
+    let mut found = match options.tasks {
+        true => store.check_within(checked, trial::FIRST_LOOK_LIMIT)?,
+        false => store.check(checked)?,
+    };
     match &options.group {
         Some(group) => problems += print_lease(group, mem::take(&mut found), options.format)?,
         // These name the refused command, which a script's error may not.
         None => found.retain(|finding| finding.subject == "rights" && finding.advice.is_some()),
     }
     if options.tasks {
-        match trial::run(&store, &scratch) {
+        match trial::run(&store, &scratch, start) {
             Ok(tried) => problems += print_trial(&scratch, &[found, tried].concat(), options.format)?,
             Err(EarlyExit::Error(error)) => return Err(error),
             Err(signal) => return Ok(signal.exit()),

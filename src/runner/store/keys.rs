@@ -26,7 +26,7 @@ pub(crate) enum DelayedSet {
 }
 
 impl DelayedSet {
-    pub(super) const ALL: [Self; 3] = [Self::Shared, Self::Own, Self::Workflow];
+    pub(crate) const ALL: [Self; 3] = [Self::Shared, Self::Own, Self::Workflow];
 }
 
 /// The names that belong to one consumer group and its queue.
@@ -43,15 +43,15 @@ pub(crate) struct QueueKeys {
     /// The hash of the timings since the leader last collected them.
     pub(crate) metrics: String,
     /// The hash of the group's instances.
-    pub(super) instances: String,
+    pub(crate) instances: String,
     /// The hash of the leader's last decision about the capacity.
-    pub(super) capacity: String,
+    pub(crate) capacity: String,
     /// Keys in different slots may be on different nodes, so no script can use them together.
     pub(super) is_cluster: bool,
 }
 
 impl QueueKeys {
-    pub(super) fn new(group: &str, prefix: &str, queue: &str, is_cluster: bool) -> Self {
+    pub(crate) fn new(group: &str, prefix: &str, queue: &str, is_cluster: bool) -> Self {
         let stream = format!("{prefix}:{queue}");
         let of_group = |name: &str| format!("taskrunner:{group}:{name}");
         Self {
@@ -109,17 +109,17 @@ impl QueueKeys {
     }
 
     /// The key that names the consumer which searches for entries to reclaim. It is in the stream's slot.
-    pub(super) fn search(&self) -> String {
+    pub(crate) fn search(&self) -> String {
         self.beside_stream("reclaim")
     }
 
     /// The key that says when an instance last looked for entries to reclaim. It is in the stream's slot.
-    pub(super) fn last_look(&self) -> String {
+    pub(crate) fn last_look(&self) -> String {
         self.beside_stream("last:reclaim")
     }
 
     /// The sorted set of failed tasks that wait for their next attempt, by Unix ms. It is in the stream's slot.
-    pub(super) fn retries(&self) -> String {
+    pub(crate) fn retries(&self) -> String {
         self.beside_stream("retries")
     }
 
@@ -133,7 +133,7 @@ impl QueueKeys {
         self.beside_stream("delayed")
     }
 
-    pub(super) fn delayed_set(&self, set: DelayedSet) -> String {
+    pub(crate) fn delayed_set(&self, set: DelayedSet) -> String {
         match set {
             DelayedSet::Shared => self.delayed.clone(),
             DelayedSet::Own => self.own_delayed(),
@@ -142,17 +142,17 @@ impl QueueKeys {
     }
 
     /// The sorted set that maps task ids to the ids of their entries in the stream.
-    pub(super) fn stream_index(&self) -> String {
+    pub(crate) fn stream_index(&self) -> String {
         self.beside_stream("index")
     }
 
     /// The sorted set of the task ids in [`retries`](Self::retries), under the same scores.
-    pub(super) fn retries_index(&self) -> String {
+    pub(crate) fn retries_index(&self) -> String {
         self.beside_stream("retries-index")
     }
 
     /// The sorted set that maps task ids to the ids of their dead letters. All groups of the stream share it.
-    pub(super) fn dead_index(&self) -> String {
+    pub(crate) fn dead_index(&self) -> String {
         self.beside_key(&self.dead_letters, "index")
     }
 
@@ -162,27 +162,27 @@ impl QueueKeys {
     }
 
     /// The hash of the queue's recent throughput and depth. It is in the stream's slot.
-    pub(super) fn history(&self) -> String {
+    pub(crate) fn history(&self) -> String {
         self.beside_stream("history")
     }
 
     /// The hash of the queue's results, batches and checkpoints. It is in the stream's slot.
-    pub(super) fn records(&self) -> String {
+    pub(crate) fn records(&self) -> String {
         self.beside_stream("records")
     }
 
     /// The sorted set of when those expire, by Unix ms. It is in the stream's slot.
-    pub(super) fn expiries(&self) -> String {
+    pub(crate) fn expiries(&self) -> String {
         self.beside_stream("expiries")
     }
 
     /// The sorted set of messages for other queues, by their numbers. It is in the stream's slot.
-    pub(super) fn outbox(&self) -> String {
+    pub(crate) fn outbox(&self) -> String {
         self.beside_stream("outbox")
     }
 
     /// The sorted set of the locks of ended tasks that a script could not release. It is in the stream's slot.
-    pub(super) fn ended_locks(&self) -> String {
+    pub(crate) fn ended_locks(&self) -> String {
         self.beside_stream("ended-locks")
     }
 
@@ -192,7 +192,7 @@ impl QueueKeys {
     }
 
     /// The hash of the group's queues.
-    pub(super) fn registry(&self) -> String {
+    pub(crate) fn registry(&self) -> String {
         format!("taskrunner:{}:queues", self.group)
     }
 
@@ -202,12 +202,12 @@ impl QueueKeys {
     }
 
     /// The hash of the schedules of periodic tasks. It is in the stream's slot.
-    pub(super) fn schedules(&self) -> String {
+    pub(crate) fn schedules(&self) -> String {
         self.beside_stream("schedules")
     }
 
     /// The hash that records which instance declares which schedules. It is in the stream's slot.
-    pub(super) fn declarations(&self) -> String {
+    pub(crate) fn declarations(&self) -> String {
         self.beside_stream("declarations")
     }
 
@@ -326,19 +326,19 @@ impl QueueKeys {
 }
 
 /// The key by which the Go version counts the instances of all groups.
-pub(super) fn replication(host: &str) -> String {
+pub(crate) fn replication(host: &str) -> String {
     format!("taskrunner:replication:{host}")
 }
 
 /// The key of a unique lock, whose name is `<task>` or `<task>:<key>`.
-pub(super) fn unique_lock(name: &str) -> String {
+pub(crate) fn unique_lock(name: &str) -> String {
     format!("{LOCK_PREFIX}{name}")
 }
 
 /// A key in the same cluster slot as `key`: `{key}:suffix`, or `key:suffix` if `key` has a hash tag.
 ///
 /// This fails for a key without a hash tag but with a `}`, which would end ours.
-pub(super) fn beside(key: &str, suffix: impl Display) -> String {
+pub(crate) fn beside(key: &str, suffix: impl Display) -> String {
     match hash_tag(key) {
         Some(_) => format!("{key}:{suffix}"),
         None => format!("{{{key}}}:{suffix}"),

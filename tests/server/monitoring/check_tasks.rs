@@ -12,7 +12,8 @@ use taskrunner::runner::{Client, Task};
 
 use crate::connections::logins::set_user;
 use crate::support::command_line::{fails, nowhere, refused, taskrunner};
-use crate::support::{BULK_CAP, Process, Sentinels, Server, cluster, wait_until};
+use crate::support::{BULK_CAP, Process, Proxy, Sentinels, Server, cluster, wait_until};
+use crate::tasks::endings::lua_54;
 
 const GUIDE: &str = include_str!("../../../src/guide/redis.md");
 
@@ -157,12 +158,53 @@ fn it_passes_behind_a_proxy_that_wants_auth_instead_of_hello() {
 }
 
 #[test]
+fn it_passes_with_the_numbers_of_lua_54() {
+    let server = Server::start();
+    let proxy = lua_54::strict_proxy(&server);
+    exits(start(&format!("redis://{}", proxy.address), &[]), 0);
+    assert_eq!(lua_54::differences(&server), [""; 0]);
+    assert_eq!(keys(&server), [""; 0]);
+}
+
+#[test]
+fn it_passes_without_an_append_only_file_and_names_that_for_a_group() {
+    let server = Server::with(&["--appendonly", "no"]);
+    let output = exits(start(&server.url(), &["--group", "shop"]), 3);
+    assert!(output.starts_with("found 1 problem") && output.contains("append-only file is off"), "{output}");
+    assert!(output.contains("dead_letter  ok") && !output.contains("FAILED"), "{output}");
+}
+
+#[test]
+fn a_slow_server_that_misses_one_call_limit_is_not_called_broken() {
+    let server = Server::start();
+    // This dispatch never gets an answer.
+    let url = rewriting(&server, |words| {
+        if words.iter().any(|word| String::from_utf8_lossy(word).contains(r#""payload":"plain""#)) {
+            *words = ["BLPOP", "nothing", "0"].map(Vec::from).into();
+        }
+    });
+    let output = exits(start(&url, &[]), 3);
+    assert!(output.contains("-> the check ran out of time"), "{output}");
+}
+
+#[test]
+fn a_slow_server_that_is_far_away_is_tried_and_not_called_broken() {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    proxy.delay_replies(Duration::from_millis(600));
+    let output = exits(start(&proxy.url(), &[]), 3);
+    assert!(output.contains("election     ok"), "{output}");
+    assert!(output.contains("-> the check ran out of time"), "{output}");
+}
+
+#[test]
 fn a_refused_time_fails_the_election() {
     let server = Server::configured("rename-command TIME \"\"\n", &[]);
     let output = exits(start(&server.url(), &[]), 3);
     assert_failed(&output, "election", "command called from");
     assert_failed(&output, "rights", "refuses TIME inside scripts");
     assert_failed(&output, "plain", "not tried");
+    assert!(output.contains("-> fix the cause"), "{output}");
     assert!(!output.contains("give "), "no permission is missing: {output}");
     assert_eq!(keys(&server), [""; 0]);
 }

@@ -4,7 +4,7 @@
 
 mod group;
 mod halfway;
-mod lua_54;
+pub(crate) mod lua_54;
 mod refusals;
 mod test_client;
 mod tour;

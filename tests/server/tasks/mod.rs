@@ -11,7 +11,7 @@ mod crashes;
 mod dead_letters;
 mod deploys;
 mod durable;
-mod endings;
+pub(crate) mod endings;
 mod expiry;
 mod failovers;
 mod failures;

@@ -4,12 +4,14 @@ use std::error::Error as StdError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::steps::{self, Observed};
+use super::steps::{self, ObservedRuns};
 use crate::base::{Instant, locked};
 use crate::election::store::Probe;
 use crate::election::{Group, RedisStore, RenewErrorPolicy};
 use crate::redis::{CallError, ErrorCode};
-use crate::runner::{Error, ErrorKind, Queue, TaskRunner};
+use crate::runner::{
+    DelayedSet, Error, ErrorKind, Queue, QueueKeys, TaskRunner, beside, replication, unique_lock,
+};
 
 /// Longer than the default, since a slow answer is not what this command looks for.
 const CALL_LIMIT: Duration = Duration::from_secs(3);
@@ -20,18 +22,11 @@ const QUEUE: &str = "tasks";
 /// How many different errors are kept.
 const MAX_ERRORS: usize = 5;
 
-/// The keys `taskrunner:<group>:<name>`, as in the guide's page on Redis keys.
-const GROUP_KEYS: &str = "capacity delayed_tasks instances metrics queues";
-/// The keys `<stream>:<name>:<group>`.
-const QUEUE_KEYS: &str = "cancelled dead-keys declarations delayed ended-locks expiries history index last:reclaim \
-    limits limit-checks limit-held limit-lanes limit-tasks limit-timers outbox reclaim records retries retries-index \
-    schedules workflow-delayed";
-
 pub(super) struct ScratchGroup {
     store: RedisStore,
     pub(super) name: String,
     pub(super) runners: [TaskRunner; 2],
-    pub(super) observed: Arc<Observed>,
+    pub(super) observed: Arc<ObservedRuns>,
     pub(super) errors: Arc<ErrorList>,
     /// Some keys are named after the token of a term.
     tokens: Arc<Mutex<Vec<u64>>>,
@@ -48,7 +43,7 @@ pub(super) fn random_name() -> String {
 
 impl ScratchGroup {
     pub(super) fn start(store: &RedisStore, name: &str) -> Result<Self, Error> {
-        let observed = Arc::<Observed>::default();
+        let observed = Arc::<ObservedRuns>::default();
         let errors = Arc::<ErrorList>::default();
         let tokens = Arc::<Mutex<Vec<u64>>>::default();
 
@@ -60,7 +55,7 @@ impl ScratchGroup {
             builder
                 .queue(Queue::named(QUEUE))
                 .host(format!("{name}-{number}"))
-                .workers(2)
+                .workers(8)
                 .call_limit(CALL_LIMIT)
                 // Often enough that this chore is tried, too.
                 .measure_every(Duration::from_secs(1))
@@ -86,7 +81,8 @@ impl ScratchGroup {
         }
     }
 
-    /// Deletes the keys by name. `forget` keeps some for good, and a scan needs a permission and can take minutes.
+    /// Deletes the keys by name. `purge` and `forget` keep some for good, need more than a runner's permissions, and rely
+    /// on the scripts that may just have failed. A scan needs a permission too, and can take minutes.
     ///
     /// The error says which keys are left.
     pub(super) fn delete_keys(&self, end: Instant) -> Result<(), String> {
@@ -105,34 +101,23 @@ impl ScratchGroup {
     }
 
     fn keys(&self) -> Vec<String> {
-        let group = &self.name;
-        let is_cluster = self.store.is_cluster();
-        let tagged = |key: &str| if is_cluster { format!("{{{key}}}") } else { key.to_owned() };
-        let stream = format!("{group}:{QUEUE}");
-        let dead = format!("{stream}:dead");
-        let metrics = format!("{{taskrunner:{group}:metrics}}");
-
-        let mut keys = Vec::from_iter(GROUP_KEYS.split(' ').map(|name| format!("taskrunner:{group}:{name}")));
-        keys.extend(QUEUE_KEYS.split(' ').map(|name| format!("{}:{name}:{group}", tagged(&stream))));
-        keys.extend([format!("{}:index", tagged(&dead)), dead, stream]);
-        keys.extend(["taken", "last"].map(|name| format!("{metrics}:{name}")));
-        if is_cluster {
+        let queue = QueueKeys::new(&self.name, &self.name, QUEUE, self.store.is_cluster());
+        let mut keys = fixed_keys(&queue);
+        if self.store.is_cluster() {
             // There, the leader keeps its token beside each key that it writes to.
-            for key in keys.clone() {
-                keys.push(format!("{}:token", if key.starts_with('{') { key } else { tagged(&key) }));
-            }
+            keys.extend(fixed_keys(&queue).iter().map(|key| beside(key, "token")));
         }
 
         let tokens = locked(&self.tokens);
-        keys.extend(tokens.iter().map(|token| format!("{metrics}:{token}")));
+        keys.extend(tokens.iter().map(|token| beside(&queue.metrics, token)));
         for runner in &self.runners {
-            let reported = format!("{metrics}:reported:{}", runner.elector().id());
+            let reported = beside(&queue.metrics, format!("reported:{}", runner.elector().id()));
             keys.extend(tokens.iter().map(|token| format!("{reported}:{token}")));
-            keys.extend([reported, format!("taskrunner:replication:{}", runner.host())]);
+            keys.extend([reported, replication(runner.host())]);
         }
 
         let lease = self.runners[0].elector().key();
-        keys.extend([steps::lock_key(group), lease.to_owned(), Group::term_of(lease)]);
+        keys.extend([unique_lock(&steps::lock_name(&self.name)), lease.to_owned(), Group::term_of(lease)]);
         keys
     }
 }
@@ -157,9 +142,38 @@ impl ErrorList {
         locked(&self.0).first().map(cause)
     }
 
+    pub(super) fn has_timeout(&self) -> bool {
+        locked(&self.0).iter().any(may_be_timeout)
+    }
+
+    /// Whether there is an error that a slow or distant server does not explain.
+    pub(super) fn has_fault(&self) -> bool {
+        !locked(&self.0).iter().all(may_be_timeout)
+    }
+
     pub(super) fn has_denial(&self) -> bool {
         locked(&self.0).iter().any(|error| CallError::code_in(error).is_some_and(ErrorCode::is_denial))
     }
+}
+
+/// The keys that the steps can create, apart from those that are named after an instance, a term or a task.
+fn fixed_keys(queue: &QueueKeys) -> Vec<String> {
+    let QueueKeys { stream, dead_letters, metrics, instances, capacity, .. } = queue;
+    let mut keys = Vec::from([stream, dead_letters, metrics, instances, capacity].map(String::clone));
+    keys.extend([queue.registry(), queue.declarations(), queue.schedules(), queue.history()]);
+    keys.extend([queue.search(), queue.last_look(), queue.stream_index(), queue.dead_index()]);
+    keys.extend([queue.retries(), queue.retries_index(), queue.ended_locks()]);
+    keys.extend([queue.records(), queue.expiries(), queue.outbox()]);
+    keys.extend(DelayedSet::ALL.map(|set| queue.delayed_set(set)));
+    keys.extend(queue.limit_keys());
+    keys.extend([beside(metrics, "taken"), beside(metrics, "last")]);
+    keys
+}
+
+/// Whether an answer was missing or late, rather than a refusal.
+fn may_be_timeout(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Transient | ErrorKind::Unknown | ErrorKind::Overrun)
+        && CallError::code_in(error).is_none()
 }
 
 /// What the server or the connection has said, without what we were trying to do.

@@ -19,6 +19,7 @@ const PAUSE: Duration = Duration::from_millis(400);
 /// How long a lock or a result is kept.
 const LIFETIME: Duration = Duration::from_secs(60);
 const PLANNED_FAILURE: &str = "this task fails on purpose";
+const UNIQUE_TASK: &str = "check-unique";
 
 /// One feature of the queue.
 pub(super) struct Step {
@@ -36,7 +37,7 @@ pub(super) struct Step {
 pub(super) struct Producer<'a> {
     pub(super) client: &'a Client,
     pub(super) group: &'a str,
-    pub(super) observed: &'a Observed,
+    pub(super) observed: &'a ObservedRuns,
 }
 
 pub(super) struct Sent {
@@ -47,7 +48,7 @@ pub(super) struct Sent {
 
 /// What the handlers have done.
 #[derive(Default)]
-pub(super) struct Observed {
+pub(super) struct ObservedRuns {
     runs: Mutex<Vec<(String, Instant)>>,
     has_dead_letter: AtomicBool,
     /// No task starts while this is locked.
@@ -131,7 +132,7 @@ pub(super) const STEPS: [Step; 9] = [
     },
 ];
 
-pub(super) fn register(builder: Builder, observed: &Arc<Observed>) -> Builder {
+pub(super) fn register(builder: Builder, observed: &Arc<ObservedRuns>) -> Builder {
     let observed = Arc::clone(observed);
     let run = move |context: &Context, label: String| observed.run(context, &label);
     builder
@@ -146,12 +147,12 @@ pub(super) fn is_planned(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Failed | ErrorKind::Lost) && error.to_string().contains(PLANNED_FAILURE)
 }
 
-/// The Redis key of the unique task's lock.
-pub(super) fn lock_key(group: &str) -> String {
-    format!("taskrunner:unique:check-unique:{group}")
+/// The name of the unique task's lock.
+pub(super) fn lock_name(group: &str) -> String {
+    format!("{UNIQUE_TASK}:{group}")
 }
 
-impl Observed {
+impl ObservedRuns {
     /// Fails unless each task of the step has run exactly as often as it should.
     pub(super) fn count_runs(&self, step: &Step) -> Result<(), String> {
         for &(label, expected) in step.runs {
@@ -211,7 +212,7 @@ fn plain() -> Task<String> {
 /// All groups share the names of locks, so the key is the group's name.
 fn unique(group: &str) -> Task<String> {
     let key = group.to_owned();
-    Task::new("check-unique").unique_by(LIFETIME, move |_| key.clone())
+    Task::new(UNIQUE_TASK).unique_by(LIFETIME, move |_| key.clone())
 }
 
 fn limited() -> Task<String> {

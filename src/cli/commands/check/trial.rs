@@ -14,15 +14,20 @@ use crate::cli::process::{EarlyExit, Signals};
 use crate::election::{Finding, RedisStore};
 use crate::runner::TaskRunner;
 
-// With the 2 s of the first look at the server, these three stay below 30 s.
-const TRIAL_LIMIT: Duration = Duration::from_secs(15);
-const STOP_LIMIT: Duration = Duration::from_secs(8);
-const DELETE_LIMIT: Duration = Duration::from_secs(4);
-
+// These count from the start of the command, which must end within 30 s.
+/// The look at permissions and settings takes about ten round trips.
+pub(super) const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(6);
 /// When all waits end, so that there is time left to say what is missing.
-const WAIT_LIMIT: Duration = Duration::from_secs(12);
-/// How long one wait lasts if there has been an error.
-const WAIT_LIMIT_AFTER_ERROR: Duration = Duration::from_secs(5);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
+const TRIAL_LIMIT: Duration = Duration::from_millis(20_500);
+const TOTAL_LIMIT: Duration = Duration::from_millis(29_500);
+
+/// The longest clean-up, as after an early Ctrl-C.
+const CLEAN_UP_LIMIT: Duration = Duration::from_secs(12);
+/// The end of the clean-up is reserved for deleting the keys.
+const TIME_TO_DELETE: Duration = Duration::from_secs(3);
+/// How long one wait lasts after an error that distance does not explain.
+const WAIT_LIMIT_AFTER_FAULT: Duration = Duration::from_secs(5);
 /// How long to watch for runs that should not happen. A runner repeats a failed call within a second.
 const WATCH_FOR_REPEATS: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -34,30 +39,29 @@ const SLOW_ADVICE: &str = "the check ran out of time, so the server may only be 
     run it again from a machine near the server";
 
 /// What has worked, or what has not.
-type Verdict = Result<&'static str, String>;
+type StepResult = Result<&'static str, String>;
 
 /// Tries the queue in a new group of this name, and deletes the group even if a signal ends the trial.
-pub(super) fn run(store: &RedisStore, name: &str) -> Result<Vec<Finding>, EarlyExit> {
+pub(super) fn run(store: &RedisStore, name: &str, start: Instant) -> Result<Vec<Finding>, EarlyExit> {
     let signals = Signals::listen().map_err(|error| io_error("cannot handle signals", &error))?;
     let group = ScratchGroup::start(store, name).map_err(|error| CliError::Runtime(error.to_string()))?;
     let group = Arc::new(group);
 
-    let start = Instant::now();
-    let verdicts = collect_verdicts(&group, &signals, start);
+    let results = collect_results(&group, &signals, start);
     let is_out_of_time = Instant::now() >= start + WAIT_LIMIT;
-    let cleaned = clean_up(&group);
-    if let (Err(_), Err(left)) = (&verdicts, &cleaned) {
+    let cleaned = clean_up(&group, (start + TOTAL_LIMIT).min(Instant::now() + CLEAN_UP_LIMIT));
+    if let (Err(_), Err(left)) = (&results, &cleaned) {
         report(left);
     }
 
     let advice = if group.errors.has_denial() {
         ACL_ADVICE
-    } else if is_out_of_time {
+    } else if !group.errors.has_fault() && (is_out_of_time || group.errors.has_timeout()) {
         SLOW_ADVICE
     } else {
         SERVER_ADVICE
     };
-    let mut findings = Vec::from_iter(verdicts?.into_iter().map(|(subject, verdict)| match verdict {
+    let mut findings = Vec::from_iter(results?.into_iter().map(|(subject, result)| match result {
         Ok(text) => Finding::good(subject, text),
         Err(text) => Finding::problem(subject, text, advice),
     }));
@@ -70,44 +74,44 @@ pub(super) fn run(store: &RedisStore, name: &str) -> Result<Vec<Finding>, EarlyE
     Ok(findings)
 }
 
-/// Returns a verdict for each subject. Nothing more is tried once the election or the handover has failed.
-fn collect_verdicts(
+/// Returns a result for each subject. Nothing more is tried once the election or the handover has failed.
+fn collect_results(
     group: &Arc<ScratchGroup>,
     signals: &Signals,
     start: Instant,
-) -> Result<Vec<(&'static str, Verdict)>, EarlyExit> {
+) -> Result<Vec<(&'static str, StepResult)>, EarlyExit> {
     let incoming =
-        spawn(group, move |group, verdicts| Trial { group, verdicts, end: start + WAIT_LIMIT }.run())?;
+        spawn(group, move |group, results| Trial { group, results, end: start + WAIT_LIMIT }.run())?;
 
     let end = start + TRIAL_LIMIT;
-    let mut verdicts = Vec::new();
-    while let Some(verdict) = signals.wait(&incoming, end.time_left())? {
-        verdicts.push(verdict);
-        verdicts.extend(incoming.try_iter());
+    let mut results = Vec::new();
+    while let Some(result) = signals.wait(&incoming, end.time_left())? {
+        results.push(result);
+        results.extend(incoming.try_iter());
     }
 
     let missing = match end.time_left().is_zero() {
-        true => format!("no outcome within {TRIAL_LIMIT:?}"),
+        true => format!("no outcome within {WAIT_LIMIT:?}"),
         false => "not tried".to_owned(),
     };
     let subjects = ["election", "handover"].into_iter().chain(STEPS.map(|step| step.subject));
-    Ok(subjects.zip(verdicts.into_iter().chain(std::iter::repeat(Err(missing)))).collect())
+    Ok(subjects.zip(results.into_iter().chain(std::iter::repeat(Err(missing)))).collect())
 }
 
 /// The error says which keys are left.
-fn clean_up(group: &Arc<ScratchGroup>) -> Result<(), String> {
-    let end = Instant::now() + STOP_LIMIT;
+fn clean_up(group: &Arc<ScratchGroup>, end: Instant) -> Result<(), String> {
+    let time_to_stop = || end.time_left().saturating_sub(TIME_TO_DELETE);
     let stops = [0, 1].map(|index| {
         spawn(group, move |group, stopped| {
             group.stop(&group.runners[index]);
             stopped.send(()).ok();
         })
     });
-    let stopped = stops.iter().flatten().filter(|stop| stop.recv_timeout(end.time_left()).is_ok()).count();
+    let stopped = stops.iter().flatten().filter(|stop| stop.recv_timeout(time_to_stop()).is_ok()).count();
 
-    group.delete_keys(Instant::now() + DELETE_LIMIT)?;
+    group.delete_keys(end)?;
     if stopped < stops.len() {
-        return Err(format!("{}: a runner did not stop within {STOP_LIMIT:?}", group.possible_leftovers()));
+        return Err(format!("{}: a runner did not stop in time", group.possible_leftovers()));
     }
     Ok(())
 }
@@ -127,7 +131,7 @@ fn spawn<T: Send + 'static>(
 struct Trial<'a> {
     group: &'a ScratchGroup,
     /// Takes them in the order of the subjects.
-    verdicts: Sender<Verdict>,
+    results: Sender<StepResult>,
     end: Instant,
 }
 
@@ -189,7 +193,7 @@ impl Trial<'_> {
             }
             is_done.then_some(())
         });
-        thread::sleep(WATCH_FOR_REPEATS);
+        thread::sleep(WATCH_FOR_REPEATS.min(self.end.time_left()));
 
         let cause =
             errors.first_cause().map(|cause| format!("; the first error was: {cause}")).unwrap_or_default();
@@ -204,10 +208,10 @@ impl Trial<'_> {
 
     /// Polls until there is a value, or the time is up.
     fn wait_for<T>(&self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-        let end_after_error = self.end.min(Instant::now() + WAIT_LIMIT_AFTER_ERROR);
+        let end_after_fault = self.end.min(Instant::now() + WAIT_LIMIT_AFTER_FAULT);
         loop {
             let found = look();
-            let end = if self.group.errors.all().is_empty() { self.end } else { end_after_error };
+            let end = if self.group.errors.has_fault() { end_after_fault } else { self.end };
             if found.is_some() || Instant::now() >= end {
                 return found;
             }
@@ -215,8 +219,8 @@ impl Trial<'_> {
         }
     }
 
-    fn send(&self, verdict: Verdict) {
+    fn send(&self, result: StepResult) {
         // The command may have stopped waiting.
-        self.verdicts.send(verdict).ok();
+        self.results.send(result).ok();
     }
 }

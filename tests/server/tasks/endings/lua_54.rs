@@ -65,11 +65,11 @@ fn assert_no_difference(server: &Server, scheme: &str) {
 }
 
 /// They are read from the server's log, since a script may catch the error.
-fn differences(server: &Server) -> Vec<String> {
+pub(crate) fn differences(server: &Server) -> Vec<String> {
     server.log().lines().filter(|line| line.contains("differs in Lua 5.4")).map(str::to_owned).collect()
 }
 
-fn strict_proxy(server: &Server) -> CommandProxy {
+pub(crate) fn strict_proxy(server: &Server) -> CommandProxy {
     let prelude = fs::read_to_string(PRELUDE).expect("the prelude");
     let rewritten = Mutex::new(HashMap::new());
     CommandProxy::start(server, move |command| {
