@@ -99,7 +99,7 @@ const WORKER: &str = "taskrunner::runner::worker";
 /// Each module within [`WORKER`] that logs, and its target. A released target stays when its code moves.
 const WORKER_TARGETS: &[(&str, &str)] = &[
     ("intake::fetch", "taskrunner::runner::worker::fetch"),
-    ("instance::queue", "taskrunner::runner::worker::queue"),
+    ("intake::state", "taskrunner::runner::worker::queue"),
     ("holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
     ("holding::returns", "taskrunner::runner::worker::returns"),
     ("running::admission", "taskrunner::runner::worker::admission"),

@@ -10,7 +10,6 @@ use crate::runner::shared::callbacks::{CallbackEvent, EventCallbacks};
 use crate::runner::store::{BoundedConnection, Subscriber};
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::{StopSignal, Threads};
-use crate::runner::worker::holding::heartbeat;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::intake::fetch;
 use crate::runner::worker::intake::reclaim;
@@ -82,7 +81,7 @@ fn spawn_keepers(
     for (index, settler) in settlers.into_iter().enumerate() {
         spawn_connected(instance, threads, "tr-settle", true, settler)?;
         spawn_connected(instance, threads, "tr-heartbeat", true, move |instance, connection| {
-            heartbeat::keep_alive(instance, &instance.queues[index], connection);
+            upkeep::queue_chores::run(instance, &instance.queues[index], connection);
         })?;
     }
     spawn_connected(instance, threads, "tr-keeper", true, upkeep::keep)?;

@@ -18,7 +18,7 @@ use crate::runner::model::{AnyTask, DeclaredSchedule, FailedTaskCallback, TasksB
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::{CallbackQueue, EventCallbacks};
 use crate::runner::shared::timings::SharedReporter;
-use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::QueueStore;
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
@@ -26,6 +26,7 @@ use crate::runner::worker::holding::pool::Pool;
 use crate::runner::worker::instance::health::HealthState;
 use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
+use crate::runner::worker::intake::state::IdleFetchers;
 use crate::runner::worker::running::handler::Handler;
 use crate::runner::worker::running::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::settling;
@@ -215,7 +216,7 @@ impl SharedParts {
             scopes,
             monitored,
             schedules,
-            wake_fetcher: Wakeup::default(),
+            idle_fetchers: IdleFetchers::default(),
             settings: self.settings,
             handlers,
             hooks,

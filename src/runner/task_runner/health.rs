@@ -17,7 +17,7 @@ impl TaskRunner {
     /// - [`System`](ErrorKind::System) if one of the runner's own threads has panicked.
     /// - Either of them if the [elector is unhealthy](crate::election::Elector::health).
     pub fn health(&self) -> Result<(), Error> {
-        if let Some(error) = self.instance.health.thread_panic.get() {
+        if let Some(error) = self.instance.health.thread_panic() {
             return Err(error.clone());
         }
         self.instance.elector.health()?;

@@ -1,6 +1,5 @@
 //! Stopping a task runner.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -149,9 +148,8 @@ impl TaskRunner {
             errors.extend(overrun(running, pool.busy(), is_worker, waited));
             // One more attempt, whatever is left of the grace period, which is for running tasks only.
             let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
-            let flush = |queue: &QueueState| {
-                (!queue.flush_settlements(deadline)).then(|| Self::not_acknowledged(queue))
-            };
+            let flush =
+                |queue: &QueueState| (!queue.settler.flush(deadline)).then(|| Self::not_acknowledged(queue));
             errors.extend(self.instance.call_each(&self.instance.queues, &flush).into_iter().flatten());
             errors.extend(returned.err());
         };
@@ -191,7 +189,7 @@ impl TaskRunner {
         let what = format!(
             "stopped, but the end of {} could not be acknowledged in the stream {:?}; what is not acknowledged stays pending \
              there, and will be done again",
-            counted(queue.unsettled(), "task"),
+            counted(queue.settler.unsettled(), "task"),
             queue.store.keys.stream,
         );
         Error::new(ErrorKind::Transient, what)
@@ -253,8 +251,8 @@ impl TaskRunner {
 
     /// Reports the outboxes that no instance is left to forward. The stop has succeeded even if these calls fail.
     fn report_stranded_outboxes(&self, connection: &mut BoundedConnection) {
-        for QueueState { store, has_records, .. } in &self.instance.queues {
-            if has_records.load(Ordering::Relaxed)
+        for QueueState { store, upkeep, .. } in &self.instance.queues {
+            if upkeep.may_have_records()
                 && store.session(connection).outbox().has_messages().unwrap_or(false)
                 && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
             {

@@ -1,18 +1,18 @@
-//! What the threads of one task runner share. It knows none of their code.
+//! What the threads of one task runner share: its settings, its stop signals, its reports, and the state of each part.
+//!
+//! It imports only that state from the parts, and none of their threads' code.
 
 pub(crate) mod health;
 pub(crate) mod queue;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::select;
-
 use self::health::HealthState;
 use self::queue::QueueState;
 use super::holding::pool::Pool;
+use super::intake::state::IdleFetchers;
 use super::running::handler::Handler;
 use super::running::metrics::QueueCounters;
 use super::running::suspects::RunningSuspects;
@@ -20,20 +20,14 @@ use super::settling::settlement::{Reassignment, Settlement};
 use crate::election::{Elector, Leader};
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{
-    DeclaredSchedule, Entry, FailedTaskCallback, NextInstance, RetryLimits, TasksByName,
-};
+use crate::runner::model::{DeclaredSchedule, FailedTaskCallback, NextInstance, RetryLimits, TasksByName};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
-use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedEntry};
+use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::shared::timings::SharedReporter;
-use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
 use crate::runner::threads::{StopSignal, run_in_parallel};
-
-/// How long a worker waits before it offers a settlement again.
-const SHORTEST_SETTLE_PAUSE: Duration = Duration::from_millis(4);
-const LONGEST_SETTLE_PAUSE: Duration = Duration::from_millis(64);
 
 /// The state of one task runner.
 pub(crate) struct Instance {
@@ -47,8 +41,7 @@ pub(crate) struct Instance {
     pub(crate) monitored: Vec<Arc<QueueStore>>,
     /// The schedules that are declared here, by the queue of their tasks.
     pub(crate) schedules: Vec<QueueSchedules>,
-    /// Tells a fetcher that a watcher has found entries, or that entries have been handed back.
-    pub(crate) wake_fetcher: Wakeup,
+    pub(crate) idle_fetchers: IdleFetchers,
     pub(crate) wakeups: Wakeups,
     pub(crate) settings: Arc<Settings>,
     pub(crate) handlers: TasksByName<Handler>,
@@ -71,12 +64,6 @@ pub(crate) struct Instance {
     pub(crate) timing_reporter: SharedReporter,
     pub(crate) counters: TaskCounters,
     pub(crate) health: HealthState,
-}
-
-/// Entries that the server has delivered to one of this instance's consumers.
-pub(crate) struct Delivery {
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) confirmation: Confirmation,
 }
 
 pub(crate) type QueueSchedules = (Arc<QueueStore>, Vec<DeclaredSchedule>);
@@ -126,6 +113,11 @@ impl Instance {
         (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()
     }
 
+    /// The consumer that owns the entries which this instance has claimed, whichever thread did so.
+    pub(super) fn claiming_consumer(&self) -> String {
+        self.store.keys.consumer(&self.host, 0)
+    }
+
     /// Makes a call for each item, usually a queue. On a cluster they run in parallel, so that a hung node cannot use up the
     /// time of the others.
     pub(crate) fn call_each<T: Sync, R: Send>(
@@ -155,36 +147,10 @@ impl Instance {
     /// Starts the upkeep of a queue's records, after this instance has written one. The server's own notification needs a
     /// permission, and takes a moment.
     pub(crate) fn note_records(&self, queue: &QueueState) {
-        if !queue.has_records.swap(true, Ordering::Relaxed) {
+        let is_first = queue.upkeep.record_written();
+        if is_first {
             self.wakeups.wake(Topic::UpkeepNeeded);
         }
-    }
-
-    /// Adds a delivery to the pool, and begins its heartbeats. The tasks with the ids in `cancelled` will not run.
-    ///
-    /// Returns the last of the batches that it is split into.
-    pub(crate) fn accept(
-        &self,
-        queue: &QueueState,
-        consumer: &Arc<str>,
-        delivery: Delivery,
-        cancelled: &HashSet<String>,
-    ) -> Option<Arc<EntryBatch>> {
-        let priority = if self.settings.is_strict { queue.store.options.weight } else { 0 };
-        let mut batches = EntryBatch::split(consumer, delivery.entries, queue.heartbeat_interval());
-
-        for batch in &batches {
-            batch.confirm(delivery.confirmation);
-            batch.cancel(cancelled);
-            queue.fetched.add(batch);
-
-            // A stop has closed the pool, and hands the withdrawn entries back.
-            let is_added = self.pool.add(queue.index, priority, queue.cap.as_ref(), batch);
-            if !is_added {
-                queue.fetched.withdraw(batch);
-            }
-        }
-        batches.pop()
     }
 
     /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
@@ -213,60 +179,14 @@ impl Instance {
         }
     }
 
-    /// Creates the stream and the consumer group, if they do not exist.
-    pub(crate) fn create_group(
-        &self,
-        queue: &QueueState,
-        connection: &mut BoundedConnection,
-    ) -> Result<(), Error> {
-        let stream = &queue.store.keys.stream;
-        let group = &queue.store.keys.group;
-
-        // Read first: another thread can see the new group before this one has the reply.
-        let had_group = queue.has_group.load(Ordering::Acquire);
-        if queue.store.session(connection).consumer_group().create()? {
-            if had_group {
-                let what = format!(
-                    "the group {group:?} of the stream {stream:?} was deleted or lost in a restart, and was created again: all entries left in the \
-                         stream are delivered again, including those that run or, in a queue that keeps them, are done, and \
-                         their attempts are counted from 1; do not delete the group of a queue in use",
-                );
-                self.callbacks.report(Error::new(ErrorKind::Lost, what));
-            }
-            queue.has_group.store(true, Ordering::Release);
-        }
-        Ok(())
-    }
-
     /// The leader, if it is an instance of the Go version. Only that has no token.
     pub(crate) fn go_leader(&self) -> Option<Leader> {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Sends a settlement to the queue's [settler](super::settling::run), and waits while its channel is full.
-    ///
-    /// If the settler has panicked, the entry stays pending, and another instance runs it again.
-    pub(crate) fn settle(&self, queue: &QueueState, mut settlement: Settlement) {
-        // Workers poll a full channel. A blocked send would wake a worker for each settlement that is taken, which takes
-        // longer than a short task.
-        let mut pause = SHORTEST_SETTLE_PAUSE;
-        loop {
-            let Err(error) = queue.settlements.try_send(settlement) else { return };
-            let is_full = error.is_full();
-            settlement = error.into_inner();
-            if !is_full || self.stopping.wait(pause) {
-                break;
-            }
-            pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
-        }
-
-        // During a stop the send blocks, so that the stop's flush cannot overtake it. It fails if the settler is gone.
-        select! {
-            send(queue.settlements, settlement) -> sent => if sent.is_err() {
-                queue.unsettled.fetch_add(1, Ordering::Relaxed);
-            },
-            recv(self.exiting.receiver()) -> _ => {}
-        }
+    /// Passes a settlement to the queue's settler, and waits while that is behind.
+    pub(crate) fn settle(&self, queue: &QueueState, settlement: Settlement) {
+        queue.settler.send(settlement, &self.stopping, &self.exiting);
     }
 
     /// Hands an entry back to the group. This delivery does not count.
@@ -329,7 +249,7 @@ impl Instance {
             "the thread {name} of the task runner has panicked, and {consequence}; stop the task runner and build a new one"
         );
         let error = Error::new(ErrorKind::System, what);
-        self.health.thread_panic.get_or_init(|| error.clone());
+        self.health.thread_panicked(&error);
         self.callbacks.report(error);
         if is_vital {
             // After an error this instance does not lead, either.

@@ -1,5 +1,10 @@
 //! The worker threads. A worker takes an entry from the pool, [`check`]s it, [`execute`](mod@execute)s its task and
 //! [`settle`]s it.
+//!
+//! The checks cover the task's earlier [`crashes`], its [`expiry`] and its limits ([`admission`]).
+//!
+//! Only this part runs a task's [`handler`]. It takes entries from `holding`, and leaves their acknowledgement to `settling`. It
+//! imports neither intake nor upkeep, and only reports events to them.
 
 mod admission;
 mod check;
@@ -65,7 +70,7 @@ fn work(instance: &Instance) {
             // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
             drop(busy);
             if capped.is_some() {
-                instance.wake_fetcher.wake();
+                instance.idle_fetchers.capped_task_ended();
             }
         }
     }

@@ -11,18 +11,21 @@
 //! | [`retry`] | the retry of a failed task |
 //! | [`dead_letter`] | a task that was given up |
 //! | [`reassign`] | an entry that is handed back |
+//!
+//! This part imports only `holding`, and never calls a handler. The others reach it through its [`inbox`]. It tells intake when
+//! tasks cannot end, and upkeep which chores they have left.
 
 mod acknowledge;
 mod charge;
 mod dead_letter;
 mod end;
+pub(super) mod inbox;
 mod operation;
 mod operation_queue;
 mod reassign;
 mod retry;
 pub(super) mod settlement;
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, select};
@@ -36,7 +39,6 @@ use self::settlement::{
 };
 use super::instance::Instance;
 use super::instance::queue::QueueState;
-use super::upkeep::records::finish_at_stop;
 use crate::base::Instant;
 use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
@@ -63,7 +65,7 @@ pub(crate) fn run(
 
         // A full server refuses *growing* tasks, whose results and follow-ups need more memory than their entries free.
         settler.end_cancelled_growing();
-        queue.waits_for_memory.store(settler.has_too_many_growing(), Ordering::Relaxed);
+        queue.intake.memory_backlog_counted(settler.has_too_many_growing());
 
         settler.confirm_flushes(&mut context);
     }
@@ -184,7 +186,7 @@ impl Settler {
     /// Lets the other threads see how many entries wait here.
     fn publish_unsettled(&mut self, state: &QueueState) {
         let unsettled = self.queues().iter().map(|queue| queue.pending_entries()).sum();
-        state.unsettled.store(unsettled, Ordering::Relaxed);
+        state.settler.backlog_counted(unsettled);
     }
 
     /// While the server refuses [`GrowingTask`]s, ends the cancelled ones. Without their effects they need no memory.
@@ -220,7 +222,12 @@ impl Settler {
 
         let undeleted_count = self.deletions.clear();
         report_left_in_stream(context, undeleted_count);
-        finish_at_stop(context.instance, context.queue, context.connection);
+
+        let OperationContext { instance, queue, .. } = *context;
+        let report = |error| instance.report_unless(&instance.exiting, error);
+        if let Err(error) = queue.upkeep.last_tasks_settled(&queue.store, context.connection, report) {
+            report(error);
+        }
 
         for done in self.flushes.drain(..) {
             // The caller may have timed out.

@@ -3,11 +3,13 @@
 
 pub(crate) mod history;
 mod leader_check;
-pub(super) mod limits;
+mod limits;
 pub(crate) mod listen;
 mod overdue;
 mod poll;
-pub(super) mod records;
+pub(crate) mod queue_chores;
+mod records;
+pub(super) mod state;
 
 use std::sync::Arc;
 use std::time::Duration;

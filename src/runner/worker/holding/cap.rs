@@ -26,20 +26,20 @@ impl WorkerCap {
         self.max.saturating_sub(self.entries.load(Ordering::SeqCst)) as u32
     }
 
-    pub(crate) fn add_entries(&self, count: usize) {
+    pub(super) fn add_entries(&self, count: usize) {
         self.entries.fetch_add(count, Ordering::SeqCst);
     }
 
-    pub(crate) fn remove_entries(&self, count: usize) {
+    pub(super) fn remove_entries(&self, count: usize) {
         self.entries.fetch_sub(count, Ordering::SeqCst);
     }
 
-    pub(crate) fn is_reached(&self) -> bool {
+    pub(super) fn is_reached(&self) -> bool {
         self.workers.load(Ordering::SeqCst) >= self.max
     }
 
     /// The caller has checked [`is_reached`](Self::is_reached) under the pool's lock, which it still holds.
-    pub(crate) fn enter(self: &Arc<Self>) -> CappedWorker {
+    pub(super) fn enter(self: &Arc<Self>) -> CappedWorker {
         self.workers.fetch_add(1, Ordering::SeqCst);
         CappedWorker(Arc::clone(self))
     }

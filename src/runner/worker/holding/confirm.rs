@@ -9,7 +9,7 @@ use crate::runner::worker::instance::queue::QueueState;
 
 /// Sends heartbeats for these batches, and marks the entries that this instance has lost.
 ///
-/// It skips a batch for which `is_needed` is false by the caller's turn, since another thread may have confirmed it
+/// It skips a batch for which `is_needed` is false once it has the lock, since another thread may have confirmed it
 /// meanwhile. The connection must be kept [on one server](on_one_server) in this generation.
 pub(crate) fn confirm(
     instance: &Instance,
@@ -19,7 +19,7 @@ pub(crate) fn confirm(
     batches: &[&EntryBatch],
     is_needed: impl Fn(&EntryBatch) -> bool,
 ) -> Result<(), CallError> {
-    let _turn = queue.custody.take_turn(connection)?;
+    let _lock = queue.custody.lock(connection)?;
 
     let mut batches = Vec::from_iter(batches.iter().copied().filter(|batch| is_needed(batch)));
     // A batch may be listed several times. Sorting by address within each consumer makes the duplicates adjacent.

@@ -22,14 +22,13 @@ const RECOVER_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// What an instance knows about its entries of one queue, besides the batches that it holds.
 pub(crate) struct Custody {
     /// A lock with a timeout. Without it, a heartbeat or a claim could confirm an entry that a recovery is about to hand back.
-    turn: (Sender<()>, Receiver<()>),
+    lock: (Sender<()>, Receiver<()>),
     recovered: Mutex<LastRecovery>,
     /// The entries that stay pending on purpose, each until its reclaim delay has passed.
     left: Mutex<VecDeque<(Instant, Arc<str>)>>,
     /// The entries that are claimed and not read yet.
     unread: Mutex<HashSet<Arc<str>>>,
-    /// Older deliveries went to an earlier process with the same host.
-    pub(crate) since: Instant,
+    since: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -40,12 +39,12 @@ struct LastRecovery {
 }
 
 /// The right to confirm, claim or recover a queue's entries, until it is dropped.
-pub(crate) struct Turn<'a>(&'a Receiver<()>);
+pub(crate) struct CustodyGuard<'a>(&'a Receiver<()>);
 
 impl Default for Custody {
     fn default() -> Self {
         Self {
-            turn: bounded(1),
+            lock: bounded(1),
             recovered: Mutex::new(LastRecovery { interruptions: 0, repeat_at: Instant::NEVER }),
             left: Mutex::default(),
             unread: Mutex::default(),
@@ -55,14 +54,19 @@ impl Default for Custody {
 }
 
 impl Custody {
+    /// When this instance began to serve the queue. Older deliveries went to an earlier process with the same host.
+    pub(crate) fn since(&self) -> Instant {
+        self.since
+    }
+
     /// Whether a recovery is due after this many interruptions.
-    pub(crate) fn needs_recovery(&self, interruptions: u64) -> bool {
+    pub(super) fn needs_recovery(&self, interruptions: u64) -> bool {
         let last = *locked(&self.recovered);
         last.interruptions != interruptions || last.repeat_at <= Instant::now()
     }
 
     /// Records a recovery. The first one after an interruption is repeated once.
-    pub(crate) fn set_recovered(&self, interruptions: u64) {
+    pub(super) fn set_recovered(&self, interruptions: u64) {
         let mut last = locked(&self.recovered);
         let is_repetition = last.interruptions == interruptions;
         let repeat_at = if is_repetition { Instant::NEVER } else { Instant::now() + RECOVER_AGAIN_AFTER };
@@ -70,7 +74,7 @@ impl Custody {
     }
 
     /// Makes a recovery due now.
-    pub(crate) fn request_recovery(&self) {
+    pub(super) fn request_recovery(&self) {
         locked(&self.recovered).repeat_at = Instant::now();
     }
 
@@ -85,11 +89,12 @@ impl Custody {
     }
 
     /// Keeps a recovery from handing back these claimed entries while they are being read.
-    pub(crate) fn add_unread(&self, ids: &[Arc<str>]) {
+    pub(crate) fn entries_claimed(&self, ids: &[Arc<str>]) {
         locked(&self.unread).extend(ids.iter().cloned());
     }
 
-    pub(crate) fn remove_unread(&self, ids: &[Arc<str>]) {
+    /// These claimed entries are in a batch by now, or could not be read.
+    pub(crate) fn reading_ended(&self, ids: &[Arc<str>]) {
         let mut unread = locked(&self.unread);
         for id in ids {
             unread.remove(id);
@@ -97,7 +102,7 @@ impl Custody {
     }
 
     /// The entries that a recovery leaves alone although they are in no batch.
-    pub(crate) fn spared(&self) -> HashSet<Arc<str>> {
+    pub(super) fn spared(&self) -> HashSet<Arc<str>> {
         let mut ids = locked(&self.unread).clone();
         let now = Instant::now();
 
@@ -109,11 +114,13 @@ impl Custody {
         ids
     }
 
-    /// Waits for the other threads' turns to end, for as long as a call on this connection may take.
-    pub(crate) fn take_turn(&self, connection: &BoundedConnection) -> Result<Turn<'_>, CallError> {
-        let (sender, receiver) = &self.turn;
+    /// Waits until no other thread confirms, claims or recovers entries, for as long as a call on this connection may take.
+    ///
+    /// The lock is a channel with room for one message, since a mutex has no timeout.
+    pub(crate) fn lock(&self, connection: &BoundedConnection) -> Result<CustodyGuard<'_>, CallError> {
+        let (sender, receiver) = &self.lock;
         match sender.send_timeout((), connection.remaining()) {
-            Ok(()) => Ok(Turn(receiver)),
+            Ok(()) => Ok(CustodyGuard(receiver)),
             Err(_) => {
                 Err(CallError::not_sent("an earlier heartbeat or claim is still waiting for the server"))
             }
@@ -121,7 +128,7 @@ impl Custody {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for CustodyGuard<'_> {
     fn drop(&mut self) {
         self.0.try_recv().ok();
     }

@@ -8,7 +8,7 @@ use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, ReturnedEntry};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{BoundedConnection, Topic, may_lack_group, on_one_server};
+use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -58,7 +58,7 @@ pub(crate) fn recover(
     }
 
     let interruptions = confirm_all(instance, queue, connection)?;
-    let _turn = custody.take_turn(connection)?;
+    let _lock = custody.lock(connection)?;
     // Another thread may have done it meanwhile.
     if !custody.needs_recovery(interruptions) {
         return Ok(());
@@ -107,7 +107,7 @@ fn return_unheld(
     };
 
     let known_before = known_ids();
-    let mut unheld = queue.store.session(connection).pending().list(consumer, queue.custody.since)?;
+    let mut unheld = queue.store.session(connection).pending().list(consumer, queue.custody.since())?;
     unheld.retain(|(id, _)| !known_before.contains(id));
     if unheld.is_empty() {
         return Ok(());
@@ -123,7 +123,7 @@ fn return_unheld(
         counted(unheld.len(), "task")
     );
     hand_back(instance, queue, connection, consumer, &NextInstance::AnyAtOnce, &unheld)?;
-    queue.wakeups.wake(Topic::EntriesReturned);
+    queue.intake.entries_recovered();
     Ok(())
 }
 

@@ -9,12 +9,21 @@ use crate::runner::error::Error;
 #[derive(Debug, Default)]
 pub(crate) struct HealthState {
     /// The first panic that ended one of the runner's threads.
-    pub(crate) thread_panic: OnceLock<Error>,
+    thread_panic: OnceLock<Error>,
     /// When each callback began that a worker is running.
     callbacks: Mutex<Vec<Instant>>,
 }
 
 impl HealthState {
+    /// Keeps the error of the first thread that panics.
+    pub(super) fn thread_panicked(&self, error: &Error) {
+        self.thread_panic.get_or_init(|| error.clone());
+    }
+
+    pub(crate) fn thread_panic(&self) -> Option<&Error> {
+        self.thread_panic.get()
+    }
+
     /// Calls a user's callback on a worker, which it may block. Returns the message if it panics.
     pub(crate) fn call<T>(&self, callback: impl FnOnce() -> T) -> Result<T, String> {
         let began = Instant::now();

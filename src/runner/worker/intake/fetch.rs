@@ -1,38 +1,35 @@
 //! Fetching new entries: as many as the workers can start soon, from the queue whose turn it is.
 //!
-//! A fetcher checks the empty queues between its turns, and blocks on them when all are empty. A cluster cannot read
+//! A fetcher checks the empty queues between turns, and blocks on them when all are empty. A cluster cannot read
 //! several queues with one command, so there each empty queue is left to a watcher until it has entries again. The
 //! same holds if a queue has a cap on its workers, since a blocked fetcher would not notice that it has room again.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::reclaim::Reclaimer;
+use super::claim::Claimer;
+use super::rules::{
+    FetchStep, OVERTAKE_EVERY, UsableQueues, blocking_count, blocking_time, has_emptied, next_fetch,
+};
 use super::throughput::Throughput;
 use crate::base::{Instant, log};
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turns};
-use crate::runner::settings::MAX_PLAIN_READ;
 use crate::runner::store::{
-    BoundedConnection, READ_BYTES, ReadRequest, may_lack_group, on_one_server, read_new,
+    BoundedConnection, ClaimRoom, ReadRequest, may_lack_group, on_one_server, read_new,
 };
 use crate::runner::worker::holding::returns::recover;
+use crate::runner::worker::holding::{Delivery, hold};
+use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
-use crate::runner::worker::instance::{Delivery, Instance};
 use crate::runner::worker::running::expiry::uncount_expiring;
 
-/// How long a queue counts as empty while others have entries.
-const EMPTY_FOR: Duration = Duration::from_millis(2);
-/// How often a fetcher without room checks for entries that go before the prefetched ones.
-const OVERTAKE_EVERY: Duration = Duration::from_millis(10);
-/// How soon a fetcher notices that a queue was resumed or may be tried again: while it sleeps, and while it blocks.
+/// How soon a sleeping fetcher notices that a queue was resumed or may be tried again.
 const SHORT_SLEEP: Duration = Duration::from_millis(50);
-const SHORT_BLOCK: Duration = Duration::from_millis(500);
 
 /// The thread `tr-fetch-N`: fetches new entries as this consumer, until the task runner stops.
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
@@ -46,8 +43,9 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
         let round_trip = fetcher.round_trip.unwrap_or_default();
         throughput.measure(finished, workers, round_trip, Instant::now());
 
+        // A queue that has supplied many entries waits for the others to catch up, but only by this many.
         let most_held = workers.saturating_add(throughput.ahead());
-        fetcher.turns.limit_debts(most_held, |index| instance.queues[index].is_empty.load(Ordering::Relaxed));
+        fetcher.turns.limit_debts(most_held, |index| instance.queues[index].intake.is_empty());
 
         let batch = settings.batch_for(round_trip);
         let fetch_count =
@@ -55,7 +53,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
         match pool.reserve(fetch_count) {
             // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
             // workers for idle, and fetch entries for them too.
-            Some(reservation) => fetcher.take_turn(reservation.count()),
+            Some(reservation) => fetcher.fetch_next(reservation.count()),
             None => {
                 let timeout = fetcher.overtake_prefetched();
                 pool.wait_for_room(finished + throughput.least_room(), timeout, stopping);
@@ -69,11 +67,11 @@ pub(crate) fn watch(instance: &Instance, queue: &QueueState, consumer: &str, sha
     let mut watcher = Fetcher::new(instance, std::slice::from_ref(queue), consumer, shared);
 
     while !instance.stopping.is_set() {
-        if queue.is_empty.load(Ordering::Relaxed) && watcher.is_usable(0) {
+        if queue.intake.is_empty() && watcher.is_usable(0) {
             watcher.read(&[0], 1, Some(instance.settings.block));
-            instance.wake_fetcher.wake();
+            instance.idle_fetchers.wakeup.wake();
         } else {
-            queue.wake_watcher.wait(&instance.stopping, SHORT_SLEEP);
+            queue.intake.watcher.wait(&instance.stopping, SHORT_SLEEP);
         }
     }
 }
@@ -95,19 +93,11 @@ struct Fetcher<'a> {
 /// What a fetcher keeps for each queue.
 struct FetchSource<'a> {
     queue: &'a QueueState,
-    reclaimer: Reclaimer<'a>,
+    claimer: Claimer<'a>,
     /// The backoff after an error, which holds up no other queue.
     retry: ChoreTimer,
     /// When the queue was last read successfully.
     read_at: Instant,
-}
-
-/// The queues that a fetcher may read now.
-struct UsableQueues {
-    /// Those that probably have entries.
-    ready: Vec<usize>,
-    /// Those that were empty at their last read, unless watchers wait for them.
-    empty: Vec<usize>,
 }
 
 impl<'a> Fetcher<'a> {
@@ -120,7 +110,7 @@ impl<'a> Fetcher<'a> {
         let now = Instant::now();
         let source = |queue| FetchSource {
             queue,
-            reclaimer: Reclaimer::new(instance, queue),
+            claimer: Claimer::new(instance, queue),
             retry: ChoreTimer::starting_at(now),
             read_at: now,
         };
@@ -138,31 +128,46 @@ impl<'a> Fetcher<'a> {
     }
 
     /// Fetches up to `count` entries from the queue whose turn it is, or waits for any queue to have some.
-    fn take_turn(&mut self, count: u32) {
-        let UsableQueues { ready, mut empty } = self.usable_queues();
-        let Some(next) = self.turns.next(ready.iter().copied()) else {
-            return self.wait_for_entries(&empty, count);
-        };
+    fn fetch_next(&mut self, count: u32) {
+        let usable = self.usable_queues();
+        let since_read = |index: usize| self.sources[index].read_at.elapsed();
 
-        // A queue that was empty may have entries by now, and would then go first.
-        empty.retain(|&index| self.turns.may_precede(index, next));
-        let is_check_due = empty.iter().any(|&index| self.sources[index].read_at.elapsed() >= EMPTY_FOR);
-        if is_check_due && self.read(&empty, 1, None) > 0 {
-            return;
-        }
-
-        if self.sources[next].queue.has_returned.load(Ordering::Relaxed) {
-            self.claim_returned(next, count);
-        } else {
-            self.read(&[next], count, None);
+        match next_fetch(&self.turns, usable, since_read) {
+            FetchStep::Sleep => self.sleep(),
+            FetchStep::Block(empty) => self.wait_for_entries(&empty, count),
+            FetchStep::Turn { queue, check_first } => {
+                let is_overtaken = !check_first.is_empty() && self.read(&check_first, 1, None) > 0;
+                if !is_overtaken {
+                    self.take_turn(queue, count);
+                }
+            }
         }
     }
 
+    /// Takes up to `count` entries from one queue. Those that were handed back are older than the new ones, and so go first.
+    fn take_turn(&mut self, index: usize, count: u32) {
+        let intake = &self.sources[index].queue.intake;
+        if !intake.has_returned() {
+            self.read(&[index], count, None);
+        } else if intake.is_returning() {
+            // They have not reached the server yet.
+            self.sleep();
+        } else {
+            self.claim_returned(index, count);
+        }
+    }
+
+    /// Sleeps briefly, or until a queue may have become usable.
+    fn sleep(&self) {
+        self.instance.idle_fetchers.wakeup.wait(&self.instance.stopping, SHORT_SLEEP);
+    }
+
+    /// Sorts the queues that may be read now by whether they probably have entries. Leaves out those that a watcher reads.
     fn usable_queues(&mut self) -> UsableQueues {
-        let mut usable = UsableQueues { ready: Vec::new(), empty: Vec::new() };
+        let mut usable = UsableQueues::default();
         for index in 0..self.sources.len() {
-            let QueueState { is_empty, has_returned, .. } = self.sources[index].queue;
-            let is_ready = !is_empty.load(Ordering::Relaxed) || has_returned.load(Ordering::Relaxed);
+            let intake = &self.sources[index].queue.intake;
+            let is_ready = !intake.is_empty() || intake.has_returned();
             let is_watched = !is_ready && self.instance.has_watchers();
             if is_watched || !self.is_usable(index) {
                 continue;
@@ -184,47 +189,34 @@ impl<'a> Fetcher<'a> {
             return false;
         }
 
-        if let Err(error) = queue.prepare(self.shared) {
+        if let Err(error) = queue.intake.prepare(self.shared) {
             self.back_off(index, error);
             return false;
         }
-        queue.takes_entries()
+        queue.intake.takes_entries()
     }
 
-    /// Blocks on these empty queues for a limited time, and gives what arrives to the workers. Without any queues, it
-    /// sleeps briefly.
-    fn wait_for_entries(&mut self, empty: &[usize], count: u32) {
-        let Instance { settings, wake_fetcher, stopping, .. } = self.instance;
-        if empty.is_empty() {
-            wake_fetcher.wait(stopping, SHORT_SLEEP);
-            return;
-        }
-
-        // A queue that is left out may become usable meanwhile.
-        let leaves_some_out = empty.len() < self.sources.len();
-        let block = if leaves_some_out { settings.block.min(SHORT_BLOCK) } else { settings.block };
-        // A larger read needs a script, which cannot block. The count applies to each queue, so several of them together
-        // could exceed the room.
-        let count = if empty.len() == 1 { count.min(MAX_PLAIN_READ) } else { 1 };
-        self.read(empty, count, Some(block));
+    /// Blocks on these empty queues for a limited time, and gives what arrives to the workers.
+    fn wait_for_entries(&mut self, empty: &[usize], room: u32) {
+        let leaves_queue_out = empty.len() < self.sources.len();
+        let block = blocking_time(self.instance.settings.block, leaves_queue_out);
+        self.read(empty, blocking_count(empty.len(), room), Some(block));
     }
 
-    /// Claims up to `count` entries that were handed back. They are older than the new ones, and so go first.
+    /// Claims up to `count` entries that were handed back, and gives them to the workers.
     fn claim_returned(&mut self, index: usize, count: u32) {
-        let FetchSource { queue, reclaimer, .. } = &mut self.sources[index];
-        if queue.is_returning.load(Ordering::SeqCst) {
-            self.instance.wake_fetcher.wait(&self.instance.stopping, SHORT_SLEEP);
-            return;
-        }
+        let FetchSource { queue, claimer, .. } = &mut self.sources[index];
+        // New entries may follow these.
+        queue.intake.request_fetch();
 
-        // New entries may follow these, so the queue stays ready for a read.
-        queue.is_empty.store(false, Ordering::Relaxed);
-
-        // Another fetcher may have filled the cap since `is_usable` checked it.
-        let count = queue.room_for(count).max(1);
-        let takes_extra = false;
-        match reclaimer.claim(&mut self.connection, count, takes_extra) {
-            Ok((claimed, _)) => self.turns.fetched(index, claimed),
+        let room = ClaimRoom {
+            // Another fetcher may have filled the cap since `is_usable` checked it.
+            entries: queue.room_for(count).max(1),
+            takes_extra: false,
+            takes_suspect: self.instance.suspects.is_empty(),
+        };
+        match claimer.claim_pending(&mut self.connection, room) {
+            Ok(claimed) => self.turns.fetched(index, claimed.count),
             Err(error) => self.back_off(index, error),
         }
     }
@@ -246,13 +238,13 @@ impl<'a> Fetcher<'a> {
 
         for index in higher.into_iter().rev() {
             let FetchSource { queue, read_at, .. } = self.sources[index];
-            let is_watched = self.instance.has_watchers() && queue.is_empty.load(Ordering::Relaxed);
+            let is_watched = self.instance.has_watchers() && queue.intake.is_empty();
             if is_watched || !self.is_usable(index) {
                 continue;
             }
 
             // A lower queue is read only once this one has proved empty.
-            if read_at.elapsed() < OVERTAKE_EVERY || queue.has_returned.load(Ordering::Relaxed) {
+            if read_at.elapsed() < OVERTAKE_EVERY || queue.intake.has_returned() {
                 break;
             }
             // Together, the fetchers ask for one entry for each worker.
@@ -273,7 +265,7 @@ impl<'a> Fetcher<'a> {
         let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
         // Several queues are only read with a count of 1, so only a single queue's limits matter. A count of 0 would read
         // all entries.
-        let count = queues[0].room_for(count).min(queues[0].fetch_sizes().next()).max(1);
+        let count = queues[0].room_for(count).min(queues[0].intake.fetch_sizes().next()).max(1);
 
         let deliveries = match self.request_entries(&queues, count, block) {
             Ok(deliveries) => deliveries,
@@ -299,8 +291,10 @@ impl<'a> Fetcher<'a> {
         total
     }
 
-    /// Makes the call for [`read`](Self::read). Returns a delivery for each queue, or none at all if a stop or an
-    /// interruption has come first.
+    /// Asks the server for new entries. If a connection was interrupted, it first [recovers](recover) the entries whose
+    /// delivery may have been lost.
+    ///
+    /// Returns a delivery for each queue, or none at all if a stop or another interruption has come first.
     fn request_entries(
         &mut self,
         queues: &[&QueueState],
@@ -348,24 +342,21 @@ impl<'a> Fetcher<'a> {
         let FetchSource { queue, retry, read_at, .. } = &mut self.sources[index];
         *read_at = Instant::now();
         retry.succeeded(*read_at);
-        queue.has_group.store(true, Ordering::Release);
 
-        // A short read has emptied the queue, unless the byte limit has ended it. Reading again to confirm that would delay
-        // the next task.
         let count = delivery.entries.len();
         let bytes: usize = delivery.entries.iter().map(Entry::size).sum();
-        let is_empty = count < asked as usize && bytes < READ_BYTES;
-        queue.is_empty.store(is_empty, Ordering::Relaxed);
+        let is_empty = has_emptied(asked, count, bytes);
+        queue.intake.fetch_succeeded(is_empty);
 
         if count > 0 {
-            queue.fetch_sizes().record(count, bytes);
+            queue.intake.fetch_sizes().record(count, bytes);
             let cancelled = read_cancelled_ids(queue, &mut self.connection, &delivery.entries);
             uncount_expiring(queue, &mut self.connection, &self.consumer, &delivery.entries);
-            self.instance.accept(queue, &self.consumer, delivery, &cancelled);
+            hold(self.instance, queue, &self.consumer, delivery, &cancelled);
             self.turns.fetched(index, count);
         }
         if is_empty {
-            queue.wake_watcher.wake();
+            queue.intake.watcher.wake();
         }
     }
 
@@ -373,7 +364,7 @@ impl<'a> Fetcher<'a> {
     fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
         let queue = self.sources[index].queue;
         if may_lack_group(&error) {
-            if let Err(error) = self.instance.create_group(queue, &mut self.connection) {
+            if let Err(error) = queue.intake.create_group(&mut self.connection, &self.instance.callbacks) {
                 self.back_off(index, error);
             }
             return;
@@ -381,18 +372,18 @@ impl<'a> Fetcher<'a> {
 
         // The reply may have been too large to arrive in time.
         if error.outcome() == Outcome::Unknown {
-            queue.fetch_sizes().failed(count);
+            queue.intake.fetch_sizes().failed(count);
         }
-        queue.can_acknowledge.store(false, Ordering::Relaxed);
-        self.back_off(index, queue.fetch_error(error));
+        queue.intake.fetch_failed();
+        self.back_off(index, queue.intake.fetch_error(error));
     }
 
     /// Handles a failed read from several queues. Each is read by itself next, which shows whose error it is.
     fn joint_read_failed(&self, queues: &[&QueueState], count: u32, error: &CallError) {
         log::debug!("could not fetch from several queues: {error}");
         for queue in queues {
-            queue.is_empty.store(false, Ordering::Relaxed);
-            queue.fetch_sizes().failed(count);
+            queue.intake.request_fetch();
+            queue.intake.fetch_sizes().failed(count);
         }
         self.instance.stopping.wait(SHORT_SLEEP);
     }
@@ -401,8 +392,12 @@ impl<'a> Fetcher<'a> {
     fn back_off(&mut self, index: usize, error: Error) {
         let FetchSource { queue, retry, .. } = &mut self.sources[index];
         retry.failed(Instant::now());
-        // Its node may hang, and only its watcher can afford to wait for that.
-        queue.is_empty.store(self.instance.has_watchers(), Ordering::Relaxed);
+        if self.instance.has_watchers() {
+            // Its node may hang, and only its watcher can afford to wait for that.
+            queue.intake.leave_to_watcher();
+        } else {
+            queue.intake.request_fetch();
+        }
         self.instance.report_unless(&self.instance.stopping, error);
     }
 }

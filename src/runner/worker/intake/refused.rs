@@ -4,34 +4,35 @@
 //! time, so an idle instance that can read the task takes it from there.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::redis::CallError;
 use crate::runner::error::ErrorKind;
 use crate::runner::model::{Entry, TaskMessage};
-use crate::runner::store::{BoundedConnection, MAX_IDS, RefusedCursor, StoredRetry, Topic};
+use crate::runner::store::{BoundedConnection, MAX_IDS, RefusedCursor, StoredRetry};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
-/// The pause after a search that has found something. It is shorter than the first pause between two offers.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+/// The interval after a search that has found something. It is shorter than the first interval between two offers.
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One queue's search.
-pub(crate) struct RefusedSearch {
+pub(super) struct RefusedSearch {
     cursor: RefusedCursor,
     /// The tasks that this instance can read, and has not taken yet.
     found: VecDeque<StoredRetry>,
-    pause: Duration,
+    interval: Duration,
 }
 
 impl RefusedSearch {
-    pub(crate) fn new() -> Self {
-        Self { cursor: RefusedCursor::default(), found: VecDeque::new(), pause: Duration::MAX }
+    pub(super) fn new() -> Self {
+        Self { cursor: RefusedCursor::default(), found: VecDeque::new(), interval: Duration::MAX }
     }
 
-    /// Returns up to `room` tasks that this instance can read.
-    pub(crate) fn find(
+    /// Returns up to `room` refused tasks that this instance can read, and adjusts the interval until the next search.
+    ///
+    /// It asks the server only once the tasks from the last reply are used up.
+    pub(super) fn find(
         &mut self,
         instance: &Instance,
         queue: &QueueState,
@@ -45,21 +46,16 @@ impl RefusedSearch {
         }
 
         let count = self.found.len().min(room as usize).min(MAX_IDS);
-        let is_expected = queue.expects_refusals.swap(false, Ordering::Relaxed);
-        self.pause = if count > 0 || is_expected { SHORTEST_PAUSE } else { self.pause.saturating_mul(2) };
+        let is_expected = queue.intake.take_expected_refusals();
+        self.interval =
+            if count > 0 || is_expected { SHORTEST_INTERVAL } else { self.interval.saturating_mul(2) };
         Ok(self.found.drain(..count).collect())
     }
 
     /// When to search again. It doubles while there is nothing to take, until the regular looks come first.
-    pub(crate) fn pause(&self) -> Duration {
-        self.pause
+    pub(super) fn interval(&self) -> Duration {
+        self.interval
     }
-}
-
-/// Makes the search quick again. A task that a limit admits can go to the other instance, and come back within 100 ms.
-pub(crate) fn expect_refusals(queue: &QueueState) {
-    queue.expects_refusals.store(true, Ordering::Relaxed);
-    queue.wakeups.wake(Topic::EntriesReturned);
 }
 
 /// Whether a worker of this instance would accept the task's payload.

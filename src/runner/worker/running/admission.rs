@@ -1,7 +1,6 @@
 //! Checking a fetched task against its rate and concurrency limits, just before it starts.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::handler::Handler;
@@ -12,9 +11,7 @@ use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
 };
 use crate::runner::store::{Admission, StartReply, StartRequest, fits_script};
-use crate::runner::worker::intake::refused::expect_refusals;
-use crate::runner::worker::settling::settlement::{EndedTask, Settlement, StartedTask};
-use crate::runner::worker::upkeep::limits::set_timer;
+use crate::runner::worker::settling::settlement::{EndedTask, Settlement};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
 pub(crate) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -94,21 +91,19 @@ pub(crate) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     ask_server(task, &request)
 }
 
-/// Leaves it to the settler to charge the task's start. Returns false if the worker has to ask the server itself.
+/// Tries to let a task start at once, while the settler counts that start against its rate limit in the background.
+///
+/// Returns false if the worker has to ask the server before the start.
 fn try_charge_later(task: &HeldTask<'_>) -> bool {
-    let HeldTask { queue, fetched, .. } = task;
-    if fetched.batch.is_reclaimed() || task.is_cancelled() || queue.is_charge_failing.load(Ordering::Relaxed)
-    {
+    // Its earlier owner may have used the permit already, which only the server knows.
+    if task.fetched.batch.is_reclaimed() {
         return false;
     }
-
-    // The flag comes first, since the settler skips a task that does not have it.
-    fetched.set_uncharged(true);
-    let is_sent = queue.settlements.try_send(Settlement::Charge(StartedTask(fetched.clone()))).is_ok();
-    if !is_sent {
-        fetched.set_uncharged(false);
+    // It will not start, and so must use up no rate.
+    if task.is_cancelled() {
+        return false;
     }
-    is_sent
+    task.queue.settler.try_charge_start(&task.fetched)
 }
 
 /// Asks the server whether the task may start. If it may not, this also settles or releases the entry.
@@ -123,7 +118,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
         }
     };
     if let Some(timer) = timer {
-        set_timer(queue, timer);
+        queue.upkeep.admission_due_in(timer);
     }
 
     match admission {
@@ -151,7 +146,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
         }
         Admission::Gone => {
             if request.is_charged && task.entry().counts().unreadable_ms > 0 {
-                expect_refusals(queue);
+                queue.intake.refused_task_held_back();
             }
             fetched.end_heartbeats();
             LimitCheck::Done

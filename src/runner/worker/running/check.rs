@@ -66,7 +66,7 @@ pub(super) fn check_delivery(
     let store = &queue.store;
     if belongs_to_other_group(fetched.entry(), &store.keys.group, store.options.delete_on_ack) {
         DeliveryCheck::OtherGroup(fetched)
-    } else if queue.is_paused() || !is_confirmed {
+    } else if queue.intake.is_paused() || !is_confirmed {
         DeliveryCheck::HandBack(fetched)
     } else {
         DeliveryCheck::Held(fetched)
@@ -121,7 +121,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     let HeldTask { instance, queue, fetched, .. } = task;
     let is_redelivered = task.entry().deliveries > 1;
 
-    // Tasks that may have crashed their earlier instances take turns, so that the next crash points to one of them.
+    // Tasks that may have crashed their earlier instances start one by one, so that the next crash points to one of them.
     if is_redelivered
         && task.handler.is_some()
         && check_suspect(instance, queue, fetched, task.retry_limits) == CrashCheck::Done

@@ -12,7 +12,7 @@ use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryLimits};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{Holding, Topic};
+use crate::runner::store::Holding;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -129,8 +129,7 @@ fn start_suspect(
             for other_queue in &instance.queues {
                 excuse_suspects(instance, other_queue);
             }
-            // The thread that reclaims also excuses this one, after its gap.
-            queue.wakeups.wake(Topic::EntriesReturned);
+            queue.intake.suspect_started_in_company();
         }
         SuspectStart::Behind(other, wait) => {
             if let Some(running) = other.fetched() {

@@ -1,6 +1,6 @@
 //! What the workers count. Recording the success of a plain task takes a few atomic additions, with no lock or label lookup.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
@@ -40,8 +40,6 @@ pub(crate) struct QueueCounters {
     /// Deliveries of unknown tasks, invalid messages and unreadable payloads.
     pub(crate) rejected: AtomicU64,
     pub(crate) dead_letters: AtomicU64,
-    /// Whether the last report to the queue's history had runs in progress.
-    pub(crate) has_long_runs: AtomicBool,
 }
 
 /// One task's metrics, by the index of the queue. Most tasks only ever run from one, so each is created on first use.

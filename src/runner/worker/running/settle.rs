@@ -1,8 +1,6 @@
 //! A worker's last step: choosing the [`Settlement`] for a task that has ended, and passing it to the
 //! [settler](crate::runner::worker::settling). [`failure`](super::failure) does that for a task that has failed.
 
-use std::sync::atomic::Ordering;
-
 use super::admission::is_limited;
 use super::held_task::HeldTask;
 use crate::base::log;
@@ -72,7 +70,7 @@ fn is_tracked(task: &HeldTask<'_>, ending: Ending, effects: &Effects) -> bool {
     let entry = fetched.entry();
 
     // A record must be deleted with its task. It may hold an earlier run's checkpoint, the task's crashes, or its start.
-    let may_have_checkpoint = queue.has_records.load(Ordering::Relaxed) && fetched.may_have_run();
+    let may_have_checkpoint = queue.upkeep.may_have_records() && fetched.may_have_run();
     // Crashes are recorded only from the `MIN_CRASHES`th on.
     let may_have_crashes = entry.deliveries > MIN_CRASHES;
     let has_recorded_start = fetched.run().is_some_and(|run| run.could_expire);

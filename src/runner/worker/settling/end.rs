@@ -1,13 +1,12 @@
 //! Ending tracked tasks. One script acknowledges them and writes what follows, such as results and follow-ups.
 
-use super::operation::{Operation, OperationContext, clear_and_end_heartbeats};
+use super::operation::{CHARGES_PER_CALL, Operation, OperationContext, clear_and_end_heartbeats};
 use super::settlement::{EndedTask, Reassignment};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{EndRequest, LastRun, endings_per_call};
-use crate::runner::worker::upkeep::limits::{CHARGES_PER_CALL, set_timer};
 
 /// By how many bytes a task's effects may exceed its entry without counting as growth. This lets a chain go on although
 /// its steps differ a little.
@@ -142,7 +141,7 @@ fn end_runs<'a>(
         task.entry.set_uncharged(false);
     }
     if let Some(after) = ended.timer {
-        set_timer(queue, after);
+        queue.upkeep.admission_due_in(after);
     }
     if ended.needs_upkeep {
         instance.note_records(queue);

@@ -1,7 +1,6 @@
 //! What all of the settler's operations have in common, and the checks that precede each call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::base::log;
@@ -15,13 +14,14 @@ use crate::runner::store::{BoundedConnection, is_denied, on_one_server};
 use crate::runner::worker::holding::confirm::confirm;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
-use crate::runner::worker::upkeep::limits::charge_starts;
 
 /// How many operations one call carries, unless their kind has its own limit.
 pub(super) const BATCH: usize = 1000;
 /// How many operations of one kind the settler takes in. One call carries this many acknowledgements, so that they keep up
 /// with full fetches.
 pub(super) const CAPACITY: usize = FAR_BATCH as usize;
+/// How many starts one script charges. It admits at most as many.
+pub(super) const CHARGES_PER_CALL: usize = 500;
 /// How long one kind of operation may send before the others get their turn.
 pub(super) const TURN: Duration = Duration::from_millis(50);
 
@@ -177,7 +177,7 @@ impl<'a> OperationContext<'a> {
 
     /// Stops the fetchers until acknowledging works again, and returns the error for these `count` tasks.
     pub(super) fn acknowledgement_failed(&self, count: usize, error: CallError) -> Error {
-        self.queue.can_acknowledge.store(false, Ordering::Relaxed);
+        self.queue.intake.acknowledgement_failed();
 
         let stream = &self.queue.store.keys.stream;
         Error::call(format!("acknowledge {} of the stream {stream:?}", counted(count, "task")), error)
@@ -205,6 +205,27 @@ impl<'a> OperationContext<'a> {
         self.report(error);
         Ok(())
     }
+}
+
+/// Charges these tasks' starts to their rates. It skips the tasks that are already charged.
+pub(super) fn charge_starts<'a>(
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+    tasks: impl Iterator<Item = &'a FetchedEntry>,
+) -> Result<(), Error> {
+    let uncharged = Vec::from_iter(tasks.filter(|task| task.is_uncharged()));
+    for part in uncharged.chunks(CHARGES_PER_CALL) {
+        let timer =
+            queue.store.session(connection).limits().charge_starts(part.iter().map(|task| task.entry()))?;
+
+        for task in part {
+            task.set_uncharged(false);
+        }
+        if let Some(after) = timer {
+            queue.upkeep.admission_due_in(after);
+        }
+    }
+    Ok(())
 }
 
 /// Removes all items. Their entries get no more heartbeats, since this instance is done with them.

@@ -1,7 +1,6 @@
 //! Adds this instance's runs to the history of each queue, and reports those that take long.
 
 use std::cmp::Reverse;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::base::millis;
@@ -28,8 +27,7 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
     }
     all_of(&instance.queues, |queue| {
         let (ended, running) = (&ended[queue.index], long_runs(instance, queue));
-        let had_running =
-            instance.counters.queues[queue.index].has_long_runs.swap(!running.is_empty(), Ordering::Relaxed);
+        let had_running = queue.upkeep.swap_reported_runs(!running.is_empty());
         match ended.is_empty() && running.is_empty() && !had_running {
             true => Ok(()),
             false => queue.store.session(connection).history().record_runs(ended, &instance.host, &running),

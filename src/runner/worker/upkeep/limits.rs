@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use super::state::TIMER_RESOLUTION;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun, unless_polled};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -19,62 +19,27 @@ const DECLARE_EVERY: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the steps of a repair, which leaves the server time for others.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
-/// Timers that are closer than this run together.
-const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
-/// How many starts one script charges. It admits at most as many.
-pub(crate) const CHARGES_PER_CALL: usize = 500;
-
-/// Charges these tasks' starts to their rates. It skips the tasks that are already charged.
-pub(crate) fn charge_starts<'a>(
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-    tasks: impl Iterator<Item = &'a FetchedEntry>,
-) -> Result<(), Error> {
-    let uncharged = Vec::from_iter(tasks.filter(|task| task.is_uncharged()));
-    for part in uncharged.chunks(CHARGES_PER_CALL) {
-        let timer =
-            queue.store.session(connection).limits().charge_starts(part.iter().map(|task| task.entry()))?;
-
-        for task in part {
-            task.set_uncharged(false);
-        }
-        if let Some(after) = timer {
-            set_timer(queue, after);
-        }
-    }
-    Ok(())
-}
 
 /// Admits the tasks whose time has come. Returns when to call again.
-pub(crate) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
+pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
     let TimerRun { was_due, next } = queue.store.session(connection).limits().run_timers(&[])?;
     match next {
-        Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(timer_at(next)),
+        Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(Instant::now() + next.max(TIMER_RESOLUTION)),
         // There is no timer, or another instance was faster and keeps it.
         _ => Ok(Instant::NEVER),
     }
 }
 
-/// Asks the heartbeat thread to call [`run_timers`] after this time.
-pub(crate) fn set_timer(queue: &QueueState, after: Duration) {
-    // If the channel is full, the thread is about to set its timer anyway.
-    queue.limit_timer.0.try_send(timer_at(after)).ok();
-}
-
-fn timer_at(after: Duration) -> Instant {
-    Instant::now() + after.max(TIMER_RESOLUTION)
-}
-
 /// Declares this instance's limits, and releases lost permits.
 #[derive(Default)]
-pub(crate) struct LimitUpkeep {
+pub(super) struct LimitUpkeep {
     cursor: RepairCursor,
     repair_at: Option<Instant>,
 }
 
 impl LimitUpkeep {
     /// Returns when to call again.
-    pub(crate) fn run(
+    pub(super) fn run(
         &mut self,
         instance: &Instance,
         queue: &QueueState,
@@ -99,7 +64,7 @@ impl LimitUpkeep {
         // The limits are declared even after a failed repair, or they would lapse.
         let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
         if let Some(next) = store.session(connection).limits().run_timers(&declared)?.next {
-            set_timer(queue, next);
+            queue.upkeep.admission_due_in(next);
         }
 
         if let Some(repaired) = repaired {

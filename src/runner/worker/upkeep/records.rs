@@ -1,9 +1,8 @@
 //! The chore that forwards each queue's outbox, releases the locks that scripts have left, and deletes its expired records.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::base::{Instant, locked};
+use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
 use crate::runner::worker::instance::Instance;
@@ -17,27 +16,12 @@ const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
 const FORWARD_FOR: Duration = Duration::from_millis(50);
 
 /// Returns when to run again.
-pub(crate) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -> Result<Instant, Error> {
+pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -> Result<Instant, Error> {
     let mut pause = IDLE_CHECK_EVERY;
     all_of(&instance.queues, |queue| {
         keep_up_queue(instance, queue, connection).map(|next| pause = pause.min(next))
     })?;
     Ok(Instant::now() + pause)
-}
-
-/// Sees to what the last tasks have left, since this may be the queue's last instance.
-pub(crate) fn finish_at_stop(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
-    let (store, limit) = (&queue.store, connection.call_limit() / 4);
-    let report = |error| instance.report_unless(&instance.exiting, error);
-    if queue.has_records.load(Ordering::Relaxed)
-        && let Err(error) = store
-            .session(connection)
-            .outbox()
-            .forward_and_leave(&mut locked(&queue.forwarder), limit, report)
-            .and_then(|()| store.session(connection).locks().release_ended(limit))
-    {
-        report(error);
-    }
 }
 
 fn keep_up_queue(
@@ -47,7 +31,7 @@ fn keep_up_queue(
 ) -> Result<Duration, Error> {
     let mut session = queue.store.session(connection);
     let has_records = session.records().needs_upkeep()?;
-    queue.has_records.store(has_records, Ordering::Relaxed);
+    queue.upkeep.records_checked(has_records);
     if !has_records {
         return Ok(IDLE_CHECK_EVERY);
     }
@@ -64,7 +48,7 @@ fn keep_up_queue(
     // First, so that a unique follow-up finds its lock free.
     let has_locks = session.locks().release_ended(FORWARD_FOR);
     let report = |error| instance.report_unless(&instance.exiting, error);
-    let has_messages = session.outbox().forward(&mut locked(&queue.forwarder), FORWARD_FOR, report)?;
+    let has_messages = session.outbox().forward(&mut queue.upkeep.forwarder(), FORWARD_FOR, report)?;
     let has_finished = session.finished().prune()?;
 
     let has_more = has_locks? || pruned.has_more || has_finished || has_messages;

@@ -1,0 +1,271 @@
+//! What the threads of intake share, and the events that change it.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use super::gate::{ClosedBy, Gate};
+use crate::base::{locked, log};
+use crate::redis::CallError;
+use crate::runner::error::{Error, ErrorKind};
+use crate::runner::shared::callbacks::CallbackQueue;
+use crate::runner::shared::wakeups::{Wakeup, Wakeups};
+use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
+
+/// Wakes a fetcher that sleeps because it has no queue to read.
+#[derive(Default)]
+pub(crate) struct IdleFetchers {
+    pub(super) wakeup: Wakeup,
+}
+
+impl IdleFetchers {
+    /// A task has ended in a queue with a cap on its workers, so that queue has room again.
+    pub(crate) fn capped_task_ended(&self) {
+        self.wakeup.wake();
+    }
+}
+
+/// Whether one queue may be read, and what it probably has.
+pub(crate) struct QueueIntake {
+    store: Arc<QueueStore>,
+    gate: Gate,
+    /// A read would probably find no new entries.
+    is_empty: AtomicBool,
+    /// There may be entries that were handed back. They are older than new ones, and so run first.
+    has_returned: AtomicBool,
+    /// A limit has held back a task that another instance could not read.
+    expects_refusals: AtomicBool,
+    /// Whether this instance has seen the consumer group.
+    has_group: AtomicBool,
+    /// When the last possible outage that was logged began, in Unix ms.
+    logged_outage: AtomicU64,
+    fetch_sizes: Mutex<BatchSizer>,
+    /// Those of the queue. [`Topic::EntriesReturned`] wakes its reclaimer.
+    wakeups: Wakeups,
+    pub(super) watcher: Wakeup,
+}
+
+/// What the other parts report and ask.
+impl QueueIntake {
+    /// `batch` is the most entries that one fetch asks for.
+    pub(crate) fn new(store: Arc<QueueStore>, wakeups: Wakeups, batch: u32) -> Self {
+        Self {
+            store,
+            gate: Gate::new(),
+            is_empty: AtomicBool::new(false),
+            has_returned: AtomicBool::new(false),
+            expects_refusals: AtomicBool::new(false),
+            has_group: AtomicBool::new(false),
+            logged_outage: AtomicU64::new(0),
+            fetch_sizes: Mutex::new(BatchSizer::new(batch)),
+            wakeups,
+            watcher: Wakeup::default(),
+        }
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.gate.is(ClosedBy::Pause)
+    }
+
+    /// The server has said whether the queue is paused.
+    pub(crate) fn pause_read(&self, is_paused: bool) {
+        let has_changed = self.gate.set_pause(is_paused);
+        if has_changed {
+            self.log_pause();
+            // A pause makes the reclaimer hand back the waiting entries. After a resume they are claimed first.
+            self.has_returned.store(true, Ordering::Relaxed);
+            self.wake_reclaimer();
+        }
+    }
+
+    /// Stops intake until a check shows that acknowledging works again.
+    pub(crate) fn acknowledgement_failed(&self) {
+        self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
+    }
+
+    /// The settler has counted the tasks that a full server keeps from ending. Intake stops while there are too many.
+    pub(crate) fn memory_backlog_counted(&self, is_too_large: bool) {
+        self.gate.set(ClosedBy::FullServer, is_too_large);
+    }
+
+    /// A limit has held back a task that another instance could not read. Once admitted, it can go to that instance again and
+    /// be refused within 100 ms, so the search for refused tasks speeds up.
+    pub(crate) fn refused_task_held_back(&self) {
+        self.expects_refusals.store(true, Ordering::Relaxed);
+        self.wake_reclaimer();
+    }
+
+    /// A recovery has handed back entries, which this instance may claim too.
+    pub(crate) fn entries_recovered(&self) {
+        self.wake_reclaimer();
+    }
+
+    /// A suspect has started beside another. The reclaimer has to excuse it once its gap has passed.
+    pub(crate) fn suspect_started_in_company(&self) {
+        self.wake_reclaimer();
+    }
+}
+
+/// What the threads of intake tell each other.
+impl QueueIntake {
+    /// Whether entries may be fetched and claimed, once [`prepare`](Self::prepare) has succeeded.
+    pub(super) fn takes_entries(&self) -> bool {
+        !self.gate.is_closed_from_outside()
+    }
+
+    /// Whether a read would probably find no new entries.
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_empty.load(Ordering::Relaxed)
+    }
+
+    /// Whether entries that were handed back may be waiting on the server.
+    pub(super) fn has_returned(&self) -> bool {
+        self.has_returned.load(Ordering::Relaxed)
+    }
+
+    /// Whether the reclaimer is handing entries back right now.
+    pub(super) fn is_returning(&self) -> bool {
+        self.gate.is(ClosedBy::ReturnInFlight)
+    }
+
+    /// What the fetchers have learned about the entries' sizes.
+    pub(super) fn fetch_sizes(&self) -> MutexGuard<'_, BatchSizer> {
+        locked(&self.fetch_sizes)
+    }
+
+    /// A fetch has succeeded, which also proves that the consumer group exists.
+    pub(super) fn fetch_succeeded(&self, has_emptied: bool) {
+        self.has_group.store(true, Ordering::Release);
+        self.is_empty.store(has_emptied, Ordering::Relaxed);
+    }
+
+    /// The same cause may break acknowledging, so that is checked before the next fetch.
+    pub(super) fn fetch_failed(&self) {
+        self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
+    }
+
+    /// Makes a fetcher read the queue in its next turn, even if it was empty.
+    pub(super) fn request_fetch(&self) {
+        self.is_empty.store(false, Ordering::Relaxed);
+    }
+
+    /// Counts the queue as empty, so that only its watcher reads it.
+    pub(super) fn leave_to_watcher(&self) {
+        self.is_empty.store(true, Ordering::Relaxed);
+    }
+
+    /// A claim has told whether it left any returned entries on the server.
+    pub(super) fn claim_succeeded(&self, has_more: bool) {
+        self.has_returned.store(has_more, Ordering::Relaxed);
+    }
+
+    /// Forgets the returned entries, so that a claim that keeps failing does not hold up the new ones.
+    pub(super) fn claim_failed(&self) {
+        self.has_returned.store(false, Ordering::Relaxed);
+    }
+
+    /// Entries are about to be handed back. The fetchers wait for that, and then claim them before any new ones.
+    pub(super) fn return_began(&self) {
+        self.gate.set(ClosedBy::ReturnInFlight, true);
+        self.has_returned.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the fetchers go on, if they had to wait for entries to be handed back.
+    pub(super) fn return_ended(&self, fetchers: &IdleFetchers) {
+        let was_in_flight = self.gate.set(ClosedBy::ReturnInFlight, false);
+        if was_in_flight {
+            fetchers.wakeup.wake();
+        }
+    }
+
+    /// Whether [`refused_task_held_back`](Self::refused_task_held_back) was reported since the last call.
+    pub(super) fn take_expected_refusals(&self) -> bool {
+        self.expects_refusals.swap(false, Ordering::Relaxed)
+    }
+
+    fn wake_reclaimer(&self) {
+        self.wakeups.wake(Topic::EntriesReturned);
+    }
+
+    /// Says why tasks are not reclaimed yet, once for each outage.
+    pub(super) fn log_outage_grace(&self, outage_began: u64, grace: Duration) {
+        if self.logged_outage.swap(outage_began, Ordering::Relaxed) != outage_began {
+            log::warn!(
+                "group {:?}: no instance has served queue {:?} for a while, which may have been an outage of Redis; \
+                 the tasks of silent instances wait {grace:?} before they are reclaimed, and so do tasks behind their limits",
+                self.store.keys.group,
+                self.store.name,
+            );
+        }
+    }
+
+    fn log_pause(&self) {
+        let store = &self.store;
+        let state = if self.is_paused() { "paused" } else { "resumed" };
+        log::info!("group {:?}: queue {:?} is {state}", store.keys.group, store.name);
+    }
+}
+
+/// The calls that make a queue ready to be read.
+impl QueueIntake {
+    /// Must succeed before entries are taken. It fails if they could not be acknowledged, as on a server at `maxclients`,
+    /// since they would all run twice. The first call also reads whether the queue is paused.
+    pub(super) fn prepare(&self, shared: &mut BoundedConnection) -> Result<(), Error> {
+        if self.gate.is(ClosedBy::UncheckedAcknowledgement) {
+            let checked = self.store.session(shared).endings().check_acknowledge();
+            checked.map_err(|error| self.fetch_error(error))?;
+            self.gate.set(ClosedBy::UncheckedAcknowledgement, false);
+        }
+
+        if self.gate.is(ClosedBy::UnreadPause) {
+            self.read_first_pause(shared)?;
+        }
+        Ok(())
+    }
+
+    /// Asks whether the queue is paused, so that an instance that starts during a pause fetches nothing.
+    fn read_first_pause(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
+        let is_paused = match self.store.session(connection).consumer_group().is_paused() {
+            // The Redis user may lack permission for the key, which the heartbeat thread reports.
+            Err(error) if error.kind() == ErrorKind::Permanent => false,
+            result => result?,
+        };
+
+        let has_changed = self.gate.set_pause_if_unread(is_paused);
+        if has_changed {
+            self.log_pause();
+        }
+        Ok(())
+    }
+
+    /// Creates the stream and the consumer group, if they do not exist. Reports it if the group existed earlier.
+    pub(super) fn create_group(
+        &self,
+        connection: &mut BoundedConnection,
+        callbacks: &CallbackQueue,
+    ) -> Result<(), Error> {
+        // Read first: another thread can see the new group before this one has the reply.
+        let had_group = self.has_group.load(Ordering::Acquire);
+        let is_created = self.store.session(connection).consumer_group().create()?;
+        if !is_created {
+            return Ok(());
+        }
+
+        if had_group {
+            let stream = &self.store.keys.stream;
+            let group = &self.store.keys.group;
+            let what = format!(
+                "the group {group:?} of the stream {stream:?} was deleted or lost in a restart, and was created again: all entries left in the \
+                 stream are delivered again, including those that run or, in a queue that keeps them, are done, and \
+                 their attempts are counted from 1; do not delete the group of a queue in use",
+            );
+            callbacks.report(Error::new(ErrorKind::Lost, what));
+        }
+        self.has_group.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    pub(super) fn fetch_error(&self, error: CallError) -> Error {
+        Error::call(format!("fetch from the stream {:?}", self.store.keys.stream), error)
+    }
+}

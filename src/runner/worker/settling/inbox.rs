@@ -1,0 +1,96 @@
+//! How the other threads reach a queue's settler.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crossbeam_channel::{Sender, bounded, select};
+
+use super::settlement::{Settlement, StartedTask};
+use crate::base::Instant;
+use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::threads::StopSignal;
+
+/// How long a worker waits before it offers a settlement again.
+const SHORTEST_SETTLE_PAUSE: Duration = Duration::from_millis(4);
+const LONGEST_SETTLE_PAUSE: Duration = Duration::from_millis(64);
+
+/// The channel to a queue's settler, and what the settler publishes about its progress.
+pub(crate) struct SettlerInbox {
+    sender: Sender<Settlement>,
+    /// How many settlements were taken from the channel and are not done.
+    received: AtomicUsize,
+    /// The last call to charge started tasks has failed.
+    is_charge_failing: AtomicBool,
+}
+
+impl SettlerInbox {
+    pub(crate) fn new(sender: Sender<Settlement>) -> Self {
+        Self { sender, received: AtomicUsize::new(0), is_charge_failing: AtomicBool::new(false) }
+    }
+
+    /// Sends a settlement, and waits while the channel is full.
+    ///
+    /// If the settler has panicked, the entry stays pending, and another instance runs it again.
+    pub(crate) fn send(&self, mut settlement: Settlement, stopping: &StopSignal, exiting: &StopSignal) {
+        // Workers poll a full channel. A blocked send would wake a worker for each settlement that is taken, which takes
+        // longer than a short task.
+        let mut pause = SHORTEST_SETTLE_PAUSE;
+        loop {
+            let Err(error) = self.sender.try_send(settlement) else { return };
+            let is_full = error.is_full();
+            settlement = error.into_inner();
+            if !is_full || stopping.wait(pause) {
+                break;
+            }
+            pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
+        }
+
+        // During a stop the send blocks, so that the stop's flush cannot overtake it. It fails if the settler is gone.
+        select! {
+            send(self.sender, settlement) -> sent => if sent.is_err() {
+                self.received.fetch_add(1, Ordering::Relaxed);
+            },
+            recv(exiting.receiver()) -> _ => {}
+        }
+    }
+
+    /// Asks the settler to count a task's start against its rate limit, so that the worker need not wait for that call.
+    ///
+    /// Returns false if the settler could not do so soon, because its last such call has failed or its channel is full.
+    pub(crate) fn try_charge_start(&self, task: &FetchedEntry) -> bool {
+        if self.is_charge_failing.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        // The settler charges only tasks that are marked as uncharged, and may receive this one at once.
+        task.set_uncharged(true);
+        let is_sent = self.sender.try_send(Settlement::Charge(StartedTask(task.clone()))).is_ok();
+        if !is_sent {
+            task.set_uncharged(false);
+        }
+        is_sent
+    }
+
+    /// How many settlements are not done.
+    pub(crate) fn unsettled(&self) -> usize {
+        self.received.load(Ordering::Relaxed) + self.sender.len()
+    }
+
+    /// Waits until all settlements up to now are done, or until the deadline. Returns whether they are.
+    pub(crate) fn flush(&self, deadline: Instant) -> bool {
+        let (done, is_done) = bounded(1);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        self.sender.send_timeout(Settlement::Flush(done), left()).is_ok()
+            && is_done.recv_timeout(left()).is_ok()
+    }
+
+    /// The settler has counted the settlements that it has received and not done.
+    pub(super) fn backlog_counted(&self, count: usize) {
+        self.received.store(count, Ordering::Relaxed);
+    }
+
+    /// The settler has tried to charge starts. After a failure, [`try_charge_start`](Self::try_charge_start) takes no more.
+    pub(super) fn charge_ended(&self, has_failed: bool) {
+        self.is_charge_failing.store(has_failed, Ordering::Relaxed);
+    }
+}

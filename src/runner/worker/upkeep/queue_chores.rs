@@ -1,0 +1,83 @@
+//! The chores of one queue. Each queue has a thread for them, so that a cluster node that hangs costs no other queue its
+//! heartbeats.
+
+use std::time::Duration;
+
+use super::limits::{LimitUpkeep, run_timers};
+use crate::base::Instant;
+use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
+use crate::runner::store::{BoundedConnection, ChoreError, Topic, unless_polled};
+use crate::runner::worker::holding::heartbeat;
+use crate::runner::worker::instance::Instance;
+use crate::runner::worker::instance::queue::QueueState;
+
+/// How often the pause is read, in case a message was missed.
+const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
+
+/// The thread `tr-heartbeat`: sends a queue's heartbeats, reads its pause and cancellations, and keeps its limits moving, until
+/// `exiting` is set.
+pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    let now = Instant::now();
+    let chores = vec![
+        // Entries cannot wait long for their heartbeats, even after a failure.
+        Chore::new(now, QueueChores::send_heartbeats).with_longest_pause(heartbeat::check_interval(queue)),
+        Chore::new(now, QueueChores::read_pause).woken_by(Topic::PauseChanged),
+        Chore::new(now, QueueChores::read_cancellations).woken_by(Topic::TaskCancelled),
+        Chore::new(now, QueueChores::maintain_limits).woken_by(Topic::LimitTimerSet),
+        Chore::new(Instant::NEVER, QueueChores::admit_due_tasks),
+    ];
+    // The other threads say when the last chore is due.
+    let admit_index = chores.len() - 1;
+
+    let Instance { callbacks, exiting, .. } = instance;
+    let mut chore_loop = ChoreLoop { chores, wakeups: &queue.wakeups, callbacks, exiting };
+    let mut state = QueueChores { instance, queue, connection, limits: LimitUpkeep::default() };
+    loop {
+        match chore_loop.wait(queue.upkeep.admission_times()) {
+            WakeReason::Ending | WakeReason::Received(None) => return,
+            WakeReason::Received(Some(at)) => chore_loop.chores[admit_index].reschedule(at),
+            WakeReason::Chore => {}
+        }
+        chore_loop.run_most_overdue(&mut state);
+    }
+}
+
+/// Each method is one chore, and returns when to run it again.
+struct QueueChores<'a> {
+    instance: &'a Instance,
+    queue: &'a QueueState,
+    connection: &'a mut BoundedConnection,
+    limits: LimitUpkeep,
+}
+
+impl QueueChores<'_> {
+    fn send_heartbeats(&mut self) -> Result<Instant, ChoreError> {
+        Ok(heartbeat::send_due(self.instance, self.queue, self.connection)?)
+    }
+
+    /// Tells intake whether the queue is paused.
+    fn read_pause(&mut self) -> Result<Instant, ChoreError> {
+        let store = &self.queue.store;
+        let is_paused = store.session(self.connection).consumer_group().is_paused()?;
+        self.queue.intake.pause_read(is_paused);
+
+        // A paused queue cannot rely on the instance's poll, which sees no change if a pause begins and ends between two polls.
+        let interval = if is_paused { READ_PAUSE_EVERY } else { unless_polled(store, READ_PAUSE_EVERY) };
+        Ok(Instant::now() + interval)
+    }
+
+    /// Marks the held tasks that were cancelled. Only a notification repeats this; if that is lost, the next heartbeat finds them.
+    fn read_cancellations(&mut self) -> Result<Instant, ChoreError> {
+        let cancelled = self.queue.store.session(self.connection).cancellations().read_ids()?;
+        self.queue.fetched.cancel(&cancelled);
+        Ok(Instant::NEVER)
+    }
+
+    fn maintain_limits(&mut self) -> Result<Instant, ChoreError> {
+        Ok(self.limits.run(self.instance, self.queue, self.connection)?)
+    }
+
+    fn admit_due_tasks(&mut self) -> Result<Instant, ChoreError> {
+        Ok(run_timers(self.queue, self.connection)?)
+    }
+}
