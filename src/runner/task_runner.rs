@@ -67,7 +67,8 @@ pub struct TaskRunner {
 #[derive(Default)]
 pub(super) struct RunnerThreads {
     pub(super) fetchers: Threads,
-    pub(super) keepers: Threads,
+    /// Those of settling and upkeep, which must run for as long as any task does.
+    pub(super) support: Threads,
     pub(super) callbacks: Threads,
 }
 

@@ -9,6 +9,10 @@
 //! Beside them, [`upkeep`] does the periodic chores. All five share an [`instance`]. Each queue has its own `tr-reclaim`,
 //! `tr-heartbeat` and `tr-settle`.
 //!
+//! Each part keeps its state private, and the others call methods on it that name an event, such as
+//! `queue.intake.acknowledgement_failed()`. Apart from that, imports point one way: intake and upkeep use running, which uses
+//! settling, and all use holding.
+//!
 //! A *lane* is one key under one rate or concurrency limit. A limited task needs a *permit* from each of its lanes to start,
 //! and a lane without a free permit holds the task back, outside the stream. `store/limits.rs` has the rules.
 

@@ -61,6 +61,30 @@ const RUNNER_LAYERS: [&[&str]; 9] = [
     &["builder", "deprecated", "task_runner"],
 ];
 
+/// Each folder of `runner::worker`, and what it may import from the others. `instance` gets only the files with their state.
+const WORKER_IMPORTS: [(&str, &[&str]); 6] = [
+    ("intake", &["instance", "holding", "running"]),
+    ("holding", &["instance"]),
+    ("running", &["instance", "holding", "settling::settlement"]),
+    ("settling", &["instance", "holding"]),
+    ("upkeep", &["instance", "holding", "running"]),
+    (
+        "instance",
+        &[
+            "intake::state",
+            "holding::cap",
+            "holding::custody",
+            "holding::pool",
+            "running::handler",
+            "running::metrics",
+            "running::suspects",
+            "settling::inbox",
+            "settling::settlement",
+            "upkeep::state",
+        ],
+    ),
+];
+
 /// A module's path from the root of the crate.
 type ModulePath = Vec<String>;
 
@@ -331,6 +355,38 @@ fn no_layer_of_the_election_adds_methods_to_a_type_of_another() {
 #[test]
 fn imports_in_the_task_queue_follow_its_layers() {
     check_layers("runner", &RUNNER_LAYERS);
+}
+
+#[test]
+fn imports_between_the_parts_of_the_worker_point_one_way() {
+    let in_worker =
+        |module: &ModulePath| Some(module.join("::").strip_prefix("runner::worker::")?.to_owned());
+    let mut parts = BTreeSet::new();
+
+    for (module, needed) in Modules::of_library().needs() {
+        let Some(file) = in_worker(module) else { continue };
+        let row = WORKER_IMPORTS.iter().find(|(part, _)| *part == module[2]);
+        let (part, allowed) = row.unwrap_or_else(|| panic!("move {file} into a part of the worker"));
+        parts.insert(*part);
+
+        for other in needed.iter().filter_map(in_worker).filter(|other| !other.starts_with(part)) {
+            assert!(allowed.iter().any(|path| other.starts_with(path)), "{file} imports from {other}");
+        }
+    }
+    assert_eq!(parts.len(), WORKER_IMPORTS.len());
+}
+
+#[test]
+fn the_rules_of_intake_have_no_io_clock_or_shared_state() {
+    let paths =
+        [&IO_AND_CLOCKS[..], &["Instant::now", "std::sync", "crate::runner::worker", "super"]].concat();
+    let modules = Modules::of_library();
+    let uses = modules.uses("runner", |part| part == "worker", &paths, &["BoundedConnection", "elapsed"]);
+
+    for file in ["runner::worker::intake::rules", "runner::worker::intake::throughput"] {
+        assert!(modules.files.keys().any(|module| module.join("::") == file), "{file} is missing");
+        assert_eq!(uses.iter().find(|found| found.starts_with(file)), None);
+    }
 }
 
 fn check_layers(area: &str, layers: &[&[&str]]) {

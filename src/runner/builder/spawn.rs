@@ -15,7 +15,6 @@ use crate::runner::worker::intake::fetch;
 use crate::runner::worker::intake::reclaim;
 use crate::runner::worker::running;
 use crate::runner::worker::upkeep;
-use crate::runner::worker::upkeep::listen;
 
 /// What the threads that run the user's callbacks and closures own.
 pub(super) struct CallbackThreads {
@@ -48,7 +47,7 @@ pub(super) fn spawn_threads(
     let TaskRunner { instance, threads, .. } = runner;
     spawn_callbacks(instance, &threads.callbacks, callback_threads)?;
     running::resize_pool(instance, instance.settings.workers)?;
-    spawn_keepers(instance, &threads.keepers, settlers)?;
+    spawn_support(instance, &threads.support, settlers)?;
     spawn_fetchers(instance, &threads.fetchers)
 }
 
@@ -73,7 +72,7 @@ fn spawn_callbacks(
 }
 
 /// Spawns the threads that must run for as long as any task does.
-fn spawn_keepers(
+fn spawn_support(
     instance: &Arc<Instance>,
     threads: &Threads,
     settlers: Vec<SettlerBody>,
@@ -84,11 +83,11 @@ fn spawn_keepers(
             upkeep::queue_chores::run(instance, &instance.queues[index], connection);
         })?;
     }
-    spawn_connected(instance, threads, "tr-keeper", true, upkeep::keep)?;
+    spawn_connected(instance, threads, "tr-keeper", true, upkeep::run)?;
 
     let mut subscriber = Subscriber::to_topics(&instance.store, &instance.stores())?;
     spawn(instance, threads, "tr-listen", false, move |instance| {
-        listen::listen(instance, &mut subscriber);
+        upkeep::listen(instance, &mut subscriber);
     })
 }
 

@@ -1,4 +1,4 @@
-//! The loop that runs periodic chores, for the keeper and for the leader.
+//! The loop that runs periodic chores, for an instance's upkeep and for the leader.
 
 use std::time::Duration;
 

@@ -103,10 +103,10 @@ impl TaskRunner {
 
     /// Waits for another call of `stop`.
     fn wait_for_stop(&self) -> Result<(), Error> {
-        let RunnerThreads { fetchers, keepers, callbacks } = &self.threads;
+        let RunnerThreads { fetchers, support, callbacks } = &self.threads;
         let Instance { pool, elector, .. } = &*self.instance;
         let is_own_thread = elector.is_called_within()
-            || [fetchers, keepers, callbacks].iter().any(|threads| threads.has_current())
+            || [fetchers, support, callbacks].iter().any(|threads| threads.has_current())
             || pool.has_current();
         if is_own_thread {
             // The other call may be waiting for this thread.
@@ -174,7 +174,7 @@ impl TaskRunner {
         // Our own threads end as soon as the system lets them, so they also get the time that leaving has not used.
         let period = GracePeriod::until(deadline.max(Instant::now() + THREAD_END));
         let left = self.threads.fetchers.join(&period)
-            + self.threads.keepers.join(&period)
+            + self.threads.support.join(&period)
             + self.threads.callbacks.join(&GracePeriod::of(THREAD_END));
         if left > 0 {
             let threads = counted(left, "thread");
@@ -331,7 +331,7 @@ mod tests {
             exiting.wait(CAP);
             std::thread::sleep(2 * THREAD_END);
         };
-        runner.threads.keepers.spawn("tr-late", end_late).expect("a thread");
+        runner.threads.support.spawn("tr-late", end_late).expect("a thread");
 
         runner.stop(CAP).expect("it stops");
     }

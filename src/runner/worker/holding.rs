@@ -55,7 +55,7 @@ pub(super) fn hold(
 
 /// Takes a queue's waiting entries out of the pool, so that [`returns::return_withdrawn`] hands them back.
 pub(super) fn withdraw_waiting(instance: &Instance, queue: &QueueState) {
-    for shared in instance.pool.take_waiting(|shared| shared.can_return_to(queue.index)) {
+    for shared in instance.pool.remove_waiting(|shared| shared.can_return_to(queue.index)) {
         queue.fetched.withdraw(&shared.batch);
     }
 }

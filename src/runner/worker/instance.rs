@@ -128,6 +128,8 @@ impl Instance {
         if items.len() < 2 || self.store.reads_queues_together() {
             return items.iter().map(call).collect();
         }
+
+        // A new thread takes one half, and each half splits again until every item has a thread.
         let (first, second) = items.split_at(items.len() / 2);
         let thread = std::thread::Builder::new().name("tr-call".to_owned());
         let (rest, mut results) =
@@ -141,6 +143,13 @@ impl Instance {
         self.wakeups.wake(topic);
         for queue in &self.queues {
             queue.wakeups.wake(topic);
+        }
+    }
+
+    /// Wakes every chore that waits for a notification.
+    pub(super) fn wake_all(&self) {
+        for topic in Topic::ALL {
+            self.wake(topic);
         }
     }
 

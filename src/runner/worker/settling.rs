@@ -162,17 +162,17 @@ impl Settler {
         }
     }
 
-    /// Gives each queue one turn to send.
+    /// Gives each queue one time slice to send.
     fn send_all(&mut self, context: &mut OperationContext<'_>) {
         context.is_flushing = !self.flushes.is_empty();
 
         // This uses an index, since an iterator would borrow `self` for the whole loop.
         for index in 0..self.queues().len() {
-            // A turn may block on the server, so the count must be current before it.
+            // Sending may block on the server, so the count must be current before it.
             self.publish_unsettled(context.queue);
             self.queues()[index].send(context);
 
-            // What the turn has left undone becomes operations of its own.
+            // What those calls have left undone becomes operations of its own.
             for id in context.undeleted.drain(..) {
                 self.deletions.push(id);
             }

@@ -1,10 +1,15 @@
-//! The periodic work of every instance: its own record, its timings, the capacity that the
-//! leader has decided, and the tasks that should end. Messages from other instances make some of it run at once.
+//! The periodic work of every instance, which no single task causes.
+//!
+//! - `tr-keeper` does the chores of the whole instance, which [`run`] lists.
+//! - Each queue's `tr-heartbeat` does the [`queue_chores`].
+//! - `tr-listen` wakes a chore as soon as a notification arrives, and the [`poll`] makes up for lost ones.
+//!
+//! This part calls `holding` for heartbeats, and `running` to resize the pool. It never fetches or settles an entry. The other
+//! parts only report events to its [`state`].
 
 pub(crate) mod history;
 mod leader_check;
 mod limits;
-pub(crate) mod listen;
 mod overdue;
 mod poll;
 pub(crate) mod queue_chores;
@@ -20,7 +25,7 @@ use self::history::{RECORD_RUNS_EVERY, record_runs};
 use self::leader_check::LeaderCheck;
 use self::overdue::end_overdue_tasks;
 use self::poll::PollState;
-use self::records::keep_up;
+use self::records::maintain_records;
 use super::instance::Instance;
 use super::instance::queue::all_of;
 use super::running::resize_pool;
@@ -30,7 +35,9 @@ use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{BoundedConnection, CapacityDecision, Topic, unless_polled};
+use crate::runner::store::{
+    BoundedConnection, CapacityDecision, Notification, Subscriber, Topic, unless_polled,
+};
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
@@ -42,43 +49,55 @@ const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 /// How often to warn about that.
 const WARN_OF_GO_LEADER_EVERY: Duration = Duration::from_secs(10 * 60);
+/// The longest single wait for a message.
+const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
 
-/// What the keeper's chores use.
-struct KeeperState<'a> {
+/// What the instance's chores use.
+struct InstanceChores<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
     poll: PollState,
     /// The last decision of a leader that was applied here.
     applied: Option<CapacityDecision>,
-    /// When the schedules were last declared, and after how many of the connections' interruptions.
-    declared: Option<(Instant, u64)>,
+    declared: Option<LastDeclaration>,
     leader_check: LeaderCheck,
 }
 
-/// Runs the periodic chores until `exiting` is set.
-pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
+/// When this instance last declared its schedules.
+#[derive(Clone, Copy)]
+struct LastDeclaration {
+    at: Instant,
+    /// How often the connections had been interrupted by then.
+    interruptions: u64,
+}
+
+/// The thread `tr-keeper`: does the instance's chores and reports the election's errors, until `exiting` is set.
+pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
     let now = Instant::now();
-    let chore = Chore::<KeeperState<'_>>::new;
+    let chore = Chore::<InstanceChores<'_>>::new;
+    // Each chore has the time of its first run, and returns that of its next.
     let chores = vec![
-        chore(now, |keeper| Ok(keeper.poll.run(keeper.instance, keeper.connection)?)),
-        chore(now, |keeper| Ok(keeper.apply_capacity()?)).woken_by(Topic::CapacityChanged),
-        chore(now, |keeper| Ok(keeper.declare_schedules()?)),
-        chore(now + REPORT_TIMINGS_EVERY, |keeper| {
-            report_timings(keeper.instance, keeper.connection)?;
+        chore(now, |state| Ok(state.poll.run(state.instance, state.connection)?)),
+        chore(now, |state| Ok(state.apply_capacity()?)).woken_by(Topic::CapacityChanged),
+        chore(now, |state| Ok(state.declare_schedules()?)),
+        chore(now + REPORT_TIMINGS_EVERY, |state| {
+            report_timings(state.instance, state.connection)?;
             Ok(Instant::now() + REPORT_TIMINGS_EVERY)
         }),
-        chore(now + RECORD_RUNS_EVERY, |keeper| {
-            record_runs(keeper.instance, keeper.connection)?;
+        chore(now + RECORD_RUNS_EVERY, |state| {
+            record_runs(state.instance, state.connection)?;
             Ok(Instant::now() + RECORD_RUNS_EVERY)
         }),
-        chore(now, |keeper| Ok(Instant::now() + warn_of_go_leader(keeper.instance))),
-        chore(now, |keeper| Ok(keeper.leader_check.run(keeper.instance, keeper.connection)?)),
-        chore(now, |keeper| Ok(keep_up(keeper.instance, keeper.connection)?)).woken_by(Topic::UpkeepNeeded),
-        chore(now, |keeper| Ok(end_overdue_tasks(keeper.instance)?)),
+        chore(now, |state| Ok(Instant::now() + warn_of_go_leader(state.instance))),
+        chore(now, |state| Ok(state.leader_check.run(state.instance, state.connection)?)),
+        chore(now, |state| Ok(maintain_records(state.instance, state.connection)?))
+            .woken_by(Topic::UpkeepNeeded),
+        chore(now, |state| Ok(end_overdue_tasks(state.instance)?)),
     ];
+
     let Instance { wakeups, callbacks, exiting, .. } = &**instance;
     let mut chores = ChoreLoop { chores, wakeups, callbacks, exiting };
-    let mut keeper = KeeperState {
+    let mut state = InstanceChores {
         instance,
         connection,
         poll: PollState::default(),
@@ -86,6 +105,7 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
         declared: None,
         leader_check: LeaderCheck::default(),
     };
+
     let mut events = instance.elector.events();
     loop {
         match chores.wait(&events) {
@@ -97,8 +117,34 @@ pub(crate) fn keep(instance: &Arc<Instance>, connection: &mut BoundedConnection)
             }
             WakeReason::Chore => {}
         }
-        chores.run_most_overdue(&mut keeper);
+        chores.run_most_overdue(&mut state);
     }
+}
+
+/// The thread `tr-listen`: wakes the chores that notifications are about, until `exiting` is set.
+///
+/// Anybody can publish a message, so its content is not used.
+pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
+    subscriber.listen(&instance.exiting, LISTEN_LIMIT, |notification| {
+        match notification {
+            Notification::Subscribed => {
+                instance.store.forget_outage();
+                // Messages may have been missed until now.
+                instance.wake_all();
+            }
+            Notification::Message(channel, _) => {
+                if let Some(topic) = Topic::of_channel(channel) {
+                    instance.wake(topic);
+                }
+            }
+            Notification::Failed(error) => {
+                let action = "listen for new delayed tasks, schedules, the capacity and cancelled tasks";
+                instance.report_unless(&instance.exiting, Error::call(action, error));
+            }
+            Notification::Nothing => {}
+        }
+        true
+    });
 }
 
 /// Reports an error of the election, without which nobody does the leader's chores. Returns false if there will be no
@@ -133,21 +179,27 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
     WARN_OF_GO_LEADER_EVERY
 }
 
-impl KeeperState<'_> {
-    /// Writes the schedules that are declared here for the leader, and says again and again that they are still wanted.
+impl InstanceChores<'_> {
+    /// Writes this instance's schedules for the leader, and repeats that to show that they are still wanted. Returns when to call
+    /// again.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, declared, .. } = self;
         if instance.schedules.is_empty() {
             return Ok(Instant::NEVER);
         }
-        let (now, interruptions) =
-            (Instant::now(), instance.schedules.iter().map(|(store, _)| store.interruptions()).sum());
+
         // After a failover or a restart, the server may lack them.
-        if declared.is_none_or(|(at, before)| at + DECLARE_EVERY <= now || before != interruptions) {
+        let now = Instant::now();
+        let interruptions = instance.schedules.iter().map(|(store, _)| store.interruptions()).sum();
+        let is_due =
+            declared.is_none_or(|last| last.at + DECLARE_EVERY <= now || last.interruptions != interruptions);
+
+        if is_due {
+            let is_first = declared.is_none();
             all_of(&instance.schedules, |(store, schedules)| {
-                store.session(connection).schedules().declare(&instance.id, schedules, declared.is_none())
+                store.session(connection).schedules().declare(&instance.id, schedules, is_first)
             })?;
-            *declared = Some((now, interruptions));
+            *declared = Some(LastDeclaration { at: now, interruptions });
         }
         Ok(now + CHECK_INTERRUPTIONS_EVERY)
     }
@@ -158,15 +210,18 @@ impl KeeperState<'_> {
         let Self { instance, connection, applied, .. } = self;
         let decision = instance.store.session(connection).capacity().read()?;
         let next = Instant::now() + unless_polled(&instance.store, READ_CAPACITY_EVERY);
+
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
         let Some(decision) = decision.filter(is_new) else { return Ok(next) };
         if instance.stopping.is_set() {
             return Ok(next);
         }
+
         let settings = &instance.settings;
         let workers =
             decision.workers.map_or(settings.workers, |workers| workers.clamp(1, settings.max_workers()));
         log::debug!("{}, as the leader with token {} decided", counted(workers, "worker"), decision.token);
+
         match resize_pool(instance, workers) {
             Ok(()) => *applied = Some(decision),
             Err(error) => {

@@ -48,8 +48,10 @@ struct UnconfirmedEntry<'a> {
     is_in_doubt: bool,
 }
 
-/// The entries that need heartbeats. For a batch from another generation also the lost and deleted ones, since they may
-/// still be settled, and their ids may now belong to other tasks.
+/// Lists the entries of these batches that the server has to be asked about. Usually those are the ones still held.
+///
+/// A batch from another generation may come from another server, where its ids can name other tasks. So all its entries that may
+/// still be settled are listed, even the lost and deleted ones.
 fn entries_to_confirm<'a>(batches: &[&'a EntryBatch], generation: Generation) -> Vec<UnconfirmedEntry<'a>> {
     let mut entries = Vec::new();
     for &batch in batches {

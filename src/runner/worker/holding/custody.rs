@@ -59,7 +59,7 @@ impl Custody {
         self.since
     }
 
-    /// Whether a recovery is due after this many interruptions.
+    /// Whether a recovery is due: the count of interruptions has changed since the last one, or it is time to repeat that.
     pub(super) fn needs_recovery(&self, interruptions: u64) -> bool {
         let last = *locked(&self.recovered);
         last.interruptions != interruptions || last.repeat_at <= Instant::now()
@@ -102,7 +102,7 @@ impl Custody {
     }
 
     /// The entries that a recovery leaves alone although they are in no batch.
-    pub(super) fn spared(&self) -> HashSet<Arc<str>> {
+    pub(super) fn exempt_from_recovery(&self) -> HashSet<Arc<str>> {
         let mut ids = locked(&self.unread).clone();
         let now = Instant::now();
 

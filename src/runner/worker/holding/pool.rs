@@ -35,7 +35,7 @@ pub(crate) struct Pool {
     /// How many fetchers wait for room.
     fetchers_waiting: AtomicU32,
     /// How many workers have to end, because the pool was made smaller.
-    excess: AtomicU32,
+    surplus: AtomicU32,
     threads: Threads,
 }
 
@@ -75,8 +75,9 @@ pub(crate) struct SharedBatch {
 impl SharedBatch {
     /// Whether the batch is from this queue and may be handed back.
     ///
-    /// An entry that has waited its hour for a handler stays, because handing it back would restart that wait.
-    pub(crate) fn can_return_to(&self, queue: usize) -> bool {
+    /// A task without a handler waits an hour for an instance that has one, and is then given up. Handing its entry back after
+    /// that hour would restart the wait, so its batch stays.
+    pub(super) fn can_return_to(&self, queue: usize) -> bool {
         self.queue == queue && (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
     }
 
@@ -124,6 +125,15 @@ impl PoolState {
         while self.batches.front().is_some_and(|shared| shared.left() == 0) {
             self.batches.pop_front();
         }
+    }
+
+    /// The most urgent batch from which a worker may take an entry now.
+    fn first_startable(&mut self) -> Option<Arc<SharedBatch>> {
+        // A batch that waits for room under its cap stays in front, and exhausted ones would pile up behind it.
+        if self.batches.front().is_some_and(|shared| shared.cap.is_some()) {
+            self.batches.retain(|shared| shared.left() > 0);
+        }
+        self.batches.iter().find(|shared| shared.is_startable()).cloned()
     }
 
     /// Whether a second worker may find an entry, too.
@@ -181,7 +191,7 @@ impl Pool {
             state.workers += 1;
         }
 
-        self.publish_excess(&state);
+        self.publish_surplus(&state);
         Self::wake_all(state);
         self.room.wake();
         spawned
@@ -235,6 +245,7 @@ impl Pool {
             if let Err(current) =
                 self.reserved.compare_exchange(reserved, total, Ordering::SeqCst, Ordering::SeqCst)
             {
+                // Another fetcher has changed the reservations, so the count is decided again.
                 reserved = current;
                 continue;
             }
@@ -247,20 +258,28 @@ impl Pool {
         }
     }
 
-    /// Waits until the total of [finished](Self::finished) entries reaches `finished`, something else may have made room,
-    /// `timeout` passes or `stop` is set.
+    /// Lets a fetcher sleep until the workers have [finished](Self::finished) this many entries since the start.
+    ///
+    /// It returns earlier if something else may have made room, `timeout` passes or `stop` is set.
     pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &StopSignal) {
         self.room_at.store(finished, Ordering::SeqCst);
-        let _waiting = WaitingFetcher::new(self);
+        self.fetchers_waiting.fetch_add(1, Ordering::SeqCst);
 
-        // Room that was made before this fetcher was counted has woken nobody.
-        if self.finished() >= finished || self.idle() > i64::from(self.reserved.load(Ordering::SeqCst)) {
-            return;
+        // Workers wake only a fetcher that is counted as waiting, so it checks for room that they made before that.
+        let has_room = self.finished() >= finished || self.has_unreserved_worker();
+        if !has_room {
+            self.room.wait(stop, timeout);
         }
-        self.room.wait(stop, timeout);
+        self.fetchers_waiting.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// The lowest priority among the entries that would start if all workers came free at once.
+    /// Whether a worker would stay idle even after all fetches in flight have arrived.
+    fn has_unreserved_worker(&self) -> bool {
+        self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
+    }
+
+    /// The lowest priority among the next waiting entries, counting one for each worker. An entry that outranks it is worth
+    /// fetching even into a full pool, since it would be among the next to start.
     ///
     /// An entry that cannot be handed back does not count, since it may wait for a long time.
     pub(crate) fn lowest_next_priority(&self) -> Option<u32> {
@@ -268,6 +287,7 @@ impl Pool {
         let mut lowest = None;
         let mut entries = 0;
 
+        // The batches are sorted by priority, the highest first.
         for shared in &state.batches {
             if !shared.is_startable() || !shared.can_return_to(shared.queue) {
                 continue;
@@ -293,6 +313,7 @@ impl Pool {
         self.lock().batches.iter().any(is_stalled)
     }
 
+    /// Wakes a fetcher if one waits for room.
     fn wake_fetcher(&self) {
         if self.fetchers_waiting.load(Ordering::SeqCst) > 0 {
             self.room.wake();
@@ -300,7 +321,7 @@ impl Pool {
     }
 
     /// Adds a batch for the workers, ahead of those with a lower priority. Returns false if the pool is closed.
-    pub(crate) fn add(
+    pub(super) fn add(
         &self,
         queue: usize,
         priority: u32,
@@ -346,11 +367,14 @@ impl Pool {
         let mut state = self.lock();
         state.is_closed = true;
         Self::wake_all(state);
-        self.take_waiting(|_| true)
+        self.remove_waiting(|_| true)
     }
 
     /// Removes the batches for which `should_remove` is true, so that no worker takes their remaining entries. Returns them.
-    pub(crate) fn take_waiting(&self, should_remove: impl Fn(&SharedBatch) -> bool) -> Vec<Arc<SharedBatch>> {
+    pub(super) fn remove_waiting(
+        &self,
+        should_remove: impl Fn(&SharedBatch) -> bool,
+    ) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
         let batches = Vec::from_iter(state.batches.iter().filter(|shared| should_remove(shared)).cloned());
         state.batches.retain(|shared| !should_remove(shared));
@@ -375,7 +399,7 @@ impl Pool {
         self.threads.has_current()
     }
 
-    /// Wakes a worker if one sleeps and none is waking.
+    /// Wakes a sleeping worker, unless one is waking already: that one wakes the next if it finds enough entries.
     fn wake_worker(mut state: MutexGuard<'_, PoolState>) {
         if state.waking.is_some() {
             return;
@@ -394,7 +418,7 @@ impl Pool {
         }
     }
 
-    /// Releases the lock until this worker is woken. It may also return earlier.
+    /// Parks the calling worker without the lock until it is woken, and then locks again. It may also wake by itself.
     fn sleep(&self, mut state: MutexGuard<'_, PoolState>) -> MutexGuard<'_, PoolState> {
         let worker = thread::current();
         let id = worker.id();
@@ -426,18 +450,16 @@ impl Pool {
             }
 
             let has_more = state.has_several_entries();
-            // Exhausted batches would otherwise pile up behind one that waits for room under its cap.
-            if state.batches.front().is_some_and(|shared| shared.cap.is_some()) {
-                state.batches.retain(|shared| shared.left() > 0);
-            }
-
-            let Some(shared) = state.batches.iter().find(|shared| shared.is_startable()).cloned() else {
+            let Some(shared) = state.first_startable() else {
                 state = self.sleep(state);
                 continue;
             };
-            // No batch ahead of this one can start now. With the flag still set, `take` would refuse its entries.
+
+            // It is the most urgent batch now, so workers no longer have to leave it for another.
             shared.is_overtaken.store(false, Ordering::Relaxed);
             let capped = shared.cap.as_ref().map(WorkerCap::enter);
+
+            // Each worker wakes the next, for as long as there are entries.
             if has_more {
                 Self::wake_worker(state);
             }
@@ -448,7 +470,7 @@ impl Pool {
     /// Removes the calling worker from the count, since it is about to end.
     fn retire_worker(&self, mut state: MutexGuard<'_, PoolState>) {
         state.workers -= 1;
-        self.publish_excess(&state);
+        self.publish_surplus(&state);
 
         // It may have been woken for entries that another worker has to take now.
         if !state.batches.is_empty() {
@@ -460,7 +482,7 @@ impl Pool {
     ///
     /// Returns `None` if no entry is left, another batch comes first, or a worker has to end.
     pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
-        if self.excess.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
+        if self.surplus.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
             return None;
         }
         let index = shared.take()?;
@@ -472,28 +494,12 @@ impl Pool {
     }
 
     /// Lets the workers see without the lock whether any of them has to end.
-    fn publish_excess(&self, state: &PoolState) {
-        self.excess.store(state.workers.saturating_sub(state.most_workers()), Ordering::Relaxed);
+    fn publish_surplus(&self, state: &PoolState) {
+        self.surplus.store(state.workers.saturating_sub(state.most_workers()), Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
         locked(&self.state)
-    }
-}
-
-/// Counts a fetcher that waits for room.
-struct WaitingFetcher<'a>(&'a Pool);
-
-impl<'a> WaitingFetcher<'a> {
-    fn new(pool: &'a Pool) -> Self {
-        pool.fetchers_waiting.fetch_add(1, Ordering::SeqCst);
-        Self(pool)
-    }
-}
-
-impl Drop for WaitingFetcher<'_> {
-    fn drop(&mut self) {
-        self.0.fetchers_waiting.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

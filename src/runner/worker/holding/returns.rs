@@ -1,5 +1,8 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
+//!
+//! That happens to entries that were *withdrawn* from the pool, to all entries at a stop, and in a *recovery*. A recovery follows
+//! each *interruption*, which is a connection that had to be replaced, or a fetch whose reply was lost.
 
 use super::confirm::confirm;
 use crate::base::text::counted;
@@ -12,7 +15,10 @@ use crate::runner::store::{BoundedConnection, may_lack_group, on_one_server};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
-/// Hands a consumer's entries back, and reports those that were deleted meanwhile.
+/// Hands a consumer's entries back to the group, and reports those that were deleted meanwhile. `to` says who may take them over,
+/// and when.
+///
+/// It returns an error only if the call is safe to repeat.
 pub(crate) fn hand_back(
     instance: &Instance,
     queue: &QueueState,
@@ -21,21 +27,22 @@ pub(crate) fn hand_back(
     to: &NextInstance,
     entries: &[ReturnedEntry],
 ) -> Result<(), CallError> {
+    // A recovery would otherwise hand them back again, without the delay.
     if *to == NextInstance::AnyAfterDelay {
         for (id, _) in entries {
             queue.leave_pending(id);
         }
     }
 
-    // The first consumer is the one that reclaims.
-    let may_claim_again = || !instance.stopping.is_set() && consumer == instance.consumers()[0];
+    let may_claim_again = || !instance.stopping.is_set() && consumer == instance.claiming_consumer();
     match queue.store.session(connection).pending().return_entries(consumer, to, entries) {
         Ok(deleted) => {
             for id in &deleted {
                 instance.report_deleted(queue, id);
             }
         }
-        // If this consumer has claimed them again, repeating the call would give away tasks that run here.
+        // The call may have worked, and this consumer may have claimed the entries again since. Repeating it would then give
+        // away tasks that run here.
         Err(error) if error.outcome() == Outcome::Unknown && may_claim_again() => {
             let action = "hand tasks back to the group, so they may wait for the reclaim delay";
             instance.callbacks.report(Error::call(action, error));
@@ -75,7 +82,9 @@ pub(crate) fn recover(
     Ok(())
 }
 
-/// Confirms all batches that are from an earlier generation. Returns how many interruptions there had been before that.
+/// Asks the server about the held batches that were last confirmed before the connections changed, as in a failover.
+///
+/// Returns the number of interruptions so far, which this check covers.
 fn confirm_all(
     instance: &Instance,
     queue: &QueueState,
@@ -101,11 +110,12 @@ fn return_unheld(
     consumer: &str,
 ) -> Result<(), CallError> {
     let known_ids = || {
-        let mut ids = queue.custody.spared();
+        let mut ids = queue.custody.exempt_from_recovery();
         ids.extend(queue.fetched.ids_of(consumer));
         ids
     };
 
+    // Read before the server is asked, so that an entry that is settled meanwhile does not look unknown.
     let known_before = known_ids();
     let mut unheld = queue.store.session(connection).pending().list(consumer, queue.custody.since())?;
     unheld.retain(|(id, _)| !known_before.contains(id));
@@ -113,7 +123,8 @@ fn return_unheld(
         return Ok(());
     }
 
-    // A delivery that is still on its way must now be confirmed before it starts, and then turns out to be lost.
+    // A fetch in flight may be bringing some of them. Those that have arrived by now stay. For the rest, a new generation makes
+    // their worker ask the server first, and learn that they were handed back.
     queue.store.changes().begin_generation();
     let known_after = known_ids();
     unheld.retain(|(id, _)| !known_after.contains(id));
@@ -135,7 +146,7 @@ pub(crate) fn return_withdrawn(
 ) -> Result<(), Error> {
     while let Some((consumer, entries)) = queue.fetched.take_returned() {
         let returned = hand_back(instance, queue, connection, &consumer, &NextInstance::AnyAtOnce, &entries);
-        if let Err(error) = consumer_error(queue, "return entries to", &consumer, returned) {
+        if let Err(error) = explain_failure(queue, "return entries to", &consumer, returned) {
             queue.fetched.return_later(&consumer, entries);
             return Err(error);
         }
@@ -143,8 +154,9 @@ pub(crate) fn return_withdrawn(
     Ok(())
 }
 
-/// Takes back the attempts of the tasks that have outlived the grace period, unless they have also outlived their
-/// timeout. They still run here, so other instances wait for the reclaim delay.
+/// At a stop, hands back the tasks that still run after the grace period, so that this run uses no attempt.
+///
+/// Since they still run here, other instances take them over only after the reclaim delay.
 pub(crate) fn return_running(
     instance: &Instance,
     queue: &QueueState,
@@ -158,26 +170,29 @@ pub(crate) fn return_running(
         let entries = Vec::from_iter(tasks.iter().map(|fetched| fetched.entry().returned()));
         let returned =
             hand_back(instance, queue, connection, consumer, &NextInstance::AnyAfterDelay, &entries);
-        consumer_error(queue, "return entries to", consumer, returned)?;
+        explain_failure(queue, "return entries to", consumer, returned)?;
     }
     Ok(())
 }
 
+/// Whether a stop may leave a running task's attempt uncounted. It may not if another instance has taken the task over, or if
+/// the run has exceeded its timeout, which is the task's own failure.
 fn may_take_back_attempt(fetched: &FetchedEntry) -> bool {
     if fetched.batch.is_lost(fetched.index) {
         return false;
     }
     let Some(run) = fetched.run() else { return true };
 
-    // Workers of format 4 know only from a counted delivery that a task has started, and would let it expire.
+    // Older workers (format 4) take a task without a counted delivery for one that never started, and would let it expire.
     if run.could_expire && fetched.entry().deliveries <= 1 {
         return false;
     }
     run.deadline().is_none_or(|deadline| deadline > Instant::now())
 }
 
-/// Returns at a stop what the workers have not begun, and what the consumers have not received. Tries all consumers,
-/// and returns the first error. The first consumer is the one that reclaims.
+/// At a stop, hands back the entries that no worker has started, and those whose delivery never arrived.
+///
+/// It tries every step, and returns the first error. The first of `consumers` is the one that claims.
 pub(crate) fn return_all(
     instance: &Instance,
     queue: &QueueState,
@@ -189,10 +204,11 @@ pub(crate) fn return_all(
 
     if let Some(consumer) = consumers.first() {
         let recovered = recover(instance, queue, connection);
-        outcome = outcome.and(consumer_error(queue, "return entries to", consumer, recovered));
+        outcome = outcome.and(explain_failure(queue, "return entries to", consumer, recovered));
 
+        // One consumer at a time searches for idle entries. If it is this one, another instance can now take that over.
         let ended = queue.store.session(connection).pending().end_search(consumer);
-        outcome = outcome.and(consumer_error(queue, "leave", consumer, ended));
+        outcome = outcome.and(explain_failure(queue, "leave", consumer, ended));
     }
     outcome
 }
@@ -219,13 +235,13 @@ pub(crate) fn delete_consumers(
     let mut outcome = Ok(());
     for consumer in consumers {
         let deleted = queue.store.session(connection).consumer_group().delete_consumer(consumer);
-        outcome = outcome.and(consumer_error(queue, "leave", consumer, deleted));
+        outcome = outcome.and(explain_failure(queue, "leave", consumer, deleted));
     }
     outcome
 }
 
-/// Adds the consumer to an error. If the group does not exist there was nothing to do.
-fn consumer_error(
+/// Names the action, the stream and the consumer in a call's error. A missing group is no error, since there was nothing to do.
+fn explain_failure(
     queue: &QueueState,
     action: &str,
     consumer: &str,

@@ -31,17 +31,17 @@ impl Throughput {
     /// Updates the estimate for these workers, which have finished this many entries since the start.
     pub(super) fn measure(&mut self, finished: u64, workers: u64, round_trip: Duration, now: Instant) {
         let window = FETCH_AHEAD + 2 * round_trip.min(LONGEST_ROUND_TRIP);
-        let elapsed = now.saturating_duration_since(self.measured_at);
+        let period = now.saturating_duration_since(self.measured_at);
         let count = finished.saturating_sub(self.finished);
 
         // A shorter measurement would be a matter of chance. But each worker was running at most one entry at the last
         // measurement, so all the others have both begun and ended since.
-        if elapsed < window {
+        if period < window {
             self.short = self.short.max(count.saturating_sub(workers));
             return;
         }
 
-        let per_window = u128::from(count) * window.as_nanos() / elapsed.as_nanos();
+        let per_window = u128::from(count) * window.as_nanos() / period.as_nanos();
         let per_window = u64::try_from(per_window).unwrap_or(u64::MAX);
         self.ahead = [per_window, self.ahead[0]];
         self.short = per_window.saturating_sub(workers);

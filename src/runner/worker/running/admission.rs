@@ -1,4 +1,7 @@
 //! Checking a fetched task against its rate and concurrency limits, just before it starts.
+//!
+//! Usually its limits *admitted* the task when it entered the stream, and its entry carries the permit. Under a rate limit its
+//! start must also be *charged*, which means counted against the rate.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,10 +17,10 @@ use crate::runner::store::{Admission, StartReply, StartRequest, fits_script};
 use crate::runner::worker::settling::settlement::{EndedTask, Settlement};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
-pub(crate) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 /// What its limits mean for a task that is about to start.
-pub(crate) enum LimitCheck {
+pub(super) enum LimitCheck {
     /// No limit keeps the task from starting.
     Passed,
     Cancelled,
@@ -27,10 +30,9 @@ pub(crate) enum LimitCheck {
     Done,
 }
 
-/// Checks a task's limits, and charges its start to them. It asks the server only if the entry's permit is not enough.
-pub(crate) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
+/// Checks whether a task's limits let it start now, and charges that start to its rate limits.
+pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     let entry = task.entry();
-    let store = &task.queue.store;
 
     // Skipping the members of a cancelled batch must not use up their rate.
     if task.is_cancelled() && entry.tag().batch.is_some() {
@@ -43,30 +45,39 @@ pub(crate) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
         return LimitCheck::Passed;
     }
 
-    let limits = handler.task.limits();
-    let lanes = match limits.lanes(handler.task.name(), message.payload) {
-        Ok(lanes) => lanes,
+    // The user's closures compute the task's key under each limit from its payload, which can fail.
+    match handler.task.limits().lanes(handler.task.name(), message.payload) {
+        Ok(lanes) => check_permit(task, handler, message, &lanes),
         Err(error) if error.kind() == ErrorKind::Payload => {
-            return could_not_start(task, FailureKind::UnreadablePayload, error);
+            could_not_start(task, FailureKind::UnreadablePayload, error)
         }
-        Err(error) => return could_not_start(task, FailureKind::Failed(NextAttempt::ByBackoff), error),
-    };
+        Err(error) => could_not_start(task, FailureKind::Failed(NextAttempt::ByBackoff), error),
+    }
+}
+
+/// Lets a limited task start on the permit in its entry if that is enough, and otherwise asks the server.
+fn check_permit(
+    task: &HeldTask<'_>,
+    handler: &Handler,
+    message: &TaskMessage<'_>,
+    lanes: &LaneList,
+) -> LimitCheck {
+    let entry = task.entry();
+    let store = &task.queue.store;
     handler.check_queue(&store.name);
 
-    // An offer that starts nothing uses up no rate.
-    let is_charged = !limits.has_rate() || handler.can_deserialize(message.payload);
-    let uses_rate = limits.has_rate() && is_charged;
-
     // In a stream that keeps its entries, the permit may be another group's.
-    let has_permit = store.options.delete_on_ack && entry.is_admitted(&lanes);
-    // Only the server knows whether a later task waits to replace one that keeps crashing. One without attempts left fails instead.
-    let may_be_replaced = limits.coalesces() && entry.keeps_crashing() && task.has_attempt_left();
-    if has_permit && !uses_rate && !may_be_replaced {
+    let has_permit = store.options.delete_on_ack && entry.is_admitted(lanes);
+    let rate_use = RateUse::of(handler, message);
+    let may_be_replaced = may_be_replaced(task, handler);
+
+    // It has nothing to charge.
+    if has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Unreadable) && !may_be_replaced {
         return LimitCheck::Passed;
     }
 
-    // An unused permit reserves its part of the burst until the start is charged, so a fast rate need not wait for that.
-    let may_charge_later = has_permit && is_charged && !limits.has_slow_rate();
+    // The permit reserves the task's share of the rate until its start is charged, so that can follow later.
+    let may_charge_later = has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Fast);
     if may_charge_later && try_charge_later(task) {
         return LimitCheck::Passed;
     }
@@ -74,21 +85,50 @@ pub(crate) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
     if lanes.is_empty() {
         handler.warn_of_missing_limits();
     }
-    if !fits_script(entry) {
-        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
-        return could_not_start(task, FailureKind::Permanent, error);
-    }
-
     let request = StartRequest {
         entry,
         consumer: &task.fetched.batch.consumer,
-        lanes: &lanes,
+        lanes,
         expires: message.expires_at.is_some(),
         may_be_uncharged: may_charge_later && entry.deliveries > 1,
         may_be_replaced,
-        is_charged,
+        is_charged: rate_use != RateUse::Unreadable,
     };
     ask_server(task, &request)
+}
+
+/// How a task's start counts against its rate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RateUse {
+    /// It has no rate limit.
+    NoRate,
+    /// This instance cannot read its payload, so nothing starts and no rate is used.
+    Unreadable,
+    /// The start may be charged afterwards, in one call with many others.
+    Fast,
+    /// The start must be charged before it happens.
+    Slow,
+}
+
+impl RateUse {
+    fn of(handler: &Handler, message: &TaskMessage<'_>) -> Self {
+        let limits = handler.task.limits();
+        if !limits.has_rate() {
+            Self::NoRate
+        } else if !handler.can_deserialize(message.payload) {
+            Self::Unreadable
+        } else if limits.has_slow_rate() {
+            Self::Slow
+        } else {
+            Self::Fast
+        }
+    }
+}
+
+/// Whether this is a coalescing task that keeps crashing, and so gives way to a later one with its key. Only the server knows
+/// whether there is one. A task without attempts left fails instead.
+fn may_be_replaced(task: &HeldTask<'_>, handler: &Handler) -> bool {
+    handler.task.limits().coalesces() && task.entry().keeps_crashing() && task.has_attempt_left()
 }
 
 /// Tries to let a task start at once, while the settler counts that start against its rate limit in the background.
@@ -109,6 +149,11 @@ fn try_charge_later(task: &HeldTask<'_>) -> bool {
 /// Asks the server whether the task may start. If it may not, this also settles or releases the entry.
 fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     let HeldTask { instance, queue, fetched, .. } = task;
+    if !fits_script(request.entry) {
+        let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
+        return could_not_start(task, FailureKind::Permanent, error);
+    }
+
     let mut connection = instance.worker_connection(queue);
     let StartReply { admission, timer } = match queue.store.session(&mut connection).limits().admit(request) {
         Ok(reply) => reply,
@@ -128,24 +173,13 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             LimitCheck::Cancelled
         }
         Admission::Replaced => {
-            if request.may_be_replaced {
-                let attempt = fetched.describe(task.name(), &queue.store.name);
-                log::warn!(
-                    "{attempt} does not start: it keeps crashing, and a later task with its key replaces it"
-                );
-            }
-
-            let replaced = EndedTask {
-                entry: fetched.clone(),
-                ending: Ending::Replaced,
-                effects: Effects::of_failure(task.result_ms(), String::new()),
-                lock: task.unique_lock(),
-            };
-            instance.settle(queue, Settlement::End(Box::new(replaced)));
+            settle_replaced(task, request);
             LimitCheck::Done
         }
+        // A limit holds it back outside the stream, or another instance has taken it over.
         Admission::Gone => {
-            if request.is_charged && task.entry().counts().unreadable_ms > 0 {
+            let was_refused_elsewhere = request.is_charged && task.entry().counts().unreadable_ms > 0;
+            if was_refused_elsewhere {
                 queue.intake.refused_task_held_back();
             }
             fetched.end_heartbeats();
@@ -158,11 +192,29 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     }
 }
 
+/// Ends a coalescing task without running it, because a later one with its key takes its place.
+fn settle_replaced(task: &HeldTask<'_>, request: &StartRequest<'_>) {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    if request.may_be_replaced {
+        let attempt = fetched.describe(task.name(), &queue.store.name);
+        log::warn!("{attempt} does not start: it keeps crashing, and a later task with its key replaces it");
+    }
+
+    let replaced = EndedTask {
+        entry: fetched.clone(),
+        ending: Ending::Replaced,
+        effects: Effects::of_failure(task.result_ms(), String::new()),
+        lock: task.unique_lock(),
+    };
+    instance.settle(queue, Settlement::End(Box::new(replaced)));
+}
+
 fn could_not_start(task: &HeldTask<'_>, kind: FailureKind<'static>, cause: Error) -> LimitCheck {
     LimitCheck::Failed(failure_to_start(task, kind, cause))
 }
 
-pub(crate) fn failure_to_start(
+/// The failure of a task whose handler was never called, with an error that names the attempt.
+pub(super) fn failure_to_start(
     task: &HeldTask<'_>,
     kind: FailureKind<'static>,
     cause: Error,
@@ -173,7 +225,7 @@ pub(crate) fn failure_to_start(
 }
 
 /// Reports why a check before a task's start has failed, and hands the entry back.
-pub(crate) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
+pub(super) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
     let HeldTask { instance, queue, fetched, .. } = task;
     let is_permanent = error.kind() == ErrorKind::Permanent;
     instance.report_unless(&instance.exiting, error);
@@ -187,12 +239,12 @@ pub(crate) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
 }
 
 /// Whether the entry's task needs or may hold permits.
-pub(crate) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
+pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
 }
 
 /// The key of a task that coalesces.
-pub(crate) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
+pub(super) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
     let limits = handler.task.limits();
     if !limits.coalesces() {
         return None;

@@ -1,8 +1,11 @@
-//! Charging a crash only to the tasks that had started, and finding the one that causes it.
+//! Blaming a crash only on the tasks that had started, and finding the one that causes it.
 //!
 //! The server counts an entry's first delivery when it is fetched, so healthy tasks need no further call. It counts each
 //! later one when the task starts, and also the first of a task that [can expire](super::expiry).
-//! `model/suspicion.rs` has the rules for tasks that were present at several crashes.
+//!
+//! A task that was present at several crashes is a *suspect*. Suspects start with a *gap* between them, so that the next crash
+//! points to the last one that started. The others are *excused* from it. A suspect is *spared* if it may run beyond its last
+//! attempt, because no crash has singled it out yet. `model/suspicion.rs` has the rules.
 
 use std::time::Duration;
 
@@ -18,28 +21,27 @@ use crate::runner::worker::instance::queue::QueueState;
 
 /// What a check of an entry's earlier deliveries means for its worker.
 #[derive(PartialEq, Eq)]
-pub(crate) enum CrashCheck {
+pub(super) enum CrashCheck {
     Passed,
     /// The entry was handed back, or this instance no longer holds it. The worker has nothing left to settle.
     Done,
 }
 
-/// The limits of a task with this many retries. Near its last attempt, this asks whether it is spared.
-pub(crate) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, retries: u32) -> RetryLimits {
+/// The retry limits of a task with this many retries.
+///
+/// For a suspect at its last attempt, this asks the server whether its crashes may be another task's fault. It is then spared,
+/// and gets further attempts.
+pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, retries: u32) -> RetryLimits {
     let limits = instance.retry_limits(queue, retries);
     let counts = entry.counts();
     if counts.crashes < MIN_CRASHES || counts.attempts < limits.last_attempt() {
         return limits;
     }
 
-    let is_spared = match queue
-        .store
-        .session(&mut instance.worker_connection(queue))
-        .runs()
-        .read_crashes(entry.task_id())
-    {
+    let is_spared = match read_crashes(instance, queue, entry) {
         Ok(record) => record.spares(&counts, limits),
         Err(error) => {
+            // An outage must not make a dead letter of a task that may be healthy.
             let is_transient = error.kind() != ErrorKind::Permanent;
             instance.report_unless(&instance.exiting, error);
             is_transient
@@ -48,15 +50,14 @@ pub(crate) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
     RetryLimits { is_spared, ..limits }
 }
 
-/// Counts the delivery of an entry that has come back, or can expire.
-pub(crate) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> CrashCheck {
+/// Makes the server count this delivery, now that its task is about to start. That was put off at the fetch, since the entry has
+/// come back or can expire.
+pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> CrashCheck {
     let entry = fetched.entry();
     let mut connection = instance.worker_connection(queue);
-    match queue.store.session(&mut connection).pending().count_delivery(
-        &fetched.batch.consumer,
-        &entry.id,
-        entry.deliveries,
-    ) {
+    let mut session = queue.store.session(&mut connection);
+
+    match session.pending().count_delivery(&fetched.batch.consumer, &entry.id, entry.deliveries) {
         Ok(Holding::Held) => CrashCheck::Passed,
         Ok(Holding::Deleted) => {
             if fetched.batch.set_deleted(fetched.index) {
@@ -78,27 +79,30 @@ pub(crate) fn count_start(instance: &Instance, queue: &QueueState, fetched: &Fet
     }
 }
 
-/// Hands a task back if it is a suspect and may not start now.
-pub(crate) fn check_suspect(
+/// Hands a task back if it is suspected of crashing its instances, and another suspect has started here too recently.
+pub(super) fn check_suspect(
     instance: &Instance,
     queue: &QueueState,
     fetched: &FetchedEntry,
     limits: RetryLimits,
 ) -> CrashCheck {
     let counts = fetched.entry().counts();
-    let extra_attempts = limits.extra_attempts(&counts);
-    let will_run = fetched.cancelled_at().is_none() && (extra_attempts == 0 || limits.is_spared);
     // Under a Go leader, ordinary failures look like crashes.
     if counts.crashes < MIN_CRASHES || instance.go_leader().is_some() {
         return CrashCheck::Passed;
     }
 
+    // A task that is cancelled or has no attempt left only ends, and so cannot crash.
+    let has_attempt_left = limits.extra_attempts(&counts) == 0 || limits.is_spared;
+    let will_run = fetched.cancelled_at().is_none() && has_attempt_left;
     let check = if will_run { start_suspect(instance, queue, fetched, limits) } else { CrashCheck::Passed };
     instance.suspects.note_met();
     check
 }
 
-/// Lets a suspect start and records what its next crash would mean, or hands it back to wait for its turn.
+/// Lets a suspect start, or hands it back until the gap after the last suspect has passed.
+///
+/// A crash would leave no time to write anything. So the server learns beforehand which suspects have met here.
 fn start_suspect(
     instance: &Instance,
     queue: &QueueState,
@@ -106,12 +110,7 @@ fn start_suspect(
     limits: RetryLimits,
 ) -> CrashCheck {
     let counts = fetched.entry().counts();
-    let stored = queue
-        .store
-        .session(&mut instance.worker_connection(queue))
-        .runs()
-        .read_crashes(fetched.entry().task_id());
-    let stored = stored.unwrap_or_else(|error| {
+    let stored = read_crashes(instance, queue, fetched.entry()).unwrap_or_else(|error| {
         instance.report_unless(&instance.exiting, error);
         // It starts as a new suspect, which only delays its end.
         CrashRecord::default()
@@ -120,10 +119,12 @@ fn start_suspect(
     let record = stored.with_company(&counts);
 
     match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
+        // It has just become a suspect, and may share its crashes so far with another one.
         SuspectStart::Alone if counts.crashes == MIN_CRASHES && has_other_suspect(instance, queue) => {
             save_crashes(instance, queue, fetched, CrashRecord { shared: counts.crashes, excused: 0 });
         }
         SuspectStart::Alone => {}
+        // The next crash points to this one, and no longer to those that started earlier.
         SuspectStart::InCompany => {
             save_crashes(instance, queue, fetched, record);
             for other_queue in &instance.queues {
@@ -131,6 +132,7 @@ fn start_suspect(
             }
             queue.intake.suspect_started_in_company();
         }
+        // It has to wait. Both records note the meeting, since either task may have caused the earlier crashes.
         SuspectStart::Behind(other, wait) => {
             if let Some(running) = other.fetched() {
                 let record = CrashRecord::of_meeting(&running.entry().counts());
@@ -152,7 +154,7 @@ fn start_suspect(
     CrashCheck::Passed
 }
 
-/// Only people read this, so a failure changes nothing for the task.
+/// Records on which host a suspect runs. Only people read that, so a failure changes nothing for the task.
 fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
     let connection = &mut instance.worker_connection(queue);
     let saved = queue.store.session(connection).runs().save_suspect_host(
@@ -169,27 +171,43 @@ fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
 /// Whether another suspect may have caused the crashes so far.
 fn has_other_suspect(instance: &Instance, queue: &QueueState) -> bool {
     let pending = queue.store.session(&mut instance.worker_connection(queue)).pending().list_suspects();
-    // In this order: one that has ended here before the server was asked had been noted by then.
-    !pending.is_ok_and(|all| all.len() <= 1) || instance.suspects.has_met_one_lately()
+    let is_only_one_pending = pending.is_ok_and(|suspects| suspects.len() <= 1);
+
+    // The server no longer lists a suspect that has just ended here. Checking this second cannot miss it.
+    !is_only_one_pending || instance.suspects.has_met_one_lately()
 }
 
-/// Records to which of a queue's suspects a crash would no longer point. Returns the time until the next one is due.
+/// Tells the server which of a queue's running suspects are not to blame if this instance crashes now: they have outlasted their
+/// gap, or a later suspect has started. Returns the time until that is true of the next one.
 pub(crate) fn excuse_suspects(instance: &Instance, queue: &QueueState) -> Duration {
-    let (now, mut next) = (Instant::now(), Instant::NEVER);
+    let now = Instant::now();
+    let mut next = Instant::NEVER;
+
     for (due, suspect) in instance.suspects.unexcused(queue.index) {
-        let record = suspect.record.with_next_crash_excused();
         if due > now {
             next = next.min(due);
-        } else if suspect.fetched().is_none_or(|fetched| save_crashes(instance, queue, &fetched, record)) {
-            instance.suspects.set_excused(&suspect);
-        } else {
-            break;
+            continue;
         }
+
+        // A suspect that was settled meanwhile needs no record.
+        if let Some(fetched) = suspect.fetched() {
+            let is_saved = save_crashes(instance, queue, &fetched, suspect.record.with_next_crash_excused());
+            if !is_saved {
+                break;
+            }
+        }
+        instance.suspects.set_excused(&suspect);
     }
     next.saturating_duration_since(now)
 }
 
-/// Returns whether it succeeded.
+/// Reads what a task's earlier crashes prove.
+fn read_crashes(instance: &Instance, queue: &QueueState, entry: &Entry) -> Result<CrashRecord, Error> {
+    let connection = &mut instance.worker_connection(queue);
+    queue.store.session(connection).runs().read_crashes(entry.task_id())
+}
+
+/// Stores a suspect's record on the server. If that fails, it reports the error and returns false.
 fn save_crashes(
     instance: &Instance,
     queue: &QueueState,
@@ -200,5 +218,10 @@ fn save_crashes(
     let saved =
         queue.store.session(connection).runs().save_crashes(fetched.entry(), &fetched.batch.consumer, record);
     instance.note_records(queue);
-    saved.map_err(|error| instance.report_unless(&instance.exiting, error)).is_ok()
+
+    if let Err(error) = saved {
+        instance.report_unless(&instance.exiting, error);
+        return false;
+    }
+    true
 }

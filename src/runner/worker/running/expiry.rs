@@ -15,7 +15,7 @@ use crate::runner::worker::instance::queue::QueueState;
 
 /// What its deadline means for a fetched task.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub(super) enum Expiry {
     /// It has no deadline, is in time, or has started before.
     MayRun,
     /// It is late, and has never started.
@@ -25,7 +25,7 @@ pub(crate) enum Expiry {
 }
 
 /// Checks a task against its deadline in Unix ms. The server must agree that it is late, since our clock may be ahead.
-pub(crate) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry, Error> {
+pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry, Error> {
     if unix_ms(SystemTime::now()) <= deadline {
         return Ok(Expiry::MayRun);
     }
@@ -52,7 +52,9 @@ pub(crate) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
     }
 }
 
-/// Takes back the first deliveries of the tasks that can expire. Call it before any worker gets these entries.
+/// Resets the server's count of deliveries for new tasks that can expire, so that after a crash it shows that they never started.
+///
+/// Call it before any worker gets these entries.
 pub(crate) fn uncount_expiring(
     queue: &QueueState,
     connection: &mut BoundedConnection,
@@ -73,7 +75,7 @@ pub(crate) fn uncount_expiring(
 /// Records on the server that a task with a deadline has started.
 ///
 /// The task runs even if this fails, since its counted delivery keeps it from being dropped.
-pub(crate) fn record_start(task: &HeldTask<'_>) {
+pub(super) fn record_start(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
     let connection = &mut instance.worker_connection(queue);
     match queue.store.session(connection).runs().save(

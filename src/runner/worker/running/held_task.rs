@@ -1,4 +1,4 @@
-//! The task that a worker is processing, which each step of [`process`](super) receives.
+//! The task that a worker is processing, which each step of [`running`](super) receives.
 
 use std::sync::atomic::Ordering;
 
@@ -11,64 +11,64 @@ use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
 /// An entry that a worker has taken, with its parsed message and its handler.
-pub(crate) struct HeldTask<'a> {
-    pub(crate) instance: &'a Instance,
-    pub(crate) queue: &'a QueueState,
-    pub(crate) fetched: FetchedEntry,
+pub(super) struct HeldTask<'a> {
+    pub(super) instance: &'a Instance,
+    pub(super) queue: &'a QueueState,
+    pub(super) fetched: FetchedEntry,
     /// The error says why the message is invalid.
-    pub(crate) message: Result<&'a TaskMessage<'a>, &'a String>,
+    pub(super) message: Result<&'a TaskMessage<'a>, &'a String>,
     /// `None` if the message is invalid, or the task is not registered on this instance.
-    pub(crate) handler: Option<&'a Handler>,
-    pub(crate) retry_limits: RetryLimits,
+    pub(super) handler: Option<&'a Handler>,
+    pub(super) retry_limits: RetryLimits,
 }
 
 /// Why a task could not start, or did not succeed.
-pub(crate) struct TaskFailure<'a> {
+pub(super) struct TaskFailure<'a> {
     /// Decides what happens to the task next.
-    pub(crate) kind: FailureKind<'a>,
-    pub(crate) error: Error,
+    pub(super) kind: FailureKind<'a>,
+    pub(super) error: Error,
 }
 
 impl HeldTask<'_> {
-    pub(crate) fn entry(&self) -> &Entry {
+    pub(super) fn entry(&self) -> &Entry {
         self.fetched.entry()
     }
 
     /// Identifies the task in a message.
-    pub(crate) fn full_id(&self) -> String {
+    pub(super) fn full_id(&self) -> String {
         full_id(self.queue, self.entry())
     }
 
     /// The name in its message, or an empty string if the message is invalid.
-    pub(crate) fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.message.map_or("", |message| &message.task_name)
     }
 
     /// This can become true at any moment, and then stays true.
-    pub(crate) fn is_cancelled(&self) -> bool {
+    pub(super) fn is_cancelled(&self) -> bool {
         self.fetched.cancelled_at().is_some()
     }
 
     /// False once its crashes have used up its attempts, unless they may have been another task's.
-    pub(crate) fn has_attempt_left(&self) -> bool {
+    pub(super) fn has_attempt_left(&self) -> bool {
         self.retry_limits.extra_attempts(&self.entry().counts()) == 0 || self.retry_limits.is_spared
     }
 
     /// When the task must start at the latest, in Unix ms. A task that has run before no longer expires.
-    pub(crate) fn start_deadline(&self) -> Option<u64> {
+    pub(super) fn start_deadline(&self) -> Option<u64> {
         let deadline = self.message.ok()?.expires_at?;
         (!self.entry().has_run()).then_some(deadline)
     }
 
     /// The lock of a unique task.
-    pub(crate) fn unique_lock(&self) -> Option<UniqueLock> {
+    pub(super) fn unique_lock(&self) -> Option<UniqueLock> {
         self.message.ok()?.lock()
     }
 
     /// For how many ms this instance keeps the task's result, or 0 to leave that to its producer.
     ///
     /// A handler's time replaces the producer's. A declaration only stands in for a missing one, as in the scripts.
-    pub(crate) fn result_ms(&self) -> u64 {
+    pub(super) fn result_ms(&self) -> u64 {
         if self.handler.is_none() && self.entry().tag().result_ms > 0 {
             return 0;
         }
@@ -79,30 +79,30 @@ impl HeldTask<'_> {
     ///
     /// Storing a retry takes a script that copies the entry's fields. It also takes a leader that moves retries back to the
     /// stream, which one of the Go TaskRunner does not; Go instances can take over only pending entries.
-    pub(crate) fn stores_retry(&self) -> bool {
+    pub(super) fn stores_retry(&self) -> bool {
         fits_script(self.entry()) && self.instance.go_leader().is_none()
     }
 
     /// Passes an error of this task to the log and to `on_error`.
-    pub(crate) fn report(&self, error: Error) {
+    pub(super) fn report(&self, error: Error) {
         let name = self.handler.map(|handler| handler.task.name());
         self.instance.callbacks.report_of(name, error);
     }
 
     /// Counts an entry that this instance cannot read, or has no handler for.
-    pub(crate) fn count_rejected(&self) {
+    pub(super) fn count_rejected(&self) {
         self.instance.counters.queues[self.queue.index].rejected.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl TaskFailure<'_> {
     /// A failure that no further attempt can fix.
-    pub(crate) fn permanent(error: Error) -> Self {
+    pub(super) fn permanent(error: Error) -> Self {
         Self { kind: FailureKind::Permanent, error }
     }
 }
 
 /// A task's id together with its queue, which the id alone does not name.
-pub(crate) fn full_id(queue: &QueueState, entry: &Entry) -> String {
+pub(super) fn full_id(queue: &QueueState, entry: &Entry) -> String {
     format!("{} in queue {:?}", entry.task_id(), queue.store.name)
 }

@@ -83,6 +83,7 @@ impl TaskMetrics {
         self.outcomes[TaskOutcome::Expired as usize].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a run, with how long its task waited in the queue and how long it took.
     pub(crate) fn record(&self, outcome: TaskOutcome, waited: Duration, took: Duration) {
         self.wait.observe(waited);
         self.duration.observe(took);
@@ -105,22 +106,33 @@ impl TaskMetrics {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
-    /// The runs since the last call, if there were any.
+    /// The runs since the last call, for the queue's history. `None` if there were none.
     pub(crate) fn take_unsent(&self) -> Option<EndedRuns> {
-        let [ref ran @ .., expired] = self.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
-        let failed = TaskOutcome::FAILURES.into_iter().map(|outcome| ran[outcome as usize]).sum();
-        let micros = self.duration.sum_micros.load(Ordering::Relaxed);
-        let mut counts = [ran[TaskOutcome::Succeeded as usize], failed, ran.iter().sum(), micros, expired];
+        let mut counts = self.totals();
         for (count, sent) in counts.iter_mut().zip(&self.sent) {
-            // A stop can call this while the keeper does.
-            *count = count.saturating_sub(sent.fetch_max(*count, Ordering::Relaxed));
+            // A stop can call this while upkeep does. With the maximum, only one of them reports each run.
+            let already_sent = sent.fetch_max(*count, Ordering::Relaxed);
+            *count = count.saturating_sub(already_sent);
         }
+
         let outcomes = std::mem::take(&mut *locked(&self.unsent));
-        (counts != [0; 5] || !outcomes.is_empty()).then(|| EndedRuns {
-            counts,
-            longest: self.longest.swap(0, Ordering::Relaxed),
-            outcomes: outcomes.bounded(),
-        })
+        if counts == [0; 5] && outcomes.is_empty() {
+            return None;
+        }
+        let longest = self.longest.swap(0, Ordering::Relaxed);
+        Some(EndedRuns { counts, longest, outcomes: outcomes.bounded() })
+    }
+
+    /// The totals since the start, in the order of [`EndedRuns::counts`].
+    fn totals(&self) -> [u64; 5] {
+        let counts = self.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let count_of = |outcome: TaskOutcome| counts[outcome as usize];
+
+        let failed = TaskOutcome::FAILURES.into_iter().map(count_of).sum();
+        let expired = count_of(TaskOutcome::Expired);
+        let runs = counts.iter().sum::<u64>() - expired;
+        let micros = self.duration.sum_micros.load(Ordering::Relaxed);
+        [count_of(TaskOutcome::Succeeded), failed, runs, micros, expired]
     }
 
     /// The label and the count of each outcome.

@@ -11,11 +11,11 @@ use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 pub(crate) struct RunningSuspects(Mutex<SuspectList>);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Suspect {
+pub(super) struct Suspect {
     /// The index of its queue.
-    pub(crate) queue: usize,
+    pub(super) queue: usize,
     /// Saved when another suspect runs beside it.
-    pub(crate) record: CrashRecord,
+    pub(super) record: CrashRecord,
     batch: Weak<EntryBatch>,
     index: usize,
     began: Instant,
@@ -24,7 +24,7 @@ pub(crate) struct Suspect {
 }
 
 /// Whether a suspect has started.
-pub(crate) enum SuspectStart {
+pub(super) enum SuspectStart {
     Alone,
     InCompany,
     /// It has to wait this long, unless that one ends sooner.
@@ -33,7 +33,7 @@ pub(crate) enum SuspectStart {
 
 #[derive(Debug, Default)]
 struct SuspectList {
-    /// In the order of their starts. Each stays until it is settled, since a crash would be charged to it.
+    /// In the order of their starts. Each stays until it is settled, since a crash would count against it.
     running: Vec<Suspect>,
     starts: u64,
     /// When a worker last had a suspect, whether or not that started.
@@ -41,30 +41,40 @@ struct SuspectList {
 }
 
 impl Suspect {
-    pub(crate) fn new(queue: usize, fetched: &FetchedEntry, record: CrashRecord) -> Self {
-        let (batch, index) = (Arc::downgrade(&fetched.batch), fetched.index);
+    /// A suspect that starts now. While it runs alone, every crash points to it.
+    pub(super) fn new(queue: usize, fetched: &FetchedEntry, record: CrashRecord) -> Self {
+        let batch = Arc::downgrade(&fetched.batch);
+        let index = fetched.index;
         Self { queue, record, batch, index, began: Instant::now(), excused_at: Some(Instant::NEVER) }
     }
 
-    /// `None` once it is settled.
-    pub(crate) fn fetched(&self) -> Option<FetchedEntry> {
+    /// Its entry, or `None` once that is settled.
+    pub(super) fn fetched(&self) -> Option<FetchedEntry> {
         Some(FetchedEntry { batch: self.batch.upgrade()?, index: self.index }).filter(|it| !it.is_settled())
     }
 }
 
 impl RunningSuspects {
-    pub(crate) fn try_start(&self, mut suspect: Suspect, gap: Duration) -> SuspectStart {
-        let (mut list, now) = (self.list(), suspect.began);
-        let start = match list.running.last_mut() {
-            None => SuspectStart::Alone,
-            Some(last) if now < last.began + gap => {
-                return SuspectStart::Behind(last.clone(), (last.began + gap).saturating_duration_since(now));
+    /// Adds a suspect to the running ones, unless the last of those started less than `gap` ago.
+    pub(super) fn try_start(&self, mut suspect: Suspect, gap: Duration) -> SuspectStart {
+        let now = suspect.began;
+        let mut list = self.list();
+        let mut start = SuspectStart::Alone;
+
+        if let Some(last) = list.running.last_mut() {
+            let wait = (last.began + gap).saturating_duration_since(now);
+            if !wait.is_zero() {
+                return SuspectStart::Behind(last.clone(), wait);
             }
-            Some(last) => {
-                (last.excused_at, suspect.excused_at) = (last.excused_at.and(Some(now)), Some(now + gap));
-                SuspectStart::InCompany
+
+            // From now until the end of the gap, a crash points only to the new suspect.
+            if let Some(excused_at) = &mut last.excused_at {
+                *excused_at = now;
             }
-        };
+            suspect.excused_at = Some(now + gap);
+            start = SuspectStart::InCompany;
+        }
+
         list.running.push(suspect);
         list.starts += 1;
         start
@@ -76,12 +86,13 @@ impl RunningSuspects {
         list.running.last().is_none_or(|last| last.began.elapsed() >= gap).then_some(list.starts)
     }
 
-    pub(crate) fn note_met(&self) {
+    /// Notes that a worker has just had a suspect, whether or not that started.
+    pub(super) fn note_met(&self) {
         self.list().met_at = Some(Instant::now());
     }
 
     /// Whether a suspect has been here so recently that the next one may come from the same crash.
-    pub(crate) fn has_met_one_lately(&self) -> bool {
+    pub(super) fn has_met_one_lately(&self) -> bool {
         self.list().met_at.is_some_and(|at| at.elapsed() < SUSPECT_ROUND)
     }
 
@@ -89,18 +100,23 @@ impl RunningSuspects {
         self.list().running.is_empty()
     }
 
-    /// Those of a queue that have yet to be excused, and when each is due.
-    pub(crate) fn unexcused(&self, queue: usize) -> Vec<(Instant, Suspect)> {
+    /// A queue's running suspects that the server would still blame for a crash, each with the time from which it should not.
+    pub(super) fn unexcused(&self, queue: usize) -> Vec<(Instant, Suspect)> {
         let list = self.list();
         let own = list.running.iter().filter(|suspect| suspect.queue == queue);
         own.filter_map(|suspect| Some((suspect.excused_at?, suspect.clone()))).collect()
     }
 
-    pub(crate) fn set_excused(&self, suspect: &Suspect) {
-        let is_it = |other: &&mut Suspect| other.batch.ptr_eq(&suspect.batch) && other.index == suspect.index;
-        self.list().running.iter_mut().filter(is_it).for_each(|found| found.excused_at = None);
+    /// Notes that the server knows that the next crash does not point to this suspect.
+    pub(super) fn set_excused(&self, suspect: &Suspect) {
+        for running in &mut self.list().running {
+            if running.batch.ptr_eq(&suspect.batch) && running.index == suspect.index {
+                running.excused_at = None;
+            }
+        }
     }
 
+    /// Locks the list, and drops the suspects that were settled meanwhile.
     fn list(&self) -> MutexGuard<'_, SuspectList> {
         let mut list = locked(&self.0);
         list.running.retain(|suspect| suspect.fetched().is_some());

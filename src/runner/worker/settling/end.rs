@@ -106,7 +106,7 @@ fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> R
     };
     let mut remaining = Vec::from_iter(tasks.iter().map(reassignment));
 
-    // `send` returns after one `TURN`, and leaves the entries that it has not yet handed back in `remaining`.
+    // `send` returns after one `TIME_SLICE`, and leaves the entries that it has not yet handed back in `remaining`.
     while !remaining.is_empty() {
         Reassignment::send(&mut remaining, context)?;
     }

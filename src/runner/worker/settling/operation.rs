@@ -22,8 +22,8 @@ pub(super) const BATCH: usize = 1000;
 pub(super) const CAPACITY: usize = FAR_BATCH as usize;
 /// How many starts one script charges. It admits at most as many.
 pub(super) const CHARGES_PER_CALL: usize = 500;
-/// How long one kind of operation may send before the others get their turn.
-pub(super) const TURN: Duration = Duration::from_millis(50);
+/// How long one kind of operation may send before the next kind does.
+pub(super) const TIME_SLICE: Duration = Duration::from_millis(50);
 
 /// The id of an entry that is acknowledged, but could not be deleted.
 pub(super) type UndeletedId = Arc<str>;

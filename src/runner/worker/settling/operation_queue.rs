@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::operation::{CAPACITY, Operation, OperationContext, TURN};
+use super::operation::{CAPACITY, Operation, OperationContext, TIME_SLICE};
 use crate::base::{Backoff, Instant};
 use crate::runner::backoff::BACKOFF;
 
@@ -29,7 +29,7 @@ pub(super) trait AnyOperationQueue {
     fn is_flushed(&self) -> bool;
     /// Lets the next call go out at once, if a stop has to wait for it.
     fn end_pause(&mut self, now: Instant);
-    /// Sends items for one [`TURN`], unless the queue pauses.
+    /// Sends items for one [`TIME_SLICE`], unless the queue pauses.
     fn send(&mut self, context: &mut OperationContext<'_>);
 }
 
@@ -137,8 +137,8 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
             return;
         }
 
-        let end_of_turn = Instant::now() + TURN;
-        while self.remaining_pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end_of_turn {
+        let end_of_slice = Instant::now() + TIME_SLICE;
+        while self.remaining_pause(Instant::now()) == Some(Duration::ZERO) && Instant::now() < end_of_slice {
             self.send_next_call(context);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::operation::{Operation, OperationContext, TURN, clear_and_end_heartbeats};
+use super::operation::{Operation, OperationContext, TIME_SLICE, clear_and_end_heartbeats};
 use super::settlement::Reassignment;
 use crate::base::Instant;
 use crate::base::text::counted;
@@ -15,10 +15,10 @@ impl Operation for Reassignment {
         Some(&self.entry)
     }
 
-    /// May need several calls. It returns after one [`TURN`], and leaves the items that it has not sent.
+    /// May need several calls. It returns after one [`TIME_SLICE`], and leaves the items that it has not sent.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
-        let end_of_turn = Instant::now() + TURN;
-        while !items.is_empty() && Instant::now() < end_of_turn {
+        let end_of_slice = Instant::now() + TIME_SLICE;
+        while !items.is_empty() && Instant::now() < end_of_slice {
             send_next_call(items, context)?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The messages from the workers to the [`settler`](super), which writes them to the server.
+//! The messages from the workers to the [settler](super), which writes them to the server.
 
 use std::time::Duration;
 

@@ -25,16 +25,20 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
             ended[queue].extend(metrics.take_unsent().map(|runs| (&**name, runs)));
         }
     }
+
     all_of(&instance.queues, |queue| {
-        let (ended, running) = (&ended[queue.index], long_runs(instance, queue));
+        let ended = &ended[queue.index];
+        let running = long_runs(instance, queue);
+        // Even an empty report is needed to clear the runs in progress of the last one.
         let had_running = queue.upkeep.swap_reported_runs(!running.is_empty());
-        match ended.is_empty() && running.is_empty() && !had_running {
-            true => Ok(()),
-            false => queue.store.session(connection).history().record_runs(ended, &instance.host, &running),
+        if ended.is_empty() && running.is_empty() && !had_running {
+            return Ok(());
         }
+        queue.store.session(connection).history().record_runs(ended, &instance.host, &running)
     })
 }
 
+/// A queue's runs that have been in progress for [`LONG_RUN`], the oldest first.
 fn long_runs(instance: &Instance, queue: &QueueState) -> Vec<RunReport> {
     let mut runs = Vec::from_iter(queue.fetched.running().into_iter().filter_map(|fetched| {
         let run = fetched.run().filter(|run| run.began.elapsed() >= LONG_RUN)?;

@@ -11,7 +11,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How many checks must miss the leader's record, since a runner can win the election before it has written one.
 const MISSES: u32 = 3;
 /// How often to look for tasks that an older leader leaves waiting.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_WAITING_EVERY: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 
 /// What is known about the current leader. One that is of this version costs a single command.
@@ -23,52 +23,71 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    /// Returns when to run again.
+    /// Checks what kind of instance leads, if it is another one. Returns when to run again.
     pub(super) fn run(
         &mut self,
         instance: &Instance,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, Error> {
-        let (now, store) = (Instant::now(), &instance.store);
+        let now = Instant::now();
+        let next = now + CHECK_EVERY;
         let leader = instance.elector.status().leader.filter(|it| it.id != instance.id);
-        let Some(leader) = leader else { return Ok(now + CHECK_EVERY) };
+        let Some(leader) = leader else { return Ok(next) };
+
         if leader.id != self.id {
             *self = Self { id: leader.id, ..Self::default() };
         }
         if self.skip_until.is_some_and(|until| now < until) {
-            return Ok(now + CHECK_EVERY);
+            return Ok(next);
         }
+
         // A Go leader has no token and no record.
-        let knows_queues = if leader.token.is_none() {
-            Some(false)
-        } else {
-            store.session(connection).instances().knows_queues(&self.id)?
+        let knows_queues = match leader.token {
+            Some(_) => instance.store.session(connection).instances().knows_queues(&self.id)?,
+            None => Some(false),
         };
-        if knows_queues == Some(true) {
-            self.skip_until = Some(Instant::NEVER);
-        } else if knows_queues == Some(false) {
-            self.skip_until = Some(now + LOOK_EVERY);
-            if let Some(queue) = waiting_queue(instance, connection)? {
-                log::warn!(
-                    "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is of an \
-                     older version that knows neither several queues nor headers; upgrade or restart it",
-                    store.keys.group,
-                    self.id,
-                );
-                self.skip_until = Some(now + WARN_EVERY);
-            }
-        } else if self.misses + 1 < MISSES {
-            self.misses += 1;
-        } else {
+        match knows_queues {
+            Some(true) => self.skip_until = Some(Instant::NEVER),
+            Some(false) => self.check_older_leader(instance, connection, now)?,
+            None => self.count_missing_record(instance, now),
+        }
+        Ok(next)
+    }
+
+    /// Warns if tasks are waiting that a leader of an older version does not see.
+    fn check_older_leader(
+        &mut self,
+        instance: &Instance,
+        connection: &mut BoundedConnection,
+        now: Instant,
+    ) -> Result<(), Error> {
+        self.skip_until = Some(now + CHECK_WAITING_EVERY);
+        if let Some(queue) = waiting_queue(instance, connection)? {
             log::warn!(
-                "group {:?}: delayed and periodic tasks are not running, because the leader {:?} is not a live task \
-                 runner; if a plain elector or `taskrunner run` uses this group name, give it another one",
-                store.keys.group,
+                "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is of an \
+                 older version that knows neither several queues nor headers; upgrade or restart it",
+                instance.store.keys.group,
                 self.id,
             );
             self.skip_until = Some(now + WARN_EVERY);
         }
-        Ok(now + CHECK_EVERY)
+        Ok(())
+    }
+
+    /// Notes that the leader has not recorded itself as a task runner, and warns once that has happened [`MISSES`] times.
+    fn count_missing_record(&mut self, instance: &Instance, now: Instant) {
+        if self.misses + 1 < MISSES {
+            self.misses += 1;
+            return;
+        }
+
+        log::warn!(
+            "group {:?}: delayed and periodic tasks are not running, because the leader {:?} is not a live task \
+             runner; if a plain elector or `taskrunner run` uses this group name, give it another one",
+            instance.store.keys.group,
+            self.id,
+        );
+        self.skip_until = Some(now + WARN_EVERY);
     }
 }
 
@@ -77,13 +96,16 @@ fn waiting_queue<'a>(
     instance: &'a Instance,
     connection: &mut BoundedConnection,
 ) -> Result<Option<&'a str>, Error> {
+    // Such a leader runs the schedules of its own queue only, which can at best be our main queue.
     let main = &instance.store;
-    let may_be_leaders = main.options.may_have_older_leader(&main.keys.group);
-    if let Some((queue, _)) =
-        instance.schedules.iter().find(|(queue, _)| queue.name != main.name || !may_be_leaders)
-    {
-        return Ok(Some(&queue.name));
+    let may_know_main = main.options.may_have_older_leader(&main.keys.group);
+    for (queue, _) in &instance.schedules {
+        if queue.name != main.name || !may_know_main {
+            return Ok(Some(&queue.name));
+        }
     }
+
+    // It also moves only the group's shared set of delayed tasks, and no queue's own.
     for queue in instance.stores() {
         if queue.session(connection).delayed().has_own()? {
             return Ok(Some(&queue.name));

@@ -16,7 +16,7 @@ use crate::runner::worker::instance::queue::QueueState;
 /// How often an instance declares its limits and checks permits, while the queue has limited tasks.
 const DECLARE_EVERY: Duration = Duration::from_secs(1);
 /// How often an instance without limits looks for tasks that an earlier deploy has held back.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_HELD_BACK_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the steps of a repair, which leaves the server time for others.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 
@@ -38,6 +38,9 @@ pub(super) struct LimitUpkeep {
 }
 
 impl LimitUpkeep {
+    /// Tells the server this instance's limits, which lapse unless they are repeated, and takes one step of the search for permits
+    /// whose task is gone. It does neither while the queue has no limited tasks.
+    ///
     /// Returns when to call again.
     pub(super) fn run(
         &mut self,
@@ -54,7 +57,7 @@ impl LimitUpkeep {
             return Ok(now + DECLARE_EVERY);
         }
         if !has_own_limits && !store.session(connection).limits().exist()? {
-            return Ok(now + unless_polled(store, LOOK_EVERY));
+            return Ok(now + unless_polled(store, CHECK_HELD_BACK_EVERY));
         }
 
         let is_repair_due = self.repair_at.is_none_or(|at| at <= now);

@@ -5,23 +5,26 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::worker::instance::Instance;
+use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::running::handler::Handler;
 use crate::runner::worker::running::substitute_workers;
 
-/// How often to look for tasks that do not end when they should.
-const LOOK_FOR_OVERDUE_EVERY: Duration = Duration::from_secs(1);
+/// How often to check for tasks that do not end when they should.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a task may take to end after its timeout or its cancellation.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// Wakes the tasks whose timeout has ended. Reports those that run on although they should have ended, and lets other workers
-/// take their place. Returns when to look again.
+/// take their place. Returns when to check again.
 pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Error> {
     let now = Instant::now();
     let timeouts = instance.handlers.values().filter_map(Handler::timeout);
-    // So no timeout ends between two looks.
-    let mut next = now + timeouts.min().unwrap_or(Duration::MAX).min(LOOK_FOR_OVERDUE_EVERY);
+    // A task that starts after this check must not time out before the next one.
+    let mut next = now + timeouts.min().unwrap_or(Duration::MAX).min(CHECK_EVERY);
     let mut overdue = 0;
+
     for (queue, fetched) in instance.running() {
         let Some(run) = fetched.run() else { continue };
         let should_end = run.deadline().into_iter().chain(fetched.cancelled_at()).min();
@@ -30,24 +33,40 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
             next = next.min(should_end);
             continue;
         }
+
         run.end().set();
         if now < should_end + OVERDUE_AFTER {
             continue;
         }
+
         overdue += 1;
-        if run.set_reported() {
-            let why = match (fetched.cancelled_at(), run.timeout) {
-                (None, Some(timeout)) => format!("its timeout is {timeout:?}"),
-                _ => "it was cancelled".to_owned(),
-            };
-            let what = format!(
-                "{} still runs after {} s, although {why}; another worker takes its place until it \
-                 returns; let it use context.sleep() or is_cancelled()",
-                fetched.describe(&run.task, &queue.store.name),
-                now.saturating_duration_since(run.began).as_secs(),
-            );
-            instance.callbacks.report_of(Some(&run.task), Error::new(ErrorKind::Overrun, what));
+        let is_news = run.set_reported();
+        if is_news {
+            report_overdue(instance, queue, &fetched, run, now);
         }
     }
-    substitute_workers(instance, overdue).map(|()| next)
+
+    substitute_workers(instance, overdue)?;
+    Ok(next)
+}
+
+/// Reports a task that runs on after its timeout or its cancellation.
+fn report_overdue(
+    instance: &Instance,
+    queue: &QueueState,
+    fetched: &FetchedEntry,
+    run: &TaskRun,
+    now: Instant,
+) {
+    let why = match (fetched.cancelled_at(), run.timeout) {
+        (None, Some(timeout)) => format!("its timeout is {timeout:?}"),
+        _ => "it was cancelled".to_owned(),
+    };
+    let what = format!(
+        "{} still runs after {} s, although {why}; another worker takes its place until it \
+         returns; let it use context.sleep() or is_cancelled()",
+        fetched.describe(&run.task, &queue.store.name),
+        now.saturating_duration_since(run.began).as_secs(),
+    );
+    instance.callbacks.report_of(Some(&run.task), Error::new(ErrorKind::Overrun, what));
 }

@@ -15,16 +15,23 @@ const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
 /// How long forwarding may keep the other chores waiting.
 const FORWARD_FOR: Duration = Duration::from_millis(50);
 
-/// Returns when to run again.
-pub(super) fn keep_up(instance: &Instance, connection: &mut BoundedConnection) -> Result<Instant, Error> {
-    let mut pause = IDLE_CHECK_EVERY;
+/// Does this chore for every queue, even if one fails. Returns when to run again.
+pub(super) fn maintain_records(
+    instance: &Instance,
+    connection: &mut BoundedConnection,
+) -> Result<Instant, Error> {
+    let mut until_next = IDLE_CHECK_EVERY;
     all_of(&instance.queues, |queue| {
-        keep_up_queue(instance, queue, connection).map(|next| pause = pause.min(next))
+        until_next = until_next.min(maintain_queue(instance, queue, connection)?);
+        Ok(())
     })?;
-    Ok(Instant::now() + pause)
+    Ok(Instant::now() + until_next)
 }
 
-fn keep_up_queue(
+/// Deletes a queue's expired records, releases the locks of its ended tasks, and forwards the follow-ups in its outbox.
+///
+/// Each step is bounded. Returns the time until the next call, which is zero if a step has work left.
+fn maintain_queue(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
