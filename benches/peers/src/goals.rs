@@ -1,5 +1,6 @@
 //! What taskrunner, the first contender, should reach. Each goal has a function that returns the mark or the cell for a row.
 
+use crate::queues::CONTENDERS;
 use crate::report::{Goal, mark, median, percentile, ratio_cell};
 use crate::tables::Results;
 use crate::trial::Figures;
@@ -36,13 +37,14 @@ pub fn lateness(result: &Results) -> String {
 }
 
 /// Marks a measured round trip that is too far from the intended one, which makes the row invalid.
-pub fn round_trip(result: &Results, intended_ms: f64) -> String {
+pub fn round_trip(result: &Results) -> String {
+    let Some(intended_ms) = result.scenario.round_trip_ms.map(f64::from) else { return String::new() };
     let [measured_ms, ..] = medians(result, |it| it.round_trip_ms);
     let is_close = (measured_ms / intended_ms - 1.0).abs() <= MOST_ROUND_TRIP_ERROR;
     mark(is_close, format!("a round trip of {intended_ms} ms, not {measured_ms:.2}"))
 }
 
 /// For each contender, the median of one figure.
-pub fn medians(result: &Results, figure: impl Fn(&Figures) -> f64) -> [f64; 4] {
+pub fn medians(result: &Results, figure: impl Fn(&Figures) -> f64) -> [f64; CONTENDERS.len()] {
     result.trials.each_ref().map(|trials| median(&Vec::from_iter(trials.iter().map(&figure))))
 }

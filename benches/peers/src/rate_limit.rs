@@ -8,10 +8,10 @@ use anyhow::Result;
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 use crate::ledger::Ledger;
-use crate::proxy::Proxy;
+use crate::link::start_proxy;
 use crate::report::{self, Goal, median, percentile};
 use crate::server::Server;
-use crate::trial::wait_for;
+use crate::trial::{Scenario, wait_for};
 
 const RATE: u32 = 20_000;
 /// The default for this rate.
@@ -19,25 +19,31 @@ const BURST: usize = 2000;
 const TASKS: usize = 60_000;
 const LEAST_SHARE: f64 = 0.95;
 
-/// Prints a table.
-pub fn measure(rounds: usize, link_delay: Duration) -> Result<()> {
+pub fn scenarios() -> Vec<Scenario> {
+    let scenario =
+        |name, round_trip_ms| Scenario { name, workers: 10, padding: 0, round_trip_ms, work: None };
+    vec![scenario("rate limit, loopback", None), scenario("rate limit, 1 ms away", Some(1))]
+}
+
+/// Prints a table. A trial must far outlast the burst, so it is never shortened.
+pub fn measure(scenarios: &[Scenario], rounds: usize, _scale: f64) -> Result<()> {
     report::header(&["a limit of 20,000 a second", "starts/s after the burst", "most starts above the rate"]);
-    for (name, link_delay) in [("loopback", None), ("1 ms round trip", Some(link_delay))] {
+    for &scenario in scenarios {
         let (rates, excesses): (Vec<_>, Vec<_>) =
-            (0..rounds).map(|_| trial(link_delay)).collect::<Result<_>>()?;
+            (0..rounds).map(|_| trial(scenario)).collect::<Result<_>>()?;
         let (rate, excess) = (median(&rates), percentile(&excesses, 100));
         let rate = Goal::AtLeast(LEAST_SHARE * f64::from(RATE)).cell(rate);
         // A pause of the workers bunches up starts that were admitted in time, so an excess does not prove a fault.
         let excess = format!("{excess:.0}{}", Goal::AtMost(BURST as f64).mark(excess));
-        report::row(name, [rate, excess]);
+        report::row(&scenario.to_string(), [rate, excess]);
     }
     Ok(())
 }
 
 /// Returns the rate, and the most starts by which any period exceeds the limit.
-fn trial(link_delay: Option<Duration>) -> Result<(f64, f64)> {
+fn trial(scenario: Scenario) -> Result<(f64, f64)> {
     let server = Server::start();
-    let proxy = link_delay.map(|delay| Proxy::start(&server, delay)).transpose()?;
+    let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
     let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.port));
     let task = Task::<usize>::new("record").rate_limit(RATE, Duration::from_secs(1));
     let client = Client::builder(&url, "peers").connect()?;
@@ -49,7 +55,10 @@ fn trial(link_delay: Option<Duration>) -> Result<(f64, f64)> {
         recorded.record(id, "");
         Ok::<(), Infallible>(())
     };
-    let runner = TaskRunner::builder(&url, "peers").workers(10).task(&task, record).start()?;
+    let runner = TaskRunner::builder(&url, "peers")
+        .workers(scenario.workers.try_into()?)
+        .task(&task, record)
+        .start()?;
     let mut starts =
         (0..TASKS).map(|id| wait_for("a start", || ledger.start_of(id))).collect::<Result<Vec<_>>>()?;
     runner.stop(Duration::from_secs(10))?;

@@ -22,21 +22,36 @@ const WORK: Work = |_| Duration::from_millis(1);
 /// A row has a goal only if the machine has a core for this many workers. Each task takes up to 35 µs of CPU time in all.
 const WORKERS_PER_CORE: f64 = 25.0;
 
+pub fn scenarios() -> Vec<Scenario> {
+    let scenario = |name, padding, workers| Scenario {
+        name,
+        workers,
+        padding,
+        round_trip_ms: Some(1),
+        work: Some(WORK),
+    };
+    vec![
+        scenario("tasks of 1 ms, 1 kB", 1000, 10),
+        scenario("tasks of 1 ms, 1 kB", 1000, 100),
+        scenario("tasks of 1 ms, small", 0, 100),
+    ]
+}
+
 /// Prints a table.
-pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<()> {
+pub fn measure(scenarios: &[Scenario], rounds: usize, scale: f64) -> Result<()> {
     report::header(&[
-        "tasks of 1 ms",
+        "taskrunner alone",
         "tasks/s",
         "share of the ideal, %",
         "cores that the ideal needs",
         "of them for Redis",
         "for sleeping alone",
     ]);
-    for (name, padding, workers) in [("1 kB", 1000, 10), ("1 kB", 1000, 100), ("small", 0, 100)] {
-        let scenario = Scenario { name, workers, padding, link_delay: Some(link_delay), work: Some(WORK) };
+    for &scenario in scenarios {
+        let workers = scenario.workers;
         let mut trials = Vec::new();
         for _ in 0..rounds {
-            let figures = trial::run(CONTENDERS[0].1, scenario, backlog(WORK, workers, scale))?;
+            let figures = trial::run(CONTENDERS[0].1, scenario, backlog(scenario, scale))?;
             let [needed, redis] =
                 [figures.cores, figures.redis_cores].map(|cores| cores / figures.busy_share);
             trials.push([figures.drain_rate, figures.busy_share, needed, redis, only_sleep(workers, scale)?]);

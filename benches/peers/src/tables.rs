@@ -15,7 +15,7 @@ pub struct Results {
 }
 
 pub fn print(results: &[Results]) {
-    for alike in results.chunk_by(|a, b| a.scenario.link_delay == b.scenario.link_delay) {
+    for alike in results.chunk_by(|a, b| a.scenario.round_trip_ms == b.scenario.round_trip_ms) {
         let round_trip = median(&samples(alike, |it| it.round_trip_ms).concat());
         println!("From the row \"{}\" on, a `PING` took {round_trip:.2} ms.", alike[0].scenario);
     }
@@ -37,11 +37,7 @@ pub fn print(results: &[Results]) {
 fn drain_table(results: &[Results]) {
     header_with_ratio("drain, tasks/s");
     for result in results {
-        let mut label = result.scenario.to_string();
-        if let Some(named_ms) = result.scenario.name.split_once(" ms").and_then(|(ms, _)| ms.parse().ok()) {
-            label += &goals::round_trip(result, named_ms);
-        }
-
+        let label = format!("{}{}", result.scenario, goals::round_trip(result));
         let mut cells = rate_cells(&samples(slice::from_ref(result), |it| it.drain_rate));
         cells.push(goals::drain_ratio(result));
         report::row(&label, cells);

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cpu::{CpuMeter, seconds_of};
 use crate::ledger::{Ledger, Work};
-use crate::proxy::{self, Proxy};
+use crate::link::start_proxy;
+use crate::proxy;
 use crate::queues::{Payload, Queue};
 use crate::server::Server;
 
@@ -33,8 +34,8 @@ pub struct Scenario {
     pub workers: usize,
     /// Bytes in the payload beside the task's number.
     pub padding: usize,
-    /// The proxy's one-way delay, if there is a proxy.
-    pub link_delay: Option<Duration>,
+    /// Without it, there is no proxy before the server.
+    pub round_trip_ms: Option<u32>,
     /// Without it, the tasks are empty.
     pub work: Option<Work>,
 }
@@ -96,7 +97,7 @@ pub struct Figures {
 pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figures> {
     let server = Server::start();
     let mut admin = server.admin();
-    let proxy = scenario.link_delay.map(|delay| Proxy::start(&server, delay)).transpose()?;
+    let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
     let port = proxy.as_ref().map_or(server.port(), |proxy| proxy.port);
     let round_trip_ms = proxy::round_trip_ms(port)?;
     let url = format!("redis://127.0.0.1:{port}");

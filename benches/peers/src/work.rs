@@ -1,7 +1,7 @@
 //! Tasks that wait, as if for another service: how much of the ideal rate each queue reaches.
 //!
 //! The ideal is the number of workers divided by a task's measured time. The share of it is thus the share of the time for
-//! which the workers were busy. All queues get the same backlog, and tasks of the same measured length. Tokio's timer cannot
+//! which the workers were busy. All queues get tasks of the same measured length. Tokio's timer cannot
 //! wait much less than 2 ms, so `short.rs` measures shorter tasks without the peers.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::goals::{self, medians};
 use crate::ledger::Work;
-use crate::queues::CONTENDERS;
+use crate::queues::{CONTENDERS, Queue};
 use crate::report::{self, number};
 use crate::tables::{self, Results};
 use crate::trial::{self, Scenario, Sizes};
@@ -26,33 +26,49 @@ const KINDS: [(&str, Work); 3] = [
     ("1% of 200 ms, the rest 2 ms", |id| Duration::from_millis(if id % 100 == 99 { 200 } else { 2 })),
 ];
 
+pub fn scenarios() -> Vec<Scenario> {
+    let scenarios = KINDS.into_iter().flat_map(|(name, work)| {
+        [10, 100].map(|workers| Scenario {
+            name,
+            workers,
+            padding: 1000,
+            round_trip_ms: Some(1),
+            work: Some(work),
+        })
+    });
+    scenarios.collect()
+}
+
 /// Prints the table.
-pub fn measure(rounds: usize, scale: f64, link_delay: Duration) -> Result<()> {
-    let mut results = Vec::new();
-    for (name, work) in KINDS {
-        for workers in [10, 100] {
-            let scenario =
-                Scenario { name, workers, padding: 1000, link_delay: Some(link_delay), work: Some(work) };
-            eprintln!("measuring: {scenario}");
-            let sizes = backlog(work, workers, scale);
-            let mut result = Results { scenario, trials: Default::default() };
-            for round in 0..rounds {
-                for index in (0..CONTENDERS.len()).map(|index| (index + round) % CONTENDERS.len()) {
-                    let (name, queue) = CONTENDERS[index];
-                    result.trials[index].push(trial::run(queue, scenario, sizes).context(name)?);
-                }
-            }
-            results.push(result);
-        }
-    }
+pub fn measure(scenarios: &[Scenario], rounds: usize, scale: f64) -> Result<()> {
     tables::header_with_ratio("tasks/s (share of the ideal, measured length)");
-    results.iter().for_each(print_row);
+    for &scenario in scenarios {
+        let fitted =
+            CONTENDERS.iter().map(|(name, queue)| fit_backlog(*queue, scenario, scale).context(*name));
+        let sizes = fitted.collect::<Result<Vec<_>>>()?;
+
+        let mut result = Results { scenario, trials: Default::default() };
+        for round in 0..rounds {
+            for index in (0..CONTENDERS.len()).map(|index| (index + round) % CONTENDERS.len()) {
+                let (name, queue) = CONTENDERS[index];
+                result.trials[index].push(trial::run(queue, scenario, sizes[index]).context(name)?);
+            }
+        }
+        print_row(&result);
+    }
     Ok(())
 }
 
-pub fn backlog(work: Work, workers: usize, scale: f64) -> Sizes {
+/// All queues get the same backlog, except those that would need more than twice the ideal time for it.
+fn fit_backlog(queue: &dyn Queue, scenario: Scenario, scale: f64) -> Result<Sizes> {
+    let pilot = trial::run(queue, scenario, backlog(scenario, scale / 10.0))?;
+    Ok(backlog(scenario, scale * (2.0 * pilot.busy_share).min(1.0)))
+}
+
+pub fn backlog(scenario: Scenario, scale: f64) -> Sizes {
+    let work = scenario.work.expect("its tasks take time");
     let mean = (0..100).map(work).sum::<Duration>() / 100;
-    Sizes::backlog_only((IDEAL_DRAIN.div_duration_f64(mean) * workers as f64 * scale) as usize)
+    Sizes::backlog_only((IDEAL_DRAIN.div_duration_f64(mean) * scenario.workers as f64 * scale) as usize)
 }
 
 fn print_row(result: &Results) {
@@ -69,7 +85,7 @@ fn marks(result: &Results) -> String {
     let is_comparable = peers.iter().all(|peer| (peer / ours - 1.0).abs() <= MOST_LENGTH_ERROR);
     let [share, ..] = medians(result, |it| it.busy_share);
     [
-        goals::round_trip(result, 1.0),
+        goals::round_trip(result),
         report::mark(is_comparable, "tasks of the same length in all queues"),
         report::mark(share >= LEAST_SHARE, format!("{LEAST_SHARE} of the ideal rate")),
     ]

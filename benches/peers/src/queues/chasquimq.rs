@@ -1,4 +1,4 @@
-//! ChasquiMQ.
+//! ChasquiMQ, with the settings of its own benchmarks. It writes no event stream, since taskrunner has none either.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,7 @@ use super::{Payload, Producer, QUEUE, Queue, StopWorkers, producer_runtime};
 use crate::ledger::Ledger;
 use crate::server::Admin;
 
-pub enum ChasquiMq {
-    /// What its tuning guide recommends for most workloads.
-    Defaults,
-    /// The settings of its own benchmarks, and no event stream, which taskrunner does not write either.
-    Tuned,
-}
+pub struct ChasquiMq;
 
 impl Queue for ChasquiMq {
     fn producer(&self, url: &str) -> Result<Box<dyn Producer>> {
@@ -30,17 +25,14 @@ impl Queue for ChasquiMq {
     }
 
     fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers> {
-        let defaults =
-            ConsumerConfig { queue_name: QUEUE.into(), concurrency: workers, ..Default::default() };
-        let config = match self {
-            Self::Defaults => defaults,
-            Self::Tuned => ConsumerConfig {
-                events_enabled: false,
-                batch: 256,
-                ack_idle_ms: 2,
-                delayed_poll_interval_ms: 10,
-                ..defaults
-            },
+        let config = ConsumerConfig {
+            queue_name: QUEUE.into(),
+            concurrency: workers,
+            events_enabled: false,
+            batch: 256,
+            ack_idle_ms: 2,
+            delayed_poll_interval_ms: 10,
+            ..Default::default()
         };
         let handler = move |job: Job<Payload>| {
             let ledger = Arc::clone(&ledger);

@@ -15,10 +15,9 @@ use tokio::runtime::{Builder, Runtime};
 use crate::ledger::Ledger;
 use crate::server::Admin;
 
-pub const CONTENDERS: [(&str, &dyn Queue); 4] = [
+pub const CONTENDERS: [(&str, &dyn Queue); 3] = [
     ("taskrunner", &taskrunner::Taskrunner),
-    ("ChasquiMQ", &chasquimq::ChasquiMq::Defaults),
-    ("ChasquiMQ, tuned", &chasquimq::ChasquiMq::Tuned),
+    ("ChasquiMQ", &chasquimq::ChasquiMq),
     ("BullMQ", &bullmq::BullMq),
 ];
 
