@@ -32,7 +32,7 @@ use taskrunner::runner::{
 const LIMIT_MS: f64 = 50.0;
 /// For the operations whose names start with `*`.
 const EXCEPTION_MS: f64 = 500.0;
-/// How much the server may grow while large tasks are fetched.
+/// How much the server may grow for each fetcher that meets large tasks.
 const GROWTH_MB: f64 = 140.0;
 const HOUR: Duration = Duration::from_secs(3600);
 const STATES: [&str; 9] =
@@ -82,12 +82,18 @@ fn main() -> ExitCode {
             "slowest command, ms",
             "demoted leaders",
         ]);
-        for (name, delay) in [("loopback", None), ("1 ms round trip", Some(Duration::from_micros(500)))] {
+        let far = Some(Duration::from_micros(500));
+        let rows = [
+            ("loopback", None, 1),
+            ("1 ms round trip", far, 1),
+            ("the same, `batch(100).fetchers(2)`", far, 2),
+        ];
+        for (name, delay, fetchers) in rows {
             // A fetch can have any mix of both kinds.
             let trials = [0, 25, 50, 75]
-                .map(|more| Trial::new().large_behind_tiny(100_000 + more, 1000 / scale, delay));
+                .map(|more| Trial::new().large_behind_tiny(100_000 + more, 1000 / scale, delay, fetchers));
             let worst = |at: usize| trials.iter().map(|it| it[at]).fold(0.0, f64::max);
-            let goals = [GROWTH_MB, EXCEPTION_MS, 0.0].map(Goal::AtMost);
+            let goals = [GROWTH_MB * f64::from(fetchers), EXCEPTION_MS, 0.0].map(Goal::AtMost);
             report::row(name, (0..3).map(|at| goals[at].cell(worst(at))));
         }
     }
@@ -314,7 +320,13 @@ impl Trial {
     }
 
     /// Returns by how many MB the server grew, the ms of the slowest command, and how many of eight leaders were demoted.
-    fn large_behind_tiny(mut self, tiny: usize, large: usize, delay: Option<Duration>) -> [f64; 3] {
+    fn large_behind_tiny(
+        mut self,
+        tiny: usize,
+        large: usize,
+        delay: Option<Duration>,
+        fetchers: u32,
+    ) -> [f64; 3] {
         self.fill("waiting", tiny, 0);
         self.fill("waiting", large, 1_000_000);
         let mut admin = self.server.admin_within(STAGE_LIMIT);
@@ -334,6 +346,7 @@ impl Trial {
         let before = megabytes("used_memory");
         let runner =
             TaskRunner::builder(url, "bench").task("job", |_: &Context, _: Payload| TaskResult::Ok(()));
+        let runner = if fetchers > 1 { runner.batch(100).fetchers(fetchers) } else { runner };
         // The server's own count leaves out the memory of scripts.
         let path = format!("/proc/{}/status", self.server.pid());
         let resident_mb = |name| {

@@ -1,12 +1,12 @@
 //! What taskrunner, the first contender, should reach. Each goal has a function that returns the mark or the cell for a row.
 
-use crate::queues::CONTENDERS;
+use crate::queues::{CONTENDERS, FIRST_PEER};
 use crate::report::{Goal, mark, median, percentile, ratio_cell};
 use crate::tables::Results;
 use crate::trial::Figures;
 
 /// Of the best peer's drain rate.
-const EMPTY_TASKS: Goal = Goal::AtLeast(1.0);
+const EMPTY_TASKS: Goal = Goal::AtLeast(1.1);
 /// Tasks that wait have an ideal rate, which a peer may reach.
 const WAITING_TASKS: Goal = Goal::AtLeast(0.95);
 /// As a share of the round trip that a row names.
@@ -23,7 +23,7 @@ pub fn drain_ratio(result: &Results) -> String {
 
     let speeds = medians(result, speed);
     let best_peer =
-        (1..speeds.len()).max_by(|&a, &b| speeds[a].total_cmp(&speeds[b])).expect("there are peers");
+        (FIRST_PEER..speeds.len()).max_by(|&a, &b| speeds[a].total_cmp(&speeds[b])).expect("there are peers");
 
     let rounds = result.trials[0].iter().zip(&result.trials[best_peer]);
     let ratios = Vec::from_iter(rounds.map(|(ours, theirs)| speed(ours) / speed(theirs)));
@@ -32,8 +32,8 @@ pub fn drain_ratio(result: &Results) -> String {
 
 /// Marks a row in which a peer starts delayed tasks sooner.
 pub fn lateness(result: &Results) -> String {
-    let [ours, peers @ ..] = medians(result, |it| percentile(&it.lateness_ms, 50));
-    mark(peers.iter().all(|peer| ours <= *peer), "the lowest median")
+    let lateness = medians(result, |it| percentile(&it.lateness_ms, 50));
+    mark(lateness[FIRST_PEER..].iter().all(|peer| lateness[0] <= *peer), "the lowest median")
 }
 
 /// Marks a measured round trip that is too far from the intended one, which makes the row invalid.

@@ -31,24 +31,21 @@ use anyhow::{Context, Result, ensure};
 use server::Server;
 use trial::Scenario;
 
-/// The machine's speed varies more than the queues differ on empty tasks, so those need more rounds than the other tables.
-const EMPTY_TASK_ROUNDS: usize = 9;
-const OTHER_ROUNDS: usize = 5;
+const ROUNDS: usize = 5;
 
 /// Rows that are measured in the same way.
 struct Section {
     rows: Vec<Scenario>,
-    rounds: usize,
     /// Measures and prints. `scale` multiplies the length of each trial.
     measure: fn(rows: &[Scenario], rounds: usize, scale: f64) -> Result<()>,
 }
 
 fn main() -> Result<ExitCode> {
     let sections = [
-        Section { rows: empty::scenarios(), rounds: EMPTY_TASK_ROUNDS, measure: empty::measure },
-        Section { rows: work::scenarios(), rounds: OTHER_ROUNDS, measure: work::measure },
-        Section { rows: short::scenarios(), rounds: OTHER_ROUNDS, measure: short::measure },
-        Section { rows: rate_limit::scenarios(), rounds: OTHER_ROUNDS, measure: rate_limit::measure },
+        Section { rows: empty::scenarios(), measure: empty::measure },
+        Section { rows: work::scenarios(), measure: work::measure },
+        Section { rows: short::scenarios(), measure: short::measure },
+        Section { rows: rate_limit::scenarios(), measure: rate_limit::measure },
     ];
     let rows = sections.iter().flat_map(|section| &section.rows);
     filter::refuse_unknown(&Vec::from_iter(rows.map(Scenario::to_string)));
@@ -58,9 +55,9 @@ fn main() -> Result<ExitCode> {
     report::setup(&server);
     drop(server);
 
-    for Section { mut rows, rounds, measure } in sections {
+    let (rounds, scale) = if report::is_quick() { (1, 0.1) } else { (ROUNDS, 1.0) };
+    for Section { mut rows, measure } in sections {
         rows.retain(|row| filter::includes(&row.to_string()));
-        let (rounds, scale) = if report::is_quick() { (1, 0.1) } else { (rounds, 1.0) };
         if !rows.is_empty() {
             measure(&rows, rounds, scale)?;
         }

@@ -15,11 +15,14 @@ use tokio::runtime::{Builder, Runtime};
 use crate::ledger::Ledger;
 use crate::server::Admin;
 
-pub const CONTENDERS: [(&str, &dyn Queue); 3] = [
-    ("taskrunner", &taskrunner::Taskrunner),
+pub const CONTENDERS: [(&str, &dyn Queue); 4] = [
+    ("taskrunner", &taskrunner::Taskrunner::Defaults),
+    ("with two fetchers", &taskrunner::Taskrunner::TwoFetchers),
     ("ChasquiMQ", &chasquimq::ChasquiMq),
     ("BullMQ", &bullmq::BullMq),
 ];
+/// The contenders before this index are taskrunner.
+pub const FIRST_PEER: usize = 2;
 
 const QUEUE: &str = "bench";
 const TASK: &str = "record";

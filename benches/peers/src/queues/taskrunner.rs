@@ -1,4 +1,4 @@
-//! taskrunner, with its defaults.
+//! taskrunner.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,11 @@ use crate::server::Admin;
 
 const GROUP: &str = "peers";
 
-pub struct Taskrunner;
+pub enum Taskrunner {
+    Defaults,
+    /// What the guide suggests for many short tasks when Redis is short of CPU time.
+    TwoFetchers,
+}
 
 impl Queue for Taskrunner {
     fn producer(&self, url: &str) -> Result<Box<dyn Producer>> {
@@ -23,7 +27,11 @@ impl Queue for Taskrunner {
     }
 
     fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers> {
-        let runner = TaskRunner::builder(url, GROUP)
+        let builder = match self {
+            Self::Defaults => TaskRunner::builder(url, GROUP),
+            Self::TwoFetchers => TaskRunner::builder(url, GROUP).batch(100).fetchers(2),
+        };
+        let runner = builder
             .queue(runner::Queue::new(GROUP, QUEUE))
             .workers(workers.try_into()?)
             .task(TASK, move |_: &Context, payload: Payload| {
