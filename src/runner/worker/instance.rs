@@ -35,7 +35,7 @@ pub(crate) struct Instance {
     pub(crate) store: Arc<QueueStore>,
     /// The queues that this instance serves: at least one.
     pub(crate) queues: Vec<QueueState>,
-    /// By the index of the queue.
+    /// One for each queue, in the order of `queues`.
     pub(crate) scopes: Vec<Arc<TaskScope>>,
     /// The queues that are always on the metrics page: those that are configured here, and those that a task names.
     pub(crate) monitored: Vec<Arc<QueueStore>>,
@@ -77,7 +77,7 @@ pub(crate) struct TaskCounters {
 }
 
 impl Instance {
-    /// The stores of the queues that it serves.
+    /// The stores of the queues that this instance serves.
     pub(crate) fn stores(&self) -> Vec<&QueueStore> {
         self.queues.iter().map(|queue| &*queue.store).collect()
     }
@@ -89,25 +89,29 @@ impl Instance {
             .flat_map(|queue| queue.fetched.running().into_iter().map(move |fetched| (queue, fetched)))
     }
 
-    /// For how long all workers have been busy without starting a task.
+    /// For how long all workers have been busy without starting a task: the age of the newest run, or zero if any
+    /// worker runs no task.
     pub(crate) fn stalled_for(&self) -> Duration {
         let ages =
             Vec::from_iter(self.running().filter_map(|(_, fetched)| Some(fetched.run()?.began.elapsed())));
-        // Some worker runs no task.
         if ages.len() < self.pool.threads() {
             return Duration::ZERO;
         }
         ages.into_iter().min().unwrap_or_default()
     }
 
-    /// Whether each queue needs a thread and a connection of its own to wait for entries.
+    /// Whether each queue needs a *watcher*: a thread with its own connection that waits for entries while the queue is
+    /// empty.
+    ///
+    /// Otherwise a fetcher blocks on all queues at once. A cluster does not allow that, and a blocked fetcher would not
+    /// notice that a queue's cap has room again.
     pub(crate) fn has_watchers(&self) -> bool {
         let has_cap = self.queues.iter().any(|queue| queue.cap.is_some());
         self.queues.len() > 1 && (has_cap || !self.store.reads_queues_together())
     }
 
-    /// This instance's consumers, which are the same in each queue: one that reclaims, one for each fetcher, and perhaps
-    /// one that watches.
+    /// The names of this instance's consumers, which are the same in each queue. Number 0 claims, one follows for each
+    /// fetcher, and the watchers, if there are any, share one more.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let last = self.settings.fetchers as usize + usize::from(self.has_watchers());
         (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()
@@ -118,8 +122,8 @@ impl Instance {
         self.store.keys.consumer(&self.host, 0)
     }
 
-    /// Makes a call for each item, usually a queue. On a cluster they run in parallel, so that a hung node cannot use up the
-    /// time of the others.
+    /// Calls `call` for each item, usually a queue, and returns the results in order. On a cluster the calls run in
+    /// parallel, so that a hung node cannot use up the time of the others.
     pub(crate) fn call_each<T: Sync, R: Send>(
         &self,
         items: &[T],
@@ -153,8 +157,8 @@ impl Instance {
         }
     }
 
-    /// Starts the upkeep of a queue's records, after this instance has written one. The server's own notification needs a
-    /// permission, and takes a moment.
+    /// Notes that this instance has written a record, and wakes the chore that prunes records unless the queue was
+    /// known to have some. The server's own notification needs a permission, and takes a moment.
     pub(crate) fn note_records(&self, queue: &QueueState) {
         let is_first = queue.upkeep.record_written();
         if is_first {
@@ -162,14 +166,14 @@ impl Instance {
         }
     }
 
-    /// Lets the workers begin no more tasks, and withdraws the entries that wait for one.
+    /// Lets the workers begin no more tasks, and withdraws the entries that still wait for a worker.
     pub(crate) fn close_pool(&self) {
         for shared in self.pool.close() {
             self.queues[shared.queue].fetched.withdraw(&shared.batch);
         }
     }
 
-    /// Asks the running tasks to end.
+    /// Asks the running tasks to end, and wakes those that wait so that they notice.
     pub(crate) fn interrupt_tasks(&self) {
         self.interrupting.set();
         for queue in &self.queues {
@@ -177,7 +181,8 @@ impl Instance {
         }
     }
 
-    /// The limits of a task with this many retries.
+    /// How often a task with this many retries may run, and how often the callback for failed tasks is tried after
+    /// that.
     pub(crate) fn retry_limits(&self, queue: &QueueState, retries: u32) -> RetryLimits {
         let callback_pause = queue.store.options.reclaim_delay;
         RetryLimits {
@@ -188,17 +193,19 @@ impl Instance {
         }
     }
 
-    /// The leader, if it is an instance of the Go version. Only that has no token.
+    /// The leader, if it is an instance of the Go version. Only such a leader has no fencing token.
     pub(crate) fn go_leader(&self) -> Option<Leader> {
         self.elector.status().leader.filter(|leader| leader.token.is_none())
     }
 
-    /// Passes a settlement to the queue's settler, and waits while that is behind.
+    /// Passes an entry's outcome to the queue's `tr-settle`, which writes it to the server. Blocks while that thread is
+    /// behind.
     pub(crate) fn settle(&self, queue: &QueueState, settlement: Settlement) {
         queue.settler.send(settlement, &self.stopping, &self.exiting);
     }
 
-    /// Hands an entry back to the group. This delivery does not count.
+    /// Has the queue's `tr-settle` hand an entry back, without counting this delivery as an attempt. `to` says who may
+    /// take the entry over, and when.
     pub(super) fn reassign(&self, queue: &QueueState, entry: FetchedEntry, to: NextInstance) {
         self.settle(queue, Settlement::Reassign(Reassignment { entry, to }));
     }
@@ -226,7 +233,7 @@ impl Instance {
         self.callbacks.report_of(Some(&"deleted entries".into()), Error::new(ErrorKind::Lost, what));
     }
 
-    /// Counts and reports a task that became the dead letter with this id. `task` is its name, if it ran here.
+    /// Counts and reports a task that became the dead letter with this id. `task` is the task's name, if it ran here.
     pub(crate) fn report_dead_letter(&self, queue: &QueueState, task: Option<&str>, id: &str, why: &str) {
         self.counters.queues[queue.index].dead_letters.fetch_add(1, Ordering::Relaxed);
         let requeue = queue.store.keys.dead_letter_command(&format!("requeue {id}"));
@@ -242,8 +249,9 @@ impl Instance {
         self.callbacks.report(Error::new(ErrorKind::System, what));
     }
 
-    /// Reports a panic that has ended a thread of the task runner. Without a vital thread this instance runs no more
-    /// tasks.
+    /// Reports a panic that has ended a thread of the task runner, and fails the health check. If the thread
+    /// `is_vital`, this instance also starts no more tasks, interrupts the running ones, and gives up leadership for
+    /// good.
     pub(crate) fn report_thread_panic(&self, name: &str, is_vital: bool) {
         let consequence = if is_vital {
             // Tasks that began now would not be acknowledged, or would be run elsewhere at the same time.
@@ -261,7 +269,7 @@ impl Instance {
         self.health.thread_panicked(&error);
         self.callbacks.report(error);
         if is_vital {
-            // After an error this instance does not lead, either.
+            // An error can be ignored, since this instance does not lead in that case either.
             self.elector.step_down(Duration::MAX).ok();
         }
     }

@@ -10,7 +10,7 @@ use crate::runner::error::Error;
 pub(crate) struct HealthState {
     /// The first panic that ended one of the runner's threads.
     thread_panic: OnceLock<Error>,
-    /// When each callback began that a worker is running.
+    /// The start time of each callback that a worker is running.
     callbacks: Mutex<Vec<Instant>>,
 }
 
@@ -24,11 +24,13 @@ impl HealthState {
         self.thread_panic.get()
     }
 
-    /// Calls a user's callback on a worker, which it may block. Returns the message if it panics.
+    /// Runs a user's callback on the calling worker, and keeps its start time meanwhile so that the health check can
+    /// see it hang. Returns the callback's result, or the message of its panic.
     pub(crate) fn call<T>(&self, callback: impl FnOnce() -> T) -> Result<T, String> {
         let began = Instant::now();
         self.callbacks().push(began);
         let result = caught(callback);
+
         let mut callbacks = self.callbacks();
         if let Some(index) = callbacks.iter().position(|other| *other == began) {
             callbacks.swap_remove(index);

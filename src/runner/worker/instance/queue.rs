@@ -60,30 +60,30 @@ impl QueueState {
         }
     }
 
-    /// What a fetch or heartbeat confirms if it is sent now. It lasts for 90% of the reclaim delay, since clocks may
-    /// differ by a few percent.
+    /// The confirmation that a fetch, claim or heartbeat gives if it is sent now and succeeds. It lasts for 90% of the
+    /// reclaim delay, since clocks may differ by a few percent.
     pub(crate) fn confirmation(&self, generation: Generation) -> Confirmation {
         Confirmation { generation, deadline: Instant::now() + self.store.options.reclaim_delay / 10 * 9 }
     }
 
-    /// Whether a task of this batch may start without asking the server.
+    /// Whether the batch's confirmation still holds, so that its tasks may start without asking the server.
     pub(crate) fn is_confirmed(&self, batch: &EntryBatch) -> bool {
         let Confirmation { generation, deadline } = batch.confirmation();
         generation == self.store.generation() && Instant::now() < deadline
     }
 
-    /// Lets an entry wait for the reclaim delay, even after an interruption.
+    /// Keeps a recovery from handing this entry back, so that it stays pending for the whole reclaim delay.
     pub(crate) fn leave_pending(&self, id: &Arc<str>) {
         self.custody.leave_pending(id, self.store.options.reclaim_delay);
     }
 
-    /// How many of `count` entries its cap has room for.
+    /// How many of `count` entries the queue's cap has room for: all of them if there is no cap.
     pub(crate) fn room_for(&self, count: u32) -> u32 {
         self.cap.as_ref().map_or(count, |cap| cap.room().min(count))
     }
 
-    /// How often entries need a heartbeat. One heartbeat can be late or lost before another instance takes an entry
-    /// over.
+    /// How often entries need a heartbeat. At a third of the reclaim delay, one can be late or lost before another
+    /// instance takes an entry over.
     pub(crate) fn heartbeat_interval(&self) -> Duration {
         (self.store.options.reclaim_delay / 3).min(LONGEST_HEARTBEAT_INTERVAL)
     }

@@ -1,6 +1,10 @@
 //! Making this instance the owner of entries that a consumer has had before, and giving them to the workers.
 //!
 //! Entries are first claimed and then read, so that an entry that is too large to arrive is known by its id.
+//!
+//! A *refused* task waits among the retries because another instance could not read its payload. The *last batch* that
+//! a claim adds to the pool is passed up to the reclaimer, which claims nothing more for busy workers while that batch
+//! still waits.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -34,8 +38,9 @@ pub(super) struct Claimer<'a> {
 /// What a claim has brought.
 #[derive(Default)]
 pub(super) struct ClaimOutcome {
+    /// How many entries were claimed, including any that could not be read.
     pub(super) count: usize,
-    /// When the server suggests the next claim.
+    /// The time until the next claim, if the server suggests one.
     pub(super) suggested_interval: Option<Duration>,
     /// The last batch that was added to the pool.
     pub(super) last_batch: Option<Arc<EntryBatch>>,
@@ -63,12 +68,13 @@ impl<'a> Claimer<'a> {
             instance,
             queue,
             consumer: instance.claiming_consumer().into(),
+            // One call can name at most `MAX_IDS` entries.
             sizes: BatchSizer::new(instance.settings.largest_batch().min(MAX_IDS as u32)),
         }
     }
 
-    /// Claims entries that were handed back or are idle, and gives them to the workers. If the consumer group is missing, it
-    /// creates that instead.
+    /// Claims entries that were handed back or have been idle for the reclaim delay, as far as `room` allows, and gives
+    /// them to the workers. If the consumer group is missing, it creates the group and claims nothing.
     pub(super) fn claim_pending(
         &mut self,
         connection: &mut BoundedConnection,
@@ -116,8 +122,8 @@ impl<'a> Claimer<'a> {
 
     /// Makes this instance the owner of the wanted entries. The result must be passed to [`receive`](Self::receive).
     ///
-    /// A recovery hands back every entry that this instance owns without knowing it. So none may run until the claimed ids are
-    /// noted, which the lock ensures.
+    /// A recovery hands back every entry that this instance owns without knowing it. The lock keeps recoveries out until
+    /// the claimed ids are noted, and `receive` removes that note.
     fn claim(
         &self,
         connection: &mut BoundedConnection,
@@ -126,7 +132,7 @@ impl<'a> Claimer<'a> {
         let queue = self.queue;
         on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
             let _lock = queue.custody.lock(connection)?;
-            // Its deadline must count from before the claim is sent.
+            // Taken before the claim is sent, so that it expires before another instance can reclaim the entries.
             let confirmation = queue.confirmation(generation);
             let reply = self.send_claim(connection, wanted)?;
 
@@ -146,7 +152,7 @@ impl<'a> Claimer<'a> {
                     consumer,
                     running_for: queue.custody.since().elapsed(),
                     longest_pause: search_interval(queue.store.options.reclaim_delay),
-                    last_attempt: highest_limits(instance, queue).last_attempt(),
+                    last_attempt: highest_retry_limits(instance, queue).last_attempt(),
                 };
                 let known_tasks = instance.handlers.keys().map(|name| &**name);
                 session.pending().claim(claimant, room, known_tasks)
@@ -180,6 +186,8 @@ impl<'a> Claimer<'a> {
     }
 
     /// Reads claimed entries, in replies of a bounded size, and gives them to the workers. Returns the last batch.
+    ///
+    /// It skips an entry that does not arrive even by itself. At a stop, it leaves the rest to be handed back.
     fn read_claimed(
         &mut self,
         connection: &mut BoundedConnection,
@@ -191,7 +199,7 @@ impl<'a> Claimer<'a> {
 
         while !claimed.is_empty() {
             if instance.stopping.is_set() {
-                self.return_unread(&claimed);
+                self.return_unread_later(&claimed);
                 break;
             }
 
@@ -210,6 +218,7 @@ impl<'a> Claimer<'a> {
                 }
                 Err(error) => return Err(error),
             };
+            // The reply may cover fewer entries than `asked`, and has `None` for each that is no longer ours.
             claimed.drain(..entries.len());
             self.sizes.record(entries.len(), entries.iter().flatten().map(Entry::size).sum());
 
@@ -219,7 +228,8 @@ impl<'a> Claimer<'a> {
         Ok(last_batch)
     }
 
-    /// Gives claimed entries to the workers, except those that were deleted from the stream since. Returns the last batch.
+    /// Gives claimed entries to the workers. Those without fields were deleted from the stream, and are reported
+    /// instead. The tasks in `cancelled` will not run. Returns the last batch that was added, if any.
     fn deliver(
         &self,
         connection: &mut BoundedConnection,
@@ -234,26 +244,29 @@ impl<'a> Claimer<'a> {
             return None;
         }
 
+        // A task with a deadline to start must look unstarted on the server until a worker takes it.
         uncount_expiring(queue, connection, consumer, &delivery.entries);
         hold(instance, queue, consumer, delivery, cancelled)
     }
 
     /// Leaves claimed entries for the stop to hand back, without counting this delivery.
-    fn return_unread(&self, claimed: &[ClaimedEntry]) {
+    fn return_unread_later(&self, claimed: &[ClaimedEntry]) {
         let uncounted = |entry: &ClaimedEntry| (Arc::clone(&entry.id), entry.deliveries.saturating_sub(1));
         self.queue.fetched.return_later(&self.consumer, claimed.iter().map(uncounted).collect());
     }
 
-    /// Leaves an entry pending that did not arrive even by itself, or gives it up at its last delivery.
+    /// Handles an entry that did not arrive even when read by itself, probably because it is too large. Reports the
+    /// error and leaves the entry pending for a later claim, or gives it up if this was its last allowed delivery.
     fn skip_unread(&self, connection: &mut BoundedConnection, entry: &ClaimedEntry, error: CallError) {
         let Self { instance, queue, ref consumer, .. } = *self;
         let ClaimedEntry { ref id, deliveries, .. } = *entry;
         queue.leave_pending(id);
 
-        // The server counts a later delivery only when its task starts. This one never will, and would come back for ever.
+        // The server counts any delivery after the first only when its task starts. This task never will, so without a
+        // count here it would come back for ever.
         let is_counted = deliveries <= 1
             || queue.store.session(connection).pending().count_delivery(consumer, id, deliveries).is_ok();
-        if is_counted && deliveries >= highest_limits(instance, queue).last_delivery() {
+        if is_counted && deliveries >= highest_retry_limits(instance, queue).last_delivery() {
             give_up_unread(instance, queue, connection, consumer, id, deliveries);
         } else {
             let action = format!("read the entry {id} of the stream {:?}", queue.store.keys.stream);
@@ -262,12 +275,13 @@ impl<'a> Claimer<'a> {
     }
 }
 
-/// The limits of the task that has the most retries on this instance.
-fn highest_limits(instance: &Instance, queue: &QueueState) -> RetryLimits {
+/// The limits of the task that has the most retries on this instance. They apply to unread entries, whose task is
+/// unknown.
+fn highest_retry_limits(instance: &Instance, queue: &QueueState) -> RetryLimits {
     instance.retry_limits(queue, instance.handlers.values().map(Handler::retries).max().unwrap_or(0))
 }
 
-/// Moves an entry to the dead letters that is too large to arrive here.
+/// Moves an entry that is too large to arrive here to the dead letters, and reports that.
 fn give_up_unread(
     instance: &Instance,
     queue: &QueueState,
@@ -284,7 +298,7 @@ fn give_up_unread(
     );
 
     match queue.store.session(connection).dead_letters().add_unread(id, attempts, consumer, &why) {
-        // The entry stays pending.
+        // A cluster cannot move an entry without reading it, so the entry stays pending.
         Ok(None) => instance.report_unless(&instance.stopping, Error::new(ErrorKind::Transient, why)),
         Ok(Some(Moved::To(id))) => instance.report_dead_letter(queue, None, &id, &why),
         // The next instance that reclaims a deleted entry reports it.

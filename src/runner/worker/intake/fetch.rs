@@ -3,6 +3,10 @@
 //! A fetcher checks the empty queues between turns, and blocks on them when all are empty. A cluster cannot read
 //! several queues with one command, so there each empty queue is left to a watcher until it has entries again. The
 //! same holds if a queue has a cap on its workers, since a blocked fetcher would not notice that it has room again.
+//!
+//! *Turns* share the fetches among the queues by weight. Under *strict* priority, the highest weight always goes first.
+//! A queue is *usable* if it may be read now. A *watcher* is a thread that blocks on one empty queue. An *interruption*
+//! is a replaced connection or a lost reply, after which a recovery is due.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -32,9 +36,9 @@ use crate::runner::worker::running::expiry::uncount_expiring;
 const SHORT_SLEEP: Duration = Duration::from_millis(50);
 
 /// The thread `tr-fetch-N`: fetches new entries as this consumer, until the task runner stops.
-pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedConnection) {
+pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut BoundedConnection) {
     let Instance { pool, settings, stopping, .. } = instance;
-    let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared);
+    let mut fetcher = Fetcher::new(instance, &instance.queues, consumer, shared_connection);
     let mut throughput = Throughput::new(Instant::now());
 
     while !stopping.is_set() {
@@ -43,13 +47,14 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
         let round_trip = fetcher.round_trip.unwrap_or_default();
         throughput.measure(finished, workers, round_trip, Instant::now());
 
-        // A queue that has supplied many entries waits for the others to catch up, but only by this many.
+        // A queue's debt is how far it is ahead of its share; it gets no turn until the others catch up. The limit
+        // keeps many short tasks of one queue from making it wait for as many long ones of another.
         let most_held = workers.saturating_add(throughput.ahead());
         fetcher.turns.limit_debts(most_held, |index| instance.queues[index].intake.is_empty());
 
-        let batch = settings.batch_for(round_trip);
+        let most_per_fetch = settings.batch_for(round_trip);
         let fetch_count =
-            |idle, reserved| throughput.fetch_count(idle, reserved, settings.fetchers).min(batch);
+            |idle, reserved| throughput.fetch_count(idle, reserved, settings.fetchers).min(most_per_fetch);
         match pool.reserve(fetch_count) {
             // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
             // workers for idle, and fetch entries for them too.
@@ -62,11 +67,18 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared: &mut BoundedCon
     }
 }
 
-/// The thread `tr-watch`: waits for the first entry whenever the queue is empty, until the task runner stops.
-pub(crate) fn watch(instance: &Instance, queue: &QueueState, consumer: &str, shared: &mut BoundedConnection) {
-    let mut watcher = Fetcher::new(instance, std::slice::from_ref(queue), consumer, shared);
+/// The thread `tr-watch`: whenever the queue is empty, blocks until it can fetch one entry, and then wakes a fetcher
+/// for the rest. Runs until the task runner stops.
+pub(crate) fn watch(
+    instance: &Instance,
+    queue: &QueueState,
+    consumer: &str,
+    shared_connection: &mut BoundedConnection,
+) {
+    let mut watcher = Fetcher::new(instance, std::slice::from_ref(queue), consumer, shared_connection);
 
     while !instance.stopping.is_set() {
+        // The watcher's only queue has the index 0.
         if queue.intake.is_empty() && watcher.is_usable(0) {
             watcher.read(&[0], 1, Some(instance.settings.block));
             instance.idle_fetchers.wakeup.wake();
@@ -81,7 +93,7 @@ struct Fetcher<'a> {
     instance: &'a Instance,
     consumer: Arc<str>,
     /// A connection from the pool that the settler uses too, for checking that acknowledging works.
-    shared: &'a mut BoundedConnection,
+    shared_connection: &'a mut BoundedConnection,
     /// Its own connection, on which a read may block.
     connection: BoundedConnection,
     sources: Vec<FetchSource<'a>>,
@@ -105,7 +117,7 @@ impl<'a> Fetcher<'a> {
         instance: &'a Instance,
         queues: &'a [QueueState],
         consumer: &str,
-        shared: &'a mut BoundedConnection,
+        shared_connection: &'a mut BoundedConnection,
     ) -> Self {
         let now = Instant::now();
         let source = |queue| FetchSource {
@@ -119,8 +131,8 @@ impl<'a> Fetcher<'a> {
         Self {
             instance,
             consumer: consumer.into(),
-            connection: instance.store.blocking_connection(&instance.exiting, shared.call_limit()),
-            shared,
+            connection: instance.store.blocking_connection(&instance.exiting, shared_connection.call_limit()),
+            shared_connection,
             round_trip: None,
             sources: queues.iter().map(source).collect(),
             turns: Turns::new(weights, instance.settings.is_strict),
@@ -136,6 +148,7 @@ impl<'a> Fetcher<'a> {
             FetchStep::Sleep => self.sleep(),
             FetchStep::Block(empty) => self.wait_for_entries(&empty, count),
             FetchStep::Turn { queue, check_first } => {
+                // An entry in a queue that would go first replaces this turn.
                 let is_overtaken = !check_first.is_empty() && self.read(&check_first, 1, None) > 0;
                 if !is_overtaken {
                     self.take_turn(queue, count);
@@ -150,7 +163,7 @@ impl<'a> Fetcher<'a> {
         if !intake.has_returned() {
             self.read(&[index], count, None);
         } else if intake.is_returning() {
-            // They have not reached the server yet.
+            // The reclaimer is still handing entries back, and a read of new ones would overtake them.
             self.sleep();
         } else {
             self.claim_returned(index, count);
@@ -182,14 +195,15 @@ impl<'a> Fetcher<'a> {
         usable
     }
 
-    /// Whether a queue may be read now. At the start and after an error, this asks the server.
+    /// Whether a queue may be read now: no backoff, full cap, pause or full server prevents it. At the start and after
+    /// an error, this asks the server whether acknowledging works, and backs off if not.
     fn is_usable(&mut self, index: usize) -> bool {
         let FetchSource { queue, ref retry, .. } = self.sources[index];
         if retry.next() > Instant::now() || queue.room_for(1) == 0 {
             return false;
         }
 
-        if let Err(error) = queue.intake.prepare(self.shared) {
+        if let Err(error) = queue.intake.prepare(self.shared_connection) {
             self.back_off(index, error);
             return false;
         }
@@ -206,13 +220,15 @@ impl<'a> Fetcher<'a> {
     /// Claims up to `count` entries that were handed back, and gives them to the workers.
     fn claim_returned(&mut self, index: usize, count: u32) {
         let FetchSource { queue, claimer, .. } = &mut self.sources[index];
-        // New entries may follow these.
+        // New entries may wait behind the returned ones, so the queue no longer counts as empty.
         queue.intake.request_fetch();
 
         let room = ClaimRoom {
             // Another fetcher may have filled the cap since `is_usable` checked it.
             entries: queue.room_for(count).max(1),
+            // Only the reclaimer claims more than there is room for.
             takes_extra: false,
+            // Only if no suspect runs here, so that a crash shows which one is to blame.
             takes_suspect: self.instance.suspects.is_empty(),
         };
         match claimer.claim_pending(&mut self.connection, room) {
@@ -221,10 +237,11 @@ impl<'a> Fetcher<'a> {
         }
     }
 
-    /// Under strict priority, fetches from the queues that outrank the entries in the pool, although that has no room.
-    /// The workers may be slower than expected, and urgent tasks must not wait for them.
+    /// Under strict priority, fetches into a full pool from the highest queue that has entries and outranks those
+    /// waiting there. The workers may be slower than expected, and urgent tasks must not wait behind prefetched ones.
     ///
-    /// Returns the time until the next call.
+    /// Returns how long the caller may wait for room before it calls again: `Duration::MAX` if nothing can be
+    /// overtaken.
     fn overtake_prefetched(&mut self) -> Duration {
         let Instance { pool, settings, .. } = self.instance;
         if !settings.is_strict {
@@ -243,7 +260,8 @@ impl<'a> Fetcher<'a> {
                 continue;
             }
 
-            // A lower queue is read only once this one has proved empty.
+            // It is too soon to read this queue again, or its returned entries must go first. Lower queues wait too,
+            // since they are read only once this one has proved empty.
             if read_at.elapsed() < OVERTAKE_EVERY || queue.intake.has_returned() {
                 break;
             }
@@ -260,7 +278,8 @@ impl<'a> Fetcher<'a> {
         self.sources[index].queue.store.options.weight
     }
 
-    /// Reads up to `count` entries from each of these queues, and gives them to the workers. Returns how many.
+    /// Reads up to `count` new entries from each of these queues, and gives them to the workers. `block` is how long to
+    /// wait for the first. Returns how many arrived, which is 0 after an error; errors are handled here.
     fn read(&mut self, indices: &[usize], count: u32, block: Option<Duration>) -> usize {
         let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
         // Several queues are only read with a count of 1, so only a single queue's limits matter. A count of 0 would read
@@ -280,13 +299,14 @@ impl<'a> Fetcher<'a> {
 
         let mut deliveries = Vec::from_iter(indices.iter().copied().zip(deliveries));
         if self.instance.settings.is_strict {
+            // The most urgent entries enter the pool first, since an idle worker starts at once.
             deliveries.sort_by_key(|&(index, _)| Reverse(self.weight(index)));
         }
 
         let mut total = 0;
         for (index, delivery) in deliveries {
             total += delivery.entries.len();
-            self.record_read(index, count, delivery);
+            self.accept_delivery(index, count, delivery);
         }
         total
     }
@@ -337,8 +357,9 @@ impl<'a> Fetcher<'a> {
         result
     }
 
-    /// Records a successful read of up to `asked` entries, and adds them to the pool.
-    fn record_read(&mut self, index: usize, asked: u32, delivery: Delivery) {
+    /// Adds the entries of a successful read to the pool, and updates the queue's backoff, fetch size and turn. `asked`
+    /// is how many were requested, which shows whether the queue is empty now.
+    fn accept_delivery(&mut self, index: usize, asked: u32, delivery: Delivery) {
         let FetchSource { queue, retry, read_at, .. } = &mut self.sources[index];
         *read_at = Instant::now();
         retry.succeeded(*read_at);
@@ -351,6 +372,7 @@ impl<'a> Fetcher<'a> {
         if count > 0 {
             queue.intake.fetch_sizes().record(count, bytes);
             let cancelled = read_cancelled_ids(queue, &mut self.connection, &delivery.entries);
+            // A task with a deadline to start must look unstarted on the server until a worker takes it.
             uncount_expiring(queue, &mut self.connection, &self.consumer, &delivery.entries);
             hold(self.instance, queue, &self.consumer, delivery, &cancelled);
             self.turns.fetched(index, count);
@@ -360,7 +382,8 @@ impl<'a> Fetcher<'a> {
         }
     }
 
-    /// Handles a failed read of `count` entries from one queue.
+    /// Handles a failed read of `count` entries from one queue: creates the consumer group if it may be missing, and
+    /// otherwise reports the error and backs off.
     fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
         let queue = self.sources[index].queue;
         if may_lack_group(&error) {
@@ -378,7 +401,8 @@ impl<'a> Fetcher<'a> {
         self.back_off(index, queue.intake.fetch_error(error));
     }
 
-    /// Handles a failed read from several queues. Each is read by itself next, which shows whose error it is.
+    /// Handles a failed read from several queues, and pauses briefly. Each queue is read by itself next, which shows
+    /// whose error it is, so this only logs it.
     fn joint_read_failed(&self, queues: &[&QueueState], count: u32, error: &CallError) {
         log::debug!("could not fetch from several queues: {error}");
         for queue in queues {
@@ -396,14 +420,15 @@ impl<'a> Fetcher<'a> {
             // Its node may hang, and only its watcher can afford to wait for that.
             queue.intake.leave_to_watcher();
         } else {
+            // Empty queues are read together, and this one would make that read fail for all.
             queue.intake.request_fetch();
         }
         self.instance.report_unless(&self.instance.stopping, error);
     }
 }
 
-/// The ids that are cancelled, if any of these entries is a member of a batch. Cancelling a batch leaves its members in
-/// the stream.
+/// Reads the ids of the queue's cancelled tasks and batches, but only if one of these entries belongs to a user's
+/// batch. Cancelling such a batch leaves its members in the stream, so they must be stopped here.
 fn read_cancelled_ids(
     queue: &QueueState,
     connection: &mut BoundedConnection,

@@ -47,7 +47,8 @@ impl Gate {
         self.reasons[reason as usize].swap(applies, Ordering::SeqCst) != applies
     }
 
-    /// Whether intake has to wait for an operator or for memory. It lifts the other reasons by its own calls.
+    /// Whether the queue is paused or the server is full. Intake can only wait for those to end, whereas its own calls
+    /// clear the other reasons.
     pub(super) fn is_closed_from_outside(&self) -> bool {
         self.is(ClosedBy::Pause) || self.is(ClosedBy::FullServer)
     }
@@ -60,7 +61,8 @@ impl Gate {
         has_changed
     }
 
-    /// Like [`set_pause`](Self::set_pause), unless another thread has read the pause meanwhile: its value may be newer.
+    /// Records whether the server shows a pause, unless another thread has already done so: that thread's value may be
+    /// newer. Returns whether this call has paused the queue.
     pub(super) fn set_pause_if_unread(&self, is_paused: bool) -> bool {
         let _lock = locked(&self.pause_lock);
         let has_changed = self.is(ClosedBy::UnreadPause) && self.set(ClosedBy::Pause, is_paused);

@@ -1,5 +1,12 @@
 //! The thread that takes over entries: from instances that are gone, from earlier failed runs, and those that others have
 //! returned or [refused](super::refused). It also hands back the entries that cannot start here.
+//!
+//! A *look* is one round of that work. An entry has *stalled* if it has waited too long for a worker. An *extra* entry
+//! is claimed although all workers are busy, so that a dead instance's entries do not wait for ever. A *refused* task
+//! waits among the retries because an instance could not read its payload.
+//!
+//! Suspects start with a *gap* between them, so that a crash shows which is to blame. The *allowance* permits one claim
+//! of a suspect while another runs here.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,7 +30,7 @@ pub(crate) fn reclaim(instance: &Instance, queue: &QueueState, connection: &mut 
     let mut reclaimer = Reclaimer::new(instance, queue, connection);
 
     while !instance.stopping.is_set() {
-        // This thread also keeps time for the suspects, which are tasks that may have crashed an instance.
+        // This thread also tells the server when a running suspect should no longer be blamed for a crash.
         let until_excuse = excuse_suspects(instance, queue);
         reclaimer.allow_next_suspect();
 
@@ -43,7 +50,7 @@ struct Reclaimer<'a> {
     schedule: LookSchedule,
     suspect_allowance: SuspectAllowance,
     refused: RefusedSearch,
-    /// The last entry that was claimed although no worker was idle.
+    /// The batch of the last extra entry. While it waits for a worker, no further extra entry is claimed.
     extra: Weak<EntryBatch>,
 }
 
@@ -61,7 +68,8 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
-    /// Suspects start with a gap between them. Once another one could start here, this requests one look that may claim it.
+    /// Renews the allowance and requests a look once another suspect could start here: the last one has ended or
+    /// outlasted the shortest gap. This happens at most once for each start of a suspect.
     fn allow_next_suspect(&mut self) {
         let gap = first_gap(self.instance.pool.target());
         if let Some(starts) = self.instance.suspects.starts_if_open(gap)
@@ -108,13 +116,15 @@ impl<'a> Reclaimer<'a> {
         intake.prepare(self.connection)?;
 
         if intake.is_paused() {
-            // A claim for no worker hands back what dead instances have left, so that a purge reaches it.
+            // Without room for an extra entry, the script would not search. The search hands back what dead instances
+            // have left, so that a purge reaches it. The next look hands back the extra entry.
             let takes_extra = true;
             let claimed = self.claim_pending(0, takes_extra)?;
             Ok(self.schedule.interval_while_paused(claimed.suggested_interval))
         } else if intake.takes_entries() {
             self.supply_workers()
         } else {
+            // The server is out of memory, so further tasks could not end.
             Ok(LONGEST_LOOK_INTERVAL)
         }
     }
@@ -145,17 +155,20 @@ impl<'a> Reclaimer<'a> {
         let may_have_refused = plan.moves_retries && move_retries(instance, queue, self.connection);
         let claimed = self.claim_pending(idle_workers, plan.takes_extra)?;
         let still_idle = idle_workers.saturating_sub(claimed.count as u32);
+        // Called even without room, since each call adjusts the interval of the search for refused tasks.
         self.claim_refused(if may_have_refused { still_idle } else { 0 })?;
 
         let interval = self.schedule.interval(claimed.suggested_interval).min(self.refused.interval());
         if interval < LONGEST_LOOK_INTERVAL {
             return Ok(interval);
         }
-        // Nothing is due soon. Where the instance's poll watches the queue, that wakes this thread instead.
+        // Nothing is due soon. Except on a cluster, this thread can sleep much longer: the instance's regular poll of
+        // the server wakes it when there is work.
         Ok(unless_polled(&queue.store, interval))
     }
 
-    /// Claims a pending entry for each of this many workers. With `takes_extra`, it claims one more if that is idle.
+    /// Claims up to one pending entry for each of this many workers, and adds them to the pool. With `takes_extra`, it
+    /// may claim one more entry that has been idle for the reclaim delay, and remembers its batch.
     fn claim_pending(&mut self, workers: u32, takes_extra: bool) -> Result<ClaimOutcome, Error> {
         // A suspect needs an idle worker. While another one runs here, it also needs the allowance.
         let takes_suspect =
@@ -183,9 +196,11 @@ impl<'a> Reclaimer<'a> {
         self.instance.pool.is_stalled_for(self.queue.index, STALL)
     }
 
-    /// How many idle workers this thread may claim entries for.
+    /// How many idle workers this thread may claim entries for, within the queue's cap. It is 0 while returned entries
+    /// are left to the fetcher.
     fn idle_workers(&self) -> u32 {
-        // An active fetcher claims returned entries itself, in their queue's turn, which respects the weights.
+        // A fetcher that is not blocked claims returned entries itself, in their queue's turn, which respects the
+        // weights.
         if !may_have_blocked_fetcher(self.instance) && self.queue.intake.has_returned() {
             return 0;
         }
@@ -195,14 +210,18 @@ impl<'a> Reclaimer<'a> {
     }
 }
 
-/// Whether a fetcher may be blocked in a read. A single one blocks only when no queue has entries for it.
+/// Whether a fetcher may be blocked in a read, where it does not notice returned entries. A single fetcher blocks only
+/// when no queue has entries for it. Of several, one may be blocked at any time.
 fn may_have_blocked_fetcher(instance: &Instance) -> bool {
     let has_nothing = |queue: &QueueState| queue.intake.is_empty() || queue.intake.is_paused();
     instance.settings.fetchers > 1 || instance.queues.iter().all(has_nothing)
 }
 
-/// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but one of an earlier version
-/// or a Go instance does not. Returns whether others are due so soon that they may be refused tasks.
+/// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but an older or Go
+/// leader does not.
+///
+/// Returns whether a search for refused tasks is worthwhile: some retry is due within `LONGEST_OFFER_MS`, the longest
+/// that a refused task waits. Returns false at a stop, or after reporting an error.
 fn move_retries(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) -> bool {
     while !instance.stopping.is_set() {
         match queue.store.session(connection).retries().move_due(Duration::from_millis(LONGEST_OFFER_MS)) {

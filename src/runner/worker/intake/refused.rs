@@ -46,13 +46,15 @@ impl RefusedSearch {
         }
 
         let count = self.found.len().min(room as usize).min(MAX_IDS);
+        // A worker may have seen a task that is likely to be refused again soon.
         let is_expected = queue.intake.take_expected_refusals();
         self.interval =
             if count > 0 || is_expected { SHORTEST_INTERVAL } else { self.interval.saturating_mul(2) };
         Ok(self.found.drain(..count).collect())
     }
 
-    /// When to search again. It doubles while there is nothing to take, until the regular looks come first.
+    /// The time until the next search. It doubles while there is nothing to take, and stops mattering once it exceeds
+    /// the reclaimer's regular interval.
     pub(super) fn interval(&self) -> Duration {
         self.interval
     }
@@ -63,6 +65,7 @@ fn can_read(instance: &Instance, entry: &Entry) -> bool {
     let Some(Ok(message)) = entry.message().map(TaskMessage::parse) else { return false };
     let Some(handler) = instance.handlers.get(&*message.task_name) else { return false };
 
+    // The keys of the task's limits are computed from the payload, so that step can refuse the payload too.
     let lanes = handler.task.limits().lanes(handler.task.name(), message.payload);
     !lanes.is_err_and(|error| error.kind() == ErrorKind::Payload) && handler.can_deserialize(message.payload)
 }

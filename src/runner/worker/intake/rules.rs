@@ -1,4 +1,8 @@
 //! When to fetch or claim, and how much. Nothing here does I/O or reads a clock.
+//!
+//! *Fetchers* read new entries, from queues that take *turns* by weight. A queue's *reclaimer* claims pending entries,
+//! and a *look* is one round of its work. A look *searches* if it has room for entries that have been idle for the
+//! reclaim delay. Suspects start with a *gap* between them, so that a crash shows which is to blame.
 
 use std::time::Duration;
 
@@ -80,7 +84,8 @@ pub(super) fn has_emptied(asked: u32, received: usize, bytes: usize) -> bool {
     received < asked as usize && bytes < READ_BYTES
 }
 
-/// The longest time between two searches for the idle entries of a queue with this reclaim delay.
+/// The longest time between two searches for idle entries. It is a fraction of the reclaim delay, so that a dead
+/// instance's entries wait little longer than that delay.
 pub(super) fn search_interval(reclaim_delay: Duration) -> Duration {
     (reclaim_delay / 4).clamp(SHORTEST_LOOK_INTERVAL, LONGEST_LOOK_INTERVAL)
 }
@@ -141,10 +146,12 @@ impl LookSchedule {
 
         // Neither an idle worker nor a stall wakes the reclaimer, so it polls for them.
         let until_poll = if demand.has_returned {
-            // The sleeps double: short tasks free their workers soon after a look, and long ones need few polls.
+            // Sleeping for as long as has passed since the look doubles each sleep, from 0.2 ms: short tasks free their
+            // workers soon after a look, and long ones need few polls.
             let since_look = now.saturating_duration_since(self.looked_at);
             since_look.clamp(SHORTEST_LOOK_INTERVAL / 100, SHORTEST_LOOK_INTERVAL)
         } else {
+            // A stall is noticed at most this late.
             STALL / 2
         };
         Some(until_poll.min(until_timer))
@@ -155,6 +162,7 @@ impl LookSchedule {
         self.timer.request();
     }
 
+    /// Records the start of a look. A request cannot make the next one due within the shortest interval.
     pub(super) fn look_began(&mut self, now: Instant) {
         self.timer.begin(now, SHORTEST_LOOK_INTERVAL);
     }
@@ -169,11 +177,12 @@ impl LookSchedule {
         self.looked_at = now;
     }
 
-    /// Plans the look that has begun.
+    /// Plans the look that has begun, and notes the time if that look will search.
     ///
     /// If new entries keep all workers busy, a dead instance's entries would wait for ever. So now and then a look claims one
-    /// *extra* entry, unless the last one is still waiting for a worker.
+    /// *extra* entry, unless the previous extra entry is still waiting for a worker.
     pub(super) fn plan(&mut self, demand: ReclaimDemand, is_extra_waiting: bool, now: Instant) -> LookPlan {
+        // Half the interval, so that a look that comes a little early does not leave the search to the next one.
         let is_search_due = self.searched_at.is_none_or(|at| at + self.search_interval / 2 <= now);
         let takes_extra = demand.idle_workers == 0 && is_search_due && !is_extra_waiting;
 
@@ -185,7 +194,8 @@ impl LookSchedule {
         LookPlan { takes_extra, moves_retries: has_room_left }
     }
 
-    /// The time until the next look. It is a little longer than the server has suggested, so that a late heartbeat comes first.
+    /// The time until the next look, at most the search interval. The server suggests the time until an entry can be
+    /// reclaimed; a little is added, so that a late heartbeat for that entry arrives first.
     pub(super) fn interval(&self, suggested: Option<Duration>) -> Duration {
         match suggested {
             Some(suggested) => (suggested + SHORTEST_LOOK_INTERVAL).min(self.search_interval),
@@ -193,8 +203,8 @@ impl LookSchedule {
         }
     }
 
-    /// The time until the next look at a paused queue. That is not urgent, but more than the search interval would look like an
-    /// outage to the other instances.
+    /// The time until the next look at a paused queue. Such a look is not urgent, so it waits at least `STALL`. But it
+    /// never waits beyond the search interval, which the other instances would take for an outage.
     pub(super) fn interval_while_paused(&self, suggested: Option<Duration>) -> Duration {
         self.interval(suggested).max(STALL).min(self.search_interval)
     }
@@ -211,7 +221,8 @@ pub(super) struct SuspectAllowance {
 }
 
 impl SuspectAllowance {
-    /// Allows a claim, unless it has done so before after this many starts of suspects. Returns whether it does.
+    /// Allows one claim if a suspect has started since the last renewal, and returns whether one has. `starts` is how
+    /// many suspects have started on this instance so far.
     pub(super) fn renew(&mut self, starts: u64) -> bool {
         if starts == self.starts {
             return false;

@@ -1,4 +1,8 @@
 //! What the threads of intake share, and the events that change it.
+//!
+//! *Fetchers* read new entries, a queue's *watcher* waits for them while it is empty, and its *reclaimer* takes over
+//! pending ones. The *gate* holds the reasons for which the queue takes in nothing. A task is *refused* if an instance
+//! could not read its payload. A method that is named after an event records that the event has happened.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -40,7 +44,7 @@ pub(crate) struct QueueIntake {
     /// When the last possible outage that was logged began, in Unix ms.
     logged_outage: AtomicU64,
     fetch_sizes: Mutex<BatchSizer>,
-    /// Those of the queue. [`Topic::EntriesReturned`] wakes its reclaimer.
+    /// The queue's wakeups. [`Topic::EntriesReturned`] wakes its reclaimer.
     wakeups: Wakeups,
     pub(super) watcher: Wakeup,
 }
@@ -67,7 +71,7 @@ impl QueueIntake {
         self.gate.is(ClosedBy::Pause)
     }
 
-    /// The server has said whether the queue is paused.
+    /// Records whether the server shows the queue as paused. A change is logged, and wakes the reclaimer.
     pub(crate) fn pause_read(&self, is_paused: bool) {
         let has_changed = self.gate.set_pause(is_paused);
         if has_changed {
@@ -88,8 +92,8 @@ impl QueueIntake {
         self.gate.set(ClosedBy::FullServer, is_too_large);
     }
 
-    /// A limit has held back a task that another instance could not read. Once admitted, it can go to that instance again and
-    /// be refused within 100 ms, so the search for refused tasks speeds up.
+    /// Speeds up the reclaimer's search for refused tasks, because a limit has held one back. Once admitted, that task
+    /// can go to the wrong instance again and be refused within 100 ms.
     pub(crate) fn refused_task_held_back(&self) {
         self.expects_refusals.store(true, Ordering::Relaxed);
         self.wake_reclaimer();
@@ -100,7 +104,8 @@ impl QueueIntake {
         self.wake_reclaimer();
     }
 
-    /// A suspect has started beside another. The reclaimer has to excuse it once its gap has passed.
+    /// Wakes the reclaimer, because a suspect has started beside another. Once the new suspect has run for a while, the
+    /// reclaimer must tell the server not to blame it for a crash.
     pub(crate) fn suspect_started_in_company(&self) {
         self.wake_reclaimer();
     }
@@ -128,7 +133,7 @@ impl QueueIntake {
         self.gate.is(ClosedBy::ReturnInFlight)
     }
 
-    /// What the fetchers have learned about the entries' sizes.
+    /// Locks the estimate of how many entries fit into one reply, which the fetchers share.
     pub(super) fn fetch_sizes(&self) -> MutexGuard<'_, BatchSizer> {
         locked(&self.fetch_sizes)
     }
@@ -139,7 +144,8 @@ impl QueueIntake {
         self.is_empty.store(has_emptied, Ordering::Relaxed);
     }
 
-    /// The same cause may break acknowledging, so that is checked before the next fetch.
+    /// Requires a check that acknowledging works before the next fetch, since whatever broke this fetch may break that
+    /// too.
     pub(super) fn fetch_failed(&self) {
         self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
     }
@@ -159,7 +165,7 @@ impl QueueIntake {
         self.has_returned.store(has_more, Ordering::Relaxed);
     }
 
-    /// Forgets the returned entries, so that a claim that keeps failing does not hold up the new ones.
+    /// Stops assuming that returned entries wait, so that a claim that keeps failing does not hold up new entries.
     pub(super) fn claim_failed(&self) {
         self.has_returned.store(false, Ordering::Relaxed);
     }
@@ -187,7 +193,8 @@ impl QueueIntake {
         self.wakeups.wake(Topic::EntriesReturned);
     }
 
-    /// Says why tasks are not reclaimed yet, once for each outage.
+    /// Warns that reclaiming waits for `grace`, in which instances that an outage has silenced can send a heartbeat. It
+    /// warns once for each outage, which `outage_began` (Unix ms) identifies.
     pub(super) fn log_outage_grace(&self, outage_began: u64, grace: Duration) {
         if self.logged_outage.swap(outage_began, Ordering::Relaxed) != outage_began {
             log::warn!(
@@ -208,8 +215,10 @@ impl QueueIntake {
 
 /// The calls that make a queue ready to be read.
 impl QueueIntake {
-    /// Must succeed before entries are taken. It fails if they could not be acknowledged, as on a server at `maxclients`,
-    /// since they would all run twice. The first call also reads whether the queue is paused.
+    /// Makes the checks that must succeed before entries are taken. Usually none is due.
+    ///
+    /// At the start and after an error, it checks that acknowledging works: otherwise, as on a server at `maxclients`,
+    /// every task would run twice. At the start it also reads whether the queue is paused.
     pub(super) fn prepare(&self, shared: &mut BoundedConnection) -> Result<(), Error> {
         if self.gate.is(ClosedBy::UncheckedAcknowledgement) {
             let checked = self.store.session(shared).endings().check_acknowledge();
@@ -238,7 +247,8 @@ impl QueueIntake {
         Ok(())
     }
 
-    /// Creates the stream and the consumer group, if they do not exist. Reports it if the group existed earlier.
+    /// Creates the stream and the consumer group, if they do not exist. If this instance has seen the group before and
+    /// now had to create it, the group was lost, which is reported.
     pub(super) fn create_group(
         &self,
         connection: &mut BoundedConnection,

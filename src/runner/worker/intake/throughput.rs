@@ -1,4 +1,8 @@
 //! How many entries to fetch ahead of the workers.
+//!
+//! The pool should hold as many waiting entries as the workers finish in one *window*: `FETCH_AHEAD` plus two round
+//! trips. Then they do not run out during a fetch. The *room* is how many entries are missing for that and for the idle
+//! workers.
 
 use std::time::Duration;
 
@@ -15,53 +19,56 @@ pub(super) struct Throughput {
     /// How many entries the workers had finished at the last measurement.
     finished: u64,
     measured_at: Instant,
-    /// How many entries the workers finish in one window, by the last two measurements, the latest first. The window is
-    /// [`FETCH_AHEAD`] plus two round trips.
-    ahead: [u64; 2],
+    /// How many entries the workers finish in one window, by the last two measurements, the latest first.
+    per_window: [u64; 2],
     /// How many entries have lately both begun and ended within one window. This grows with each fetch, whereas the
     /// measurements would take many round trips to notice fast workers.
-    short: u64,
+    short_tasks: u64,
 }
 
 impl Throughput {
     pub(super) fn new(now: Instant) -> Self {
-        Self { finished: 0, measured_at: now, ahead: [0; 2], short: 0 }
+        Self { finished: 0, measured_at: now, per_window: [0; 2], short_tasks: 0 }
     }
 
-    /// Updates the estimate for these workers, which have finished this many entries since the start.
+    /// Updates the estimate of how many entries the workers finish in one window. `finished` is their total since the
+    /// start.
     pub(super) fn measure(&mut self, finished: u64, workers: u64, round_trip: Duration, now: Instant) {
         let window = FETCH_AHEAD + 2 * round_trip.min(LONGEST_ROUND_TRIP);
         let period = now.saturating_duration_since(self.measured_at);
         let count = finished.saturating_sub(self.finished);
 
-        // A shorter measurement would be a matter of chance. But each worker was running at most one entry at the last
-        // measurement, so all the others have both begun and ended since.
+        // A rate over less than a window would be a matter of chance, so only short tasks are counted. Each worker was
+        // running at most one entry at the last measurement, so all other finished entries have also begun since.
         if period < window {
-            self.short = self.short.max(count.saturating_sub(workers));
+            self.short_tasks = self.short_tasks.max(count.saturating_sub(workers));
             return;
         }
 
         let per_window = u128::from(count) * window.as_nanos() / period.as_nanos();
         let per_window = u64::try_from(per_window).unwrap_or(u64::MAX);
-        self.ahead = [per_window, self.ahead[0]];
-        self.short = per_window.saturating_sub(workers);
+        self.per_window = [per_window, self.per_window[0]];
+        self.short_tasks = per_window.saturating_sub(workers);
         self.finished = finished;
         self.measured_at = now;
     }
 
-    /// The least room that is worth a fetch. Fast workers would otherwise cause one for every few entries.
+    /// The least room that is worth a fetch: a tenth of what should wait in the pool. Fast workers would otherwise
+    /// cause a fetch for every few entries.
     pub(super) fn least_room(&self) -> u64 {
         (self.ahead() / 10).max(1)
     }
 
-    /// How many entries should wait in the pool. It takes the lower measurement, since long tasks that happen to end
-    /// together look fast once.
+    /// How many entries should wait in the pool. It takes the lower of the last two measurements, since long tasks that
+    /// happen to end together look fast once. The count of short tasks is certain, and so is a lower bound.
     pub(super) fn ahead(&self) -> u64 {
-        self.ahead[0].min(self.ahead[1]).max(self.short)
+        self.per_window[0].min(self.per_window[1]).max(self.short_tasks)
     }
 
-    /// How many entries one of this many fetchers should ask for. `idle` is the number of idle workers minus that of
-    /// waiting entries; `reserved` is how many entries are being fetched.
+    /// How many entries one of this many fetchers should ask for: an equal share of the room, but no more than is
+    /// unreserved. It is 0 if the room is too small to be worth a fetch.
+    ///
+    /// `idle` is idle workers minus waiting entries; `reserved` is how many entries other fetchers are asking for.
     pub(super) fn fetch_count(&self, idle: i64, reserved: u32, fetchers: u32) -> u32 {
         let room = i64::try_from(self.ahead()).unwrap_or(i64::MAX).saturating_add(idle);
         let room = u64::try_from(room).unwrap_or(0);
