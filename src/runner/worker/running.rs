@@ -5,6 +5,9 @@
 //!
 //! Only this part runs a task's [`handler`]. It takes entries from `holding`, and leaves their acknowledgement to `settling`. It
 //! imports neither intake nor upkeep, and only reports events to them.
+//!
+//! An `EntryBatch` has entries that were fetched together. To *hand back* (`reassign`) an entry is to offer it to the group
+//! again, without counting this delivery.
 
 mod admission;
 mod check;
@@ -38,7 +41,8 @@ pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), 
     instance.pool.resize(workers, || worker(instance))
 }
 
-/// Starts a substitute for each worker whose task is overdue: it runs on after its timeout or its cancellation.
+/// Keeps a substitute thread for each of the `overdue` workers, whose tasks run on after a timeout or a cancellation.
+/// That at most doubles the pool.
 pub(crate) fn substitute_workers(instance: &Arc<Instance>, overdue: usize) -> Result<(), Error> {
     instance.pool.substitute(overdue, || worker(instance))
 }
@@ -59,7 +63,7 @@ fn work(instance: &Instance) {
         let batch = &shared_batch.batch;
 
         while let Some((index, busy)) = pool.take(&shared_batch) {
-            // The handler catches the user's panics, so this one is ours. The entry stays pending.
+            // The handler catches the user's panics, so this one is ours. The entry stays pending, to be reclaimed later.
             if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
                 let entry = batch.entry(index);
                 queue.leave_pending(&entry.id);

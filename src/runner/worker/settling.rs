@@ -14,6 +14,10 @@
 //!
 //! This part imports only `holding`, and never calls a handler. The others reach it through its [`inbox`]. It tells intake when
 //! tasks cannot end, and upkeep which chores they have left.
+//!
+//! A task is *tracked* if its end takes a script, for example to write its *effects*: its result and follow-up tasks. It is
+//! *growing* if those need more memory than its entry frees, so that a server that is out of memory refuses them. To *charge*
+//! a start is to count it against a rate limit. A *flush* is a stop's request for a reply once everything is settled.
 
 mod acknowledge;
 mod charge;
@@ -63,7 +67,7 @@ pub(crate) fn run(
     while settler.receive(instance, settlements) {
         settler.send_all(&mut context);
 
-        // A full server refuses *growing* tasks, whose results and follow-ups need more memory than their entries free.
+        // Growing tasks pile up while the server is out of memory. Intake stops fetching if there are too many.
         settler.end_cancelled_growing();
         queue.intake.memory_backlog_counted(settler.has_too_many_growing());
 
@@ -90,7 +94,7 @@ struct Settler {
 }
 
 impl Settler {
-    /// The queues, in the order in which they are sent.
+    /// The operation queues, in the order in which they are sent.
     ///
     /// Endings precede starts, since a task's end also charges its start to its rate limit, which can save that call.
     fn queues(&mut self) -> [&mut dyn AnyOperationQueue; 9] {
@@ -107,7 +111,8 @@ impl Settler {
         ]
     }
 
-    /// Waits until there is something to send, and takes in new settlements. Returns false when the thread should end.
+    /// Waits until a settlement arrives or an operation queue is due to send, and takes in as many settlements as there is
+    /// room for. Returns false when the thread should end.
     fn receive(&mut self, instance: &Instance, settlements: &Receiver<Settlement>) -> bool {
         let pause = self.time_until_next_call(Instant::now());
         if !pause.is_zero() {
@@ -130,7 +135,7 @@ impl Settler {
         !instance.exiting.is_set()
     }
 
-    /// How long until any queue can send. `Duration::MAX` if all are empty.
+    /// How long until any operation queue can send. `Duration::MAX` if all are empty.
     fn time_until_next_call(&mut self, now: Instant) -> Duration {
         self.queues().iter().filter_map(|queue| queue.remaining_pause(now)).min().unwrap_or(Duration::MAX)
     }
@@ -140,6 +145,7 @@ impl Settler {
         self.queues().iter().map(|queue| queue.room()).min().unwrap_or(0)
     }
 
+    /// Adds a settlement to the operation queue of its kind. A flush is kept for `confirm_flushes` instead.
     fn enqueue(&mut self, settlement: Settlement) {
         match settlement {
             Settlement::Charge(task) => self.starts.push(task),
@@ -162,13 +168,13 @@ impl Settler {
         }
     }
 
-    /// Gives each queue one time slice to send.
+    /// Gives each operation queue one time slice to send. Items may remain afterwards.
     fn send_all(&mut self, context: &mut OperationContext<'_>) {
         context.is_flushing = !self.flushes.is_empty();
 
         // This uses an index, since an iterator would borrow `self` for the whole loop.
         for index in 0..self.queues().len() {
-            // Sending may block on the server, so the count must be current before it.
+            // Sending may block on the server, so the other threads get the current count first.
             self.publish_unsettled(context.queue);
             self.queues()[index].send(context);
 
@@ -189,7 +195,8 @@ impl Settler {
         state.settler.backlog_counted(unsettled);
     }
 
-    /// While the server refuses [`GrowingTask`]s, ends the cancelled ones. Without their effects they need no memory.
+    /// While the server refuses [`GrowingTask`]s, moves the cancelled ones to the ordinary endings. They lose their effects,
+    /// and so need no memory.
     fn end_cancelled_growing(&mut self) {
         let Some(refused) = self.growing.refused() else { return };
 
@@ -223,6 +230,8 @@ impl Settler {
         let undeleted_count = self.deletions.clear();
         report_left_in_stream(context, undeleted_count);
 
+        // This may be the queue's last instance, so it forwards the follow-ups and releases the locks that
+        // upkeep would see to later.
         let OperationContext { instance, queue, .. } = *context;
         let report = |error| instance.report_unless(&instance.exiting, error);
         if let Err(error) = queue.upkeep.last_tasks_settled(&queue.store, context.connection, report) {

@@ -2,6 +2,9 @@
 //!
 //! Usually its limits *admitted* the task when it entered the stream, and its entry carries the permit. Under a rate limit its
 //! start must also be *charged*, which means counted against the rate.
+//!
+//! A *coalescing* task has a key, and a later task with that key may replace it. To *hand back* (`reassign`) an entry is to
+//! offer it to the group again, without counting this delivery.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -39,7 +42,7 @@ pub(super) fn check_limits(task: &HeldTask<'_>) -> LimitCheck {
         return LimitCheck::Cancelled;
     }
 
-    // A task that is unknown or was given up will not run, so it needs no permit.
+    // A task that is invalid, unknown or given up will not run, so it needs no permit. `check_runnable` fails it next.
     let (Some(handler), Ok(message)) = (task.handler, task.message) else { return LimitCheck::Passed };
     if !is_limited(Some(handler), entry) || entry.counts().given_up.is_some() {
         return LimitCheck::Passed;
@@ -71,17 +74,19 @@ fn check_permit(
     let rate_use = RateUse::of(handler, message);
     let may_be_replaced = may_be_replaced(task, handler);
 
-    // It has nothing to charge.
+    // There is no rate to charge and no replacement to look for, so the permit is enough.
     if has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Unreadable) && !may_be_replaced {
         return LimitCheck::Passed;
     }
 
-    // The permit reserves the task's share of the rate until its start is charged, so that can follow later.
+    // The permit reserves the task's share of the rate until its start is charged, so the charge can follow the start. A task
+    // that may be replaced was reclaimed, so `try_charge_later` declines it.
     let may_charge_later = has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Fast);
     if may_charge_later && try_charge_later(task) {
         return LimitCheck::Passed;
     }
 
+    // The entry has a permit, although the task has no limits on this instance.
     if lanes.is_empty() {
         handler.warn_of_missing_limits();
     }
@@ -90,6 +95,7 @@ fn check_permit(
         consumer: &task.fetched.batch.consumer,
         lanes,
         expires: message.expires_at.is_some(),
+        // An earlier delivery may have started the task, and crashed before the charge.
         may_be_uncharged: may_charge_later && entry.deliveries > 1,
         may_be_replaced,
         is_charged: rate_use != RateUse::Unreadable,
@@ -104,7 +110,7 @@ enum RateUse {
     NoRate,
     /// This instance cannot read its payload, so nothing starts and no rate is used.
     Unreadable,
-    /// The start may be charged afterwards, in one call with many others.
+    /// Each of its rates allows at least 100 starts a second. The start may be charged afterwards, with many others.
     Fast,
     /// The start must be charged before it happens.
     Slow,
@@ -146,9 +152,10 @@ fn try_charge_later(task: &HeldTask<'_>) -> bool {
     task.queue.settler.try_charge_start(&task.fetched)
 }
 
-/// Asks the server whether the task may start. If it may not, this also settles or releases the entry.
+/// Asks the server whether the task may start. With `Done`, the entry has been dealt with; otherwise the caller settles it.
 fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     let HeldTask { instance, queue, fetched, .. } = task;
+    // To hold a task back, the script has to copy all fields of its entry.
     if !fits_script(request.entry) {
         let error = Error::new(ErrorKind::Payload, "its entry has too many fields to be held back");
         return could_not_start(task, FailureKind::Permanent, error);
@@ -162,6 +169,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             return LimitCheck::Done;
         }
     };
+    // Upkeep admits held-back tasks once their limits allow it.
     if let Some(timer) = timer {
         queue.upkeep.admission_due_in(timer);
     }
@@ -169,6 +177,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     match admission {
         Admission::Run => LimitCheck::Passed,
         Admission::Cancelled => {
+            // Marks the task as cancelled on this instance too.
             fetched.batch.cancel(&HashSet::from([task.entry().task_id().to_owned()]));
             LimitCheck::Cancelled
         }
@@ -178,6 +187,8 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
         }
         // A limit holds it back outside the stream, or another instance has taken it over.
         Admission::Gone => {
+            // We can read a payload that another instance could not. Once admitted, the task may go there and be refused
+            // again, so intake watches for it.
             let was_refused_elsewhere = request.is_charged && task.entry().counts().unreadable_ms > 0;
             if was_refused_elsewhere {
                 queue.intake.refused_task_held_back();
@@ -185,6 +196,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
             fetched.end_heartbeats();
             LimitCheck::Done
         }
+        // A copy of the task, with the same id, has not ended. This entry tries again after the reclaim delay.
         Admission::Duplicate => {
             instance.reassign(queue, fetched.clone(), NextInstance::AnyAfterDelay);
             LimitCheck::Done
@@ -195,6 +207,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
 /// Ends a coalescing task without running it, because a later one with its key takes its place.
 fn settle_replaced(task: &HeldTask<'_>, request: &StartRequest<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
+    // Any other replacement is ordinary coalescing, which needs no warning.
     if request.may_be_replaced {
         let attempt = fetched.describe(task.name(), &queue.store.name);
         log::warn!("{attempt} does not start: it keeps crashing, and a later task with its key replaces it");
@@ -225,6 +238,8 @@ pub(super) fn failure_to_start(
 }
 
 /// Reports why a check before a task's start has failed, and hands the entry back.
+///
+/// A permanent error would recur, so the entry then waits for the reclaim delay. Otherwise only this worker pauses briefly.
 pub(super) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
     let HeldTask { instance, queue, fetched, .. } = task;
     let is_permanent = error.kind() == ErrorKind::Permanent;
@@ -243,7 +258,7 @@ pub(super) fn is_limited(handler: Option<&Handler>, entry: &Entry) -> bool {
     entry.permit().is_some() || handler.is_some_and(|handler| !handler.task.limits().is_empty())
 }
 
-/// The key of a task that coalesces.
+/// A task's coalescing key, for the metrics. `None` if it does not coalesce, or the key cannot be read.
 pub(super) fn coalescing_key(handler: &Handler, message: &TaskMessage<'_>, entry: &Entry) -> Option<String> {
     let limits = handler.task.limits();
     if !limits.coalesces() {

@@ -1,4 +1,10 @@
 //! A worker's first step: deciding whether an entry's task runs. A plain task's first delivery usually needs no call to the server.
+//!
+//! A *crash* is an attempt that ended without a result, usually because its process died. A task is *given up* once it has
+//! failed for good. To *hand back* an entry is to offer it to the group again, without counting this delivery.
+//!
+//! Each delivery or heartbeat *confirms*, for a limited time, that this instance holds a batch of fetched entries. An entry
+//! that it has lost to another instance is *withdrawn*, so that no worker here starts it.
 
 use std::sync::Arc;
 
@@ -61,7 +67,7 @@ pub(super) fn check_delivery(
         return DeliveryCheck::Withdrawn;
     }
 
-    // This keeps the entry's heartbeats going until it is settled. Without them, another instance would run it again.
+    // `fetched` keeps the batch alive, and so the entry's heartbeats. Without them, another instance would run it again.
     let fetched = FetchedEntry { batch: Arc::clone(batch), index };
     let store = &queue.store;
     if belongs_to_other_group(fetched.entry(), &store.keys.group, store.options.delete_on_ack) {
@@ -114,7 +120,8 @@ pub(super) fn look_up_task<'a>(
     HeldTask { instance, queue, fetched, message, handler, retry_limits }
 }
 
-/// Checks a task's earlier crashes, its expiry, its lock, its limits, and whether this instance can run it.
+/// Decides whether a task runs, by its earlier crashes, its expiry, its lock, its limits, and whether this instance can run
+/// it. Some checks write to the server. The caller settles the entry, unless the verdict is `Done`.
 ///
 /// A cancellation takes precedence over an expiry or a failure, even if it arrives during the checks.
 pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
@@ -149,6 +156,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
         }
     }
 
+    // A delayed unique task may have entered the stream without its lock, and must take that first.
     if let Some(verdict) = check_owed_lock(task) {
         return verdict;
     }
@@ -162,7 +170,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     }
 }
 
-/// Fails a task that was given up before, has an invalid message or no handler, or has crashed too often.
+/// Lets a task run, unless it was given up before, has an invalid message or no handler, or has crashed too often.
 fn check_runnable<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
     let counts = task.entry().counts();
     // A task that was given up comes back only for another try of the callback for failed tasks.

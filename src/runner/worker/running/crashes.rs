@@ -3,9 +3,13 @@
 //! The server counts an entry's first delivery when it is fetched, so healthy tasks need no further call. It counts each
 //! later one when the task starts, and also the first of a task that [can expire](super::expiry).
 //!
-//! A task that was present at several crashes is a *suspect*. Suspects start with a *gap* between them, so that the next crash
-//! points to the last one that started. The others are *excused* from it. A suspect is *spared* if it may run beyond its last
-//! attempt, because no crash has singled it out yet. `model/suspicion.rs` has the rules.
+//! A task that was present at `MIN_CRASHES` crashes or more is a *suspect*. Suspects start with a *gap* of time between them,
+//! so that the next crash points to the last one that started. The others are *excused* from it. A suspect is *spared* if it
+//! may run beyond its last attempt, because no crash has singled it out yet. `model/suspicion.rs` has the rules.
+//!
+//! Two suspects *meet* if one waits for the other, or if they run side by side (*in company*). A suspect's *record* on the
+//! server numbers its crashes: `shared` is the last one that followed a meeting, and `excused` the last one that it is
+//! excused from, or 0. `note_records` tells upkeep that the queue has records to look after.
 
 use std::time::Duration;
 
@@ -29,8 +33,8 @@ pub(super) enum CrashCheck {
 
 /// The retry limits of a task with this many retries.
 ///
-/// For a suspect at its last attempt, this asks the server whether its crashes may be another task's fault. It is then spared,
-/// and gets further attempts.
+/// From a suspect's last attempt on, this asks the server whether its crashes may be another task's fault. If so, or if the
+/// call fails with an error that may pass, the task is spared and gets further attempts.
 pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, retries: u32) -> RetryLimits {
     let limits = instance.retry_limits(queue, retries);
     let counts = entry.counts();
@@ -50,8 +54,10 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
     RetryLimits { is_spared, ..limits }
 }
 
-/// Makes the server count this delivery, now that its task is about to start. That was put off at the fetch, since the entry has
-/// come back or can expire.
+/// Makes the server count this delivery, now that its task is about to start. The count was put off at the fetch, since the
+/// entry has come back or can expire.
+///
+/// Returns `Done` if the task must not start: the entry is no longer ours, or the call failed and the entry is handed back.
 pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) -> CrashCheck {
     let entry = fetched.entry();
     let mut connection = instance.worker_connection(queue);
@@ -59,12 +65,14 @@ pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &Fet
 
     match session.pending().count_delivery(&fetched.batch.consumer, &entry.id, entry.deliveries) {
         Ok(Holding::Held) => CrashCheck::Passed,
+        // The task still runs, from our copy of the entry. Only the first thread to notice the deletion reports it.
         Ok(Holding::Deleted) => {
             if fetched.batch.set_deleted(fetched.index) {
                 instance.report_deleted(queue, &entry.id);
             }
             CrashCheck::Passed
         }
+        // Another instance has taken the entry over, or a failover has lost its delivery.
         Ok(Holding::Lost | Holding::Foreign) => {
             fetched.end_heartbeats();
             CrashCheck::Done
@@ -79,7 +87,8 @@ pub(super) fn count_start(instance: &Instance, queue: &QueueState, fetched: &Fet
     }
 }
 
-/// Hands a task back if it is suspected of crashing its instances, and another suspect has started here too recently.
+/// Keeps the gap between suspects: hands one back and returns `Done` if another has started here too recently.
+/// Any other task passes.
 pub(super) fn check_suspect(
     instance: &Instance,
     queue: &QueueState,
@@ -87,7 +96,7 @@ pub(super) fn check_suspect(
     limits: RetryLimits,
 ) -> CrashCheck {
     let counts = fetched.entry().counts();
-    // Under a Go leader, ordinary failures look like crashes.
+    // While an instance of the Go TaskRunner leads, failed tasks stay pending, so ordinary failures look like crashes.
     if counts.crashes < MIN_CRASHES || instance.go_leader().is_some() {
         return CrashCheck::Passed;
     }
@@ -96,6 +105,7 @@ pub(super) fn check_suspect(
     let has_attempt_left = limits.extra_attempts(&counts) == 0 || limits.is_spared;
     let will_run = fetched.cancelled_at().is_none() && has_attempt_left;
     let check = if will_run { start_suspect(instance, queue, fetched, limits) } else { CrashCheck::Passed };
+    // This comes last, or `has_other_suspect` would take this suspect for another one.
     instance.suspects.note_met();
     check
 }
@@ -112,10 +122,11 @@ fn start_suspect(
     let counts = fetched.entry().counts();
     let stored = read_crashes(instance, queue, fetched.entry()).unwrap_or_else(|error| {
         instance.report_unless(&instance.exiting, error);
-        // It starts as a new suspect, which only delays its end.
+        // The task counts as a new suspect. At worst, it then takes more crashes to give it up.
         CrashRecord::default()
     });
     let gap = stored.gap(instance.pool.target(), &counts, limits);
+    // Saved only if the task runs in company, now or later.
     let record = stored.with_company(&counts);
 
     match instance.suspects.try_start(Suspect::new(queue.index, fetched, record), gap) {
@@ -168,17 +179,22 @@ fn save_host(instance: &Instance, queue: &QueueState, fetched: &FetchedEntry) {
     }
 }
 
-/// Whether another suspect may have caused the crashes so far.
+/// Whether another suspect is pending in this queue or was here lately, and so may have caused the caller's crashes. Also
+/// true if the server cannot be asked.
 fn has_other_suspect(instance: &Instance, queue: &QueueState) -> bool {
     let pending = queue.store.session(&mut instance.worker_connection(queue)).pending().list_suspects();
+    // The list includes the caller's own suspect.
     let is_only_one_pending = pending.is_ok_and(|suspects| suspects.len() <= 1);
 
-    // The server no longer lists a suspect that has just ended here. Checking this second cannot miss it.
+    // The server no longer lists a suspect that has just ended here. Looking locally after the call cannot miss that one.
     !is_only_one_pending || instance.suspects.has_met_one_lately()
 }
 
-/// Tells the server which of a queue's running suspects are not to blame if this instance crashes now: they have outlasted their
-/// gap, or a later suspect has started. Returns the time until that is true of the next one.
+/// Tells the server which of a queue's running suspects are not to blame if this instance crashes now: they have outlasted
+/// their gap in company, or a later suspect has started.
+///
+/// Returns the time until the next one is due, when this should be called again. A failed write ends the loop, and leaves the
+/// remaining suspects to a later call.
 pub(crate) fn excuse_suspects(instance: &Instance, queue: &QueueState) -> Duration {
     let now = Instant::now();
     let mut next = Instant::NEVER;
@@ -201,7 +217,7 @@ pub(crate) fn excuse_suspects(instance: &Instance, queue: &QueueState) -> Durati
     next.saturating_duration_since(now)
 }
 
-/// Reads what a task's earlier crashes prove.
+/// Reads a suspect's record from the server.
 fn read_crashes(instance: &Instance, queue: &QueueState, entry: &Entry) -> Result<CrashRecord, Error> {
     let connection = &mut instance.worker_connection(queue);
     queue.store.session(connection).runs().read_crashes(entry.task_id())

@@ -1,4 +1,7 @@
 //! A worker's second step: calling the task's handler, and recording the run in the metrics.
+//!
+//! A run's *effects* are written with its acknowledgement: its result, and its *follow-ups*, the tasks to
+//! dispatch if it succeeds.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,7 +19,8 @@ use crate::runner::model::{Effects, Entry, FailureKind, NextAttempt};
 use crate::runner::shared::fetched::TaskRun;
 use crate::runner::text::UNREADABLE_PAYLOAD;
 
-/// Runs the user's code for a task. Returns what follows from its success, such as a result and follow-ups.
+/// Runs the user's code for a task, and records the run in the metrics. Returns its effects or its failure, for
+/// the caller to settle.
 pub(super) fn execute(
     task: &HeldTask<'_>,
     runnable: &RunnableTask<'_>,
@@ -31,7 +35,7 @@ pub(super) fn execute(
     run.set_ended();
 
     let effects = std::mem::take(&mut context.workflow().effects);
-    // A saved checkpoint stays on the server even after a failure, so the upkeep of records must start.
+    // Saved progress or a checkpoint stays on the server even after a failure, so upkeep has to look after that record.
     if effects.has_saved {
         instance.note_records(queue);
     }
@@ -48,6 +52,7 @@ pub(super) fn execute(
     let failure = explain(error, &attempt_name, cutoff);
     match outcome {
         Some(outcome) => record_run(task, runnable, times, outcome, Some(&failure.error)),
+        // The payload was unreadable, so there was no run to record.
         None => task.count_rejected(),
     }
     Err(failure)
@@ -70,7 +75,8 @@ enum Cutoff {
 }
 
 impl Cutoff {
-    /// `None` if nothing had asked the run to end. `is_interrupting` is whether a stop is asking all tasks to end.
+    /// What had asked a run to end, if anything. A timeout takes precedence. `is_interrupting` is whether a stop is asking
+    /// all tasks to end.
     fn of(timeout: Option<Duration>, took: Duration, is_interrupting: bool) -> Option<Self> {
         match timeout {
             Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
@@ -85,12 +91,13 @@ impl Cutoff {
 /// If the task has a deadline to start, this also records the start on the server, so that it cannot expire after a crash.
 fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a TaskRun {
     let RunnableTask { handler, message, .. } = runnable;
-    // A message can ask for more frequent heartbeats, which are sent for its whole batch.
+    // A message can ask for more frequent heartbeats. They then apply to all entries in its fetched batch.
     if let Some(interval) = message.heartbeat_interval() {
         task.fetched.batch.limit_heartbeat_interval(interval);
     }
 
     let could_expire = task.start_deadline().is_some();
+    // A task with an unreadable payload does not really start, and must still be able to expire.
     if could_expire && handler.can_deserialize(message.payload) {
         record_start(task);
     }
@@ -103,7 +110,8 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
 /// The context that the handler receives.
 fn new_context(task: &HeldTask<'_>, runnable: &RunnableTask<'_>) -> Context {
     let counts = &runnable.counts;
-    // Crashes use up no retries if retries are stored. Without crashes that does not matter, so this skips the look-up.
+    // `has_retry` tells the handler whether a failure would be retried. Crashes use up retries only where failed tasks stay
+    // pending instead of being stored, since the two then look alike. Without crashes, the look-up is needless.
     let stores_retry = counts.crashes == 0 || task.stores_retry();
     Context {
         entry: task.fetched.clone(),
@@ -137,7 +145,8 @@ fn record_run(
     handler.times.add(times.took);
     metrics.record(outcome, times.waited, times.took);
 
-    // A cancelled, postponed or interrupted run is neither a success nor a failure, so it leaves no details.
+    // The details are the coalescing key and the error, for the queue's history. A cancelled, postponed or interrupted run is
+    // neither a success nor a failure, so it leaves none.
     if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
         let key = coalescing_key(handler, message, task.entry());
         let error = error.map(Error::to_string);
@@ -161,7 +170,8 @@ fn failed_outcome(error: &RunError, cutoff: Option<Cutoff>, is_cancelled: bool) 
     Some(outcome)
 }
 
-/// Classifies a failed run, and builds its error. `attempt` names the run in that message.
+/// Builds a failed run's error, and the kind that decides what happens to its task next. `attempt` names the run in the
+/// error, and `cutoff` is what had asked it to end.
 fn explain(error: RunError, attempt: &str, cutoff: Option<Cutoff>) -> TaskFailure<'static> {
     let kind_of = |next| match cutoff {
         Some(Cutoff::Stop) => FailureKind::Interrupted(next),

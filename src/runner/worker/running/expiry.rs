@@ -24,7 +24,8 @@ pub(super) enum Expiry {
     InDoubt,
 }
 
-/// Checks a task against its deadline in Unix ms. The server must agree that it is late, since our clock may be ahead.
+/// Checks a task against its deadline to start, in Unix ms. The server must agree that it is late, since our clock may be
+/// ahead. Fails if the server cannot be asked.
 pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry, Error> {
     if unix_ms(SystemTime::now()) <= deadline {
         return Ok(Expiry::MayRun);
@@ -41,6 +42,7 @@ pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
         return Ok(Expiry::MayRun);
     }
 
+    // The deadline applies only to the first start, which `record_start` has recorded if an earlier delivery got that far.
     let has_started =
         task.fetched.may_have_run() && store.session(connection).runs().has_record(entry.task_id())?;
     if has_started {
@@ -48,11 +50,13 @@ pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
     } else if entry.counts().crashes == 0 {
         Ok(Expiry::Expired)
     } else {
+        // An earlier delivery was counted and has no result. It may have started the task without recording that.
         Ok(Expiry::InDoubt)
     }
 }
 
-/// Resets the server's count of deliveries for new tasks that can expire, so that after a crash it shows that they never started.
+/// Resets the server's count of deliveries for new tasks that can expire. After a crash, the count then shows that they never
+/// started. A worker counts the delivery again when it takes the task.
 ///
 /// Call it before any worker gets these entries.
 pub(crate) fn uncount_expiring(
@@ -67,14 +71,14 @@ pub(crate) fn uncount_expiring(
     let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
 
     if let Err(error) = queue.store.session(connection).pending().uncount_deliveries(consumer, &ids) {
-        // This matters only after a crash, which then leaves them in doubt.
+        // This matters only after a crash: a late task then fails permanently instead of expiring, since it may have started.
         log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
     }
 }
 
 /// Records on the server that a task with a deadline has started.
 ///
-/// The task runs even if this fails, since its counted delivery keeps it from being dropped.
+/// The task runs even if this fails. Its delivery is counted by now, so after a crash it is not dropped as expired.
 pub(super) fn record_start(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
     let connection = &mut instance.worker_connection(queue);
@@ -83,7 +87,7 @@ pub(super) fn record_start(task: &HeldTask<'_>) {
         &fetched.batch.consumer,
         RunUpdate::Start,
     ) {
-        // If the entry is lost, its next heartbeat tells the task.
+        // Upkeep must look after the new record. If the entry is no longer ours, its next heartbeat tells the task.
         Ok(_) => instance.note_records(queue),
         Err(error) => instance.report_unless(&instance.exiting, error),
     }

@@ -1,4 +1,6 @@
 //! The user's code for a task, with its payload type erased.
+//!
+//! `Hooks` has the user's *middleware*, which wraps each run.
 
 use std::error::Error as StdError;
 use std::sync::{Arc, Once};
@@ -52,6 +54,7 @@ impl Handler {
     {
         let user_code = Arc::new(run);
 
+        // A test client calls `bare`, inside its own middleware. Workers call `run`.
         let bare_code = Arc::clone(&user_code);
         let bare = move |context: &Context, json: &RawValue| -> TaskResult {
             let payload = serde_json::from_str(json.get()).map_err(Retry::never)?;
@@ -95,12 +98,13 @@ impl Handler {
         (self.read)(payload)
     }
 
-    /// Like [`check_payload`](Self::check_payload). A panic counts as a success here, since the run then fails for it.
+    /// Whether the task can read this payload. Also true if reading panics: the run then fails as a panic, instead of waiting
+    /// for an instance that can read the payload.
     pub(crate) fn can_deserialize(&self, payload: &RawValue) -> bool {
         caught(|| self.check_payload(payload).is_ok()).unwrap_or(true)
     }
 
-    /// Warns once if a limited task arrives in another queue than its own.
+    /// Warns once if `queue`, where the task has arrived, is not its own. Call it only for a task with limits.
     pub(crate) fn check_queue(&self, queue: &str) {
         if *self.queue != *queue {
             self.other_queue_warning.call_once(|| {

@@ -34,7 +34,7 @@ impl HeldTask<'_> {
         self.fetched.entry()
     }
 
-    /// Identifies the task in a message.
+    /// The task's id and queue, for errors and the log.
     pub(super) fn full_id(&self) -> String {
         full_id(self.queue, self.entry())
     }
@@ -44,17 +44,19 @@ impl HeldTask<'_> {
         self.message.map_or("", |message| &message.task_name)
     }
 
-    /// This can become true at any moment, and then stays true.
+    /// Whether this instance knows that the task was cancelled. This can become true at any moment, and then stays true.
     pub(super) fn is_cancelled(&self) -> bool {
         self.fetched.cancelled_at().is_some()
     }
 
-    /// False once its crashes have used up its attempts, unless they may have been another task's.
+    /// Whether the task may run this time. False once crashes of its instances have used up its attempts, unless it is
+    /// *spared* because they may have been another task's fault.
     pub(super) fn has_attempt_left(&self) -> bool {
         self.retry_limits.extra_attempts(&self.entry().counts()) == 0 || self.retry_limits.is_spared
     }
 
-    /// When the task must start at the latest, in Unix ms. A task that has run before no longer expires.
+    /// When the task must start at the latest, in Unix ms. `None` if it has no expiry, or has run before and so
+    /// no longer expires.
     pub(super) fn start_deadline(&self) -> Option<u64> {
         let deadline = self.message.ok()?.expires_at?;
         (!self.entry().has_run()).then_some(deadline)
@@ -65,9 +67,11 @@ impl HeldTask<'_> {
         self.message.ok()?.lock()
     }
 
-    /// For how many ms this instance keeps the task's result, or 0 to leave that to its producer.
+    /// For how many ms the server should keep the task's result. 0 leaves that to the time that its producer
+    /// put in the entry's tag.
     ///
-    /// A handler's time replaces the producer's. A declaration only stands in for a missing one, as in the scripts.
+    /// If the task has a handler here, our time overrides the producer's. If it is only declared here, our time applies only
+    /// where the producer gave none. The scripts follow the same rule.
     pub(super) fn result_ms(&self) -> u64 {
         if self.handler.is_none() && self.entry().tag().result_ms > 0 {
             return 0;
@@ -78,7 +82,7 @@ impl HeldTask<'_> {
     /// Whether a retry would wait in the set of retries. Otherwise the failed entry stays pending until it is reclaimed.
     ///
     /// Storing a retry takes a script that copies the entry's fields. It also takes a leader that moves retries back to the
-    /// stream, which one of the Go TaskRunner does not; Go instances can take over only pending entries.
+    /// stream. A leader that runs the Go TaskRunner does not, and Go instances can take over only pending entries.
     pub(super) fn stores_retry(&self) -> bool {
         fits_script(self.entry()) && self.instance.go_leader().is_none()
     }
@@ -89,7 +93,7 @@ impl HeldTask<'_> {
         self.instance.callbacks.report_of(name, error);
     }
 
-    /// Counts an entry that this instance cannot read, or has no handler for.
+    /// Adds to the metric of entries that this instance cannot read, or has no handler for.
     pub(super) fn count_rejected(&self) {
         self.instance.counters.queues[self.queue.index].rejected.fetch_add(1, Ordering::Relaxed);
     }

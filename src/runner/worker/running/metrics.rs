@@ -1,4 +1,7 @@
 //! What the workers count. Recording the success of a plain task takes a few atomic additions, with no lock or label lookup.
+//!
+//! The counters only grow. Their increases are also *sent* to the queue's *history*, which the server keeps for
+//! all instances.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -47,8 +50,8 @@ pub(crate) struct QueueCounters {
 pub(crate) struct TaskMetricsByQueue(Vec<OnceLock<Box<TaskMetrics>>>);
 
 impl TaskMetricsByQueue {
-    /// Takes for each queue whether the task is expected there. Those series start at zero, so that Prometheus sees their
-    /// first increase.
+    /// Creates a slot for each queue. `expected` says for each whether the task should arrive there. Those metrics exist at
+    /// once, at zero, so that Prometheus sees their first increase.
     pub(crate) fn new(expected: impl Iterator<Item = bool>) -> Self {
         let slot = |is_expected| {
             if is_expected { OnceLock::from(Box::<TaskMetrics>::default()) } else { OnceLock::new() }
@@ -60,6 +63,7 @@ impl TaskMetricsByQueue {
         self.0[queue].get_or_init(Box::default)
     }
 
+    /// The metrics that exist so far, each with the index of its queue.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &TaskMetrics)> {
         self.0.iter().enumerate().filter_map(|(queue, metrics)| Some((queue, &**metrics.get()?)))
     }
@@ -73,7 +77,7 @@ pub(crate) struct TaskMetrics {
     pub(crate) duration: AtomicHistogram,
     /// How much of [`EndedRuns::counts`] has been sent to the queue's history.
     sent: [AtomicU64; 5],
-    /// The longest successful run since then, in µs.
+    /// The longest successful run that has not been sent, in µs.
     longest: AtomicU64,
     unsent: Mutex<OutcomeReport>,
 }
@@ -88,14 +92,14 @@ impl TaskMetrics {
         self.wait.observe(waited);
         self.duration.observe(took);
         let micros = took.as_micros().try_into().unwrap_or(u64::MAX);
-        // A write for every run would make the workers contend.
+        // The load comes first, since a write for every run would make the workers contend.
         if matches!(outcome, TaskOutcome::Succeeded) && micros > self.longest.load(Ordering::Relaxed) {
             self.longest.fetch_max(micros, Ordering::Relaxed);
         }
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Notes the error of a failed run, and the key of a coalescing task's run.
+    /// Notes the error of a failed run and the key of a coalescing task's run, to be sent to the history.
     pub(crate) fn record_details(&self, key: Option<String>, error: Option<&str>) {
         if key.is_some() || error.is_some() {
             locked(&self.unsent).add(key, error);
@@ -106,11 +110,11 @@ impl TaskMetrics {
         self.outcomes[TaskOutcome::Succeeded as usize].load(Ordering::Relaxed)
     }
 
-    /// The runs since the last call, for the queue's history. `None` if there were none.
+    /// Returns the runs since the last call, for the queue's history, and marks them as sent. `None` if there were none.
     pub(crate) fn take_unsent(&self) -> Option<EndedRuns> {
         let mut counts = self.totals();
         for (count, sent) in counts.iter_mut().zip(&self.sent) {
-            // A stop can call this while upkeep does. With the maximum, only one of them reports each run.
+            // A stop can call this while upkeep does. `fetch_max` never lowers `sent`, so only one of them reports each run.
             let already_sent = sent.fetch_max(*count, Ordering::Relaxed);
             *count = count.saturating_sub(already_sent);
         }
@@ -123,7 +127,7 @@ impl TaskMetrics {
         Some(EndedRuns { counts, longest, outcomes: outcomes.bounded() })
     }
 
-    /// The totals since the start, in the order of [`EndedRuns::counts`].
+    /// The totals since the start, in the order of [`EndedRuns::counts`]. An expired task never started, and so is not a run.
     fn totals(&self) -> [u64; 5] {
         let counts = self.outcomes.each_ref().map(|count| count.load(Ordering::Relaxed));
         let count_of = |outcome: TaskOutcome| counts[outcome as usize];
@@ -141,7 +145,8 @@ impl TaskMetrics {
     }
 }
 
-/// The histogram of `prometheus-client` takes a lock for each value, on which all workers would contend.
+/// A histogram of durations without a lock. That of `prometheus-client` takes one for each value, on which all
+/// workers would contend.
 #[derive(Debug, Default)]
 pub(crate) struct AtomicHistogram {
     sum_micros: AtomicU64,
@@ -149,6 +154,7 @@ pub(crate) struct AtomicHistogram {
 }
 
 impl AtomicHistogram {
+    /// Adds a duration to the sum, and counts it in the first bucket whose bound it does not exceed.
     fn observe(&self, time: Duration) {
         let seconds = time.as_secs_f64();
         self.counts[BOUNDS.partition_point(|bound| *bound < seconds)].fetch_add(1, Ordering::Relaxed);

@@ -1,7 +1,8 @@
 //! Taking the unique lock of a delayed task whose payload the leader could not read.
 //!
-//! Such a task *owes* its lock: its message has a marked value for one, but is not unique yet. The first worker that can read
-//! the key takes the lock, and puts the task back with a message that names it. So whatever ends the task releases the lock.
+//! The lock's name depends on the payload, so such a task enters the stream without it, and *owes* it: its message has the
+//! value for the lock, but is not marked as unique yet. The first worker that can read the payload takes the lock, and puts
+//! the task back with a message that names the lock. So whatever ends the task releases the lock.
 
 use std::time::Duration;
 
@@ -13,7 +14,11 @@ use crate::runner::model::{AnyTask, Counts, FailureKind, TaskMessage, UniqueLock
 use crate::runner::store::fits_script;
 use crate::runner::worker::settling::settlement::{ScheduledRetry, Settlement};
 
-/// Deals with a task that owes its lock. `None` for any other, and if the task is not unique on this instance.
+/// Takes the lock that a task owes, and puts the task back to run on a later delivery. If another task holds the lock, this
+/// one is a duplicate and ends as cancelled.
+///
+/// `None` means that the caller's checks go on: the task owes no lock, is unknown or not unique on this instance, will not
+/// run anyway, or has too many fields for a script to put it back.
 pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
     let HeldTask { instance, queue, .. } = *task;
     let message = task.message.ok()?;
@@ -50,18 +55,21 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
     Some(Verdict::Done)
 }
 
-/// Returns the task to the stream as the holder of this lock. That uses no attempt.
+/// Returns the task to the stream with a message that names this lock, as a retry that has no delay and uses no attempt.
 fn put_back(task: &HeldTask<'_>, declared: &AnyTask, message: &TaskMessage<'_>, lock: &UniqueLock) {
     let with_lock = TaskMessage {
         idempotency_key: message.idempotency_key.clone(),
         expires_at: message.expires_at,
         ..declared.message(Some((&lock.name, &lock.value)), message.payload)
     };
+    // A retry normally cannot expire. This flag keeps the deadline of a task that has yet to start.
     let is_unstarted = task.start_deadline().is_some();
     let retry = ScheduledRetry {
         entry: task.fetched.clone(),
         delay: Duration::ZERO,
+        // The wait for an instance that can read the payload is over.
         counts: Counts { is_unstarted, unreadable_ms: 0, ..task.entry().counts().without_attempt() },
+        // The lock was just taken, and needs no extension.
         lock: None,
         error: String::new(),
         message: Some(with_lock.to_json()),

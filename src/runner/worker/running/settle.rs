@@ -1,5 +1,9 @@
 //! A worker's last step: choosing the [`Settlement`] for a task that has ended, and passing it to the
 //! [settler](crate::runner::worker::settling). [`failure`](super::failure) does that for a task that has failed.
+//!
+//! A task's *effects* are written with its acknowledgement: its result or error, and its *follow-ups*, the tasks that it
+//! dispatches by succeeding. A task is *tracked* if its end takes a script instead of a plain acknowledgement. Its *record*
+//! is what the server keeps about its runs until it ends.
 
 use super::admission::is_limited;
 use super::held_task::HeldTask;
@@ -11,7 +15,7 @@ use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::settling::settlement::{Acknowledgement, EndedTask, Settlement};
 
-/// Ends a task whose handler has returned `Ok`.
+/// Ends a task whose handler has returned `Ok`: as a success, unless it was cancelled meanwhile.
 pub(super) fn settle_success(task: HeldTask<'_>, effects: Effects) {
     // A cancelled task may have returned early, so nothing must follow from it.
     if task.is_cancelled() {
@@ -47,13 +51,13 @@ pub(super) fn settle_other_group(instance: &Instance, queue: &QueueState, entry:
     instance.settle(queue, Settlement::Acknowledge(Acknowledgement { entry, lock: None }));
 }
 
-/// Ends a task that has neither a value nor an error for its result, and no follow-ups.
+/// Ends a task without a value, an error or follow-ups. If its result is kept, that says only how the task ended.
 pub(super) fn end_without_effects(task: HeldTask<'_>, ending: Ending) {
     let effects = Effects::of_failure(task.result_ms(), String::new());
     end(task, ending, effects);
 }
 
-/// Ends a task for good, without a dead letter.
+/// Has the settler end a task for good and release its unique lock, without a dead letter.
 pub(super) fn end(task: HeldTask<'_>, ending: Ending, effects: Effects) {
     let lock = task.unique_lock();
     let settlement = if is_tracked(&task, ending, &effects) {

@@ -1,4 +1,8 @@
 //! The suspects that run on this instance. `model/suspicion.rs` has the rules.
+//!
+//! A *suspect* is a task that was present at several crashes. Suspects start with a *gap* of time between them, so that a
+//! crash *points to* (is blamed on) one that runs alone, or that started last and less than its gap ago. The others are
+//! *excused*, which `crashes.rs` tells the server in advance.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -26,8 +30,9 @@ pub(super) struct Suspect {
 /// Whether a suspect has started.
 pub(super) enum SuspectStart {
     Alone,
+    /// It has started beside other suspects.
     InCompany,
-    /// It has to wait this long, unless that one ends sooner.
+    /// It has not started. It has to wait this long, unless the given running suspect ends sooner.
     Behind(Suspect, Duration),
 }
 
@@ -55,7 +60,8 @@ impl Suspect {
 }
 
 impl RunningSuspects {
-    /// Adds a suspect to the running ones, unless the last of those started less than `gap` ago.
+    /// Adds a suspect to the running ones. If the last of those started less than `gap` ago, it returns that one and the
+    /// remaining wait instead.
     pub(super) fn try_start(&self, mut suspect: Suspect, gap: Duration) -> SuspectStart {
         let now = suspect.began;
         let mut list = self.list();
@@ -67,7 +73,8 @@ impl RunningSuspects {
                 return SuspectStart::Behind(last.clone(), wait);
             }
 
-            // From now until the end of the gap, a crash points only to the new suspect.
+            // From now until the end of the gap, a crash points only to the new suspect. So `last` is due to be excused now,
+            // unless it already has been (`None`).
             if let Some(excused_at) = &mut last.excused_at {
                 *excused_at = now;
             }
@@ -80,7 +87,9 @@ impl RunningSuspects {
         start
     }
 
-    /// How many suspects have started here, if one with this gap could start now.
+    /// The number of suspects that have ever started here, or `None` while the last running one started less than `gap` ago.
+    ///
+    /// The reclaimer allows itself one claim of a suspect each time that number changes.
     pub(crate) fn starts_if_open(&self, gap: Duration) -> Option<u64> {
         let list = self.list();
         list.running.last().is_none_or(|last| last.began.elapsed() >= gap).then_some(list.starts)

@@ -1,7 +1,7 @@
-//! Acknowledging untracked tasks, which is the fast path.
+//! Acknowledging *untracked* tasks, whose end needs no script since nothing else follows from it. This is the fast path.
 //!
-//! The same round trip deletes their entries and releases their locks. A deletion or a release that it does not achieve
-//! becomes an operation of its own.
+//! The same round trip deletes their entries and releases the locks of unique tasks. A deletion or a release that it does not
+//! achieve goes to `context.undeleted` or `context.unreleased`, and the settler sends it as an operation of its own.
 
 use std::sync::Arc;
 
@@ -30,12 +30,14 @@ impl Operation for Acknowledgement {
         CAPACITY
     }
 
+    /// Acknowledges all items and removes them. Only a failed acknowledgement is an error, which keeps them for another try.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let store = &context.queue.store;
         let ids = items.iter().map(|item| &**item.entry.id());
         let locks = items.iter().filter_map(|item| item.lock.as_ref());
 
-        // Another group's task has not ended, so it must stay in the index and in the set of cancelled tasks.
+        // An entry that is meant for another group of the stream is acknowledged too. But its task has not ended, so only
+        // `own_entries` leave the index of task ids and the set of cancelled tasks.
         let own_entries = items
             .iter()
             .map(|item| item.entry.entry())
@@ -116,6 +118,7 @@ impl Operation for UniqueLock {
         locks_per_call(&context.queue.store)
     }
 
+    /// Releases the locks, and leaves those in `locks` that should be tried again. Returns the first error.
     fn send(locks: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let mut replies = context.queue.store.session(context.connection).locks().release(locks);
 

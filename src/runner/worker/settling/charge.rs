@@ -1,12 +1,15 @@
-//! Charging started tasks to their rate limits.
+//! *Charging* started tasks, which means counting their starts against their rate limits.
 //!
-//! This happens right after the start, since a long task would otherwise keep its part of the burst until it ends.
+//! Under a fast rate, a worker starts a task without asking the server. The task's permit reserves one start of the limit's
+//! allowance, which refills only once that start is charged. The task's end would charge it too, but a long task would then
+//! hold back others for as long as it runs.
 
 use super::operation::{Operation, OperationContext, charge_starts};
 use super::settlement::StartedTask;
 use crate::runner::error::Error;
 
 impl Operation for StartedTask {
+    /// Charges the starts that are still uncharged. After an error, all items stay for another try.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let started = items.iter().map(|Self(fetched)| fetched);
         let charged = charge_starts(context.queue, context.connection, started);

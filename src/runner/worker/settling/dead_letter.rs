@@ -1,4 +1,4 @@
-//! Moving tasks that were given up to the dead letters, one in each call.
+//! Moving tasks that were *given up*, having failed for good, to the dead letters, one in each call.
 
 use super::operation::{CAPACITY, Operation, OperationContext, clear_and_end_heartbeats};
 use super::settlement::GivenUpTask;
@@ -21,11 +21,13 @@ impl Operation for GivenUpTask {
         1
     }
 
+    /// Moves one task to the dead letters, and reports that. After an error it is tried again or left to be reclaimed.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let OperationContext { instance, queue, .. } = *context;
         // `per_call` allows only one item.
         let Self { entry: fetched, letter } = &mut items[0];
         let entry = fetched.entry();
+        // If its heartbeats have ever lapsed, another instance may hold the entry by now.
         letter.may_be_taken_over = fetched.batch.may_be_taken_over();
 
         match queue.store.session(context.connection).dead_letters().add(
@@ -42,11 +44,11 @@ impl Operation for GivenUpTask {
             Err(error) => return context.leave_pending_if_permanent(items, error),
         }
 
-        // The script has counted the task in its batch's record.
+        // The script has counted the task in the record of its workflow batch, which upkeep has to look after.
         if entry.tag().batch.is_some() {
             instance.note_records(queue);
         }
-        // The lock is still there only if the move has not released it.
+        // `add` leaves a unique task's lock in `letter` only if this instance still has to release it.
         context.unreleased.extend(letter.lock.take());
         clear_and_end_heartbeats(items);
         Ok(())

@@ -1,4 +1,8 @@
-//! Ending tracked tasks. One script acknowledges them and writes what follows, such as results and follow-ups.
+//! Ending *tracked* tasks, which need more than an acknowledgement. One script acknowledges them and writes what follows,
+//! such as their *effects*: results, and follow-up tasks.
+//!
+//! A task is *growing* if its effects take more memory than its entry frees. A *full* server, which is out of memory, refuses
+//! only those. A task is *uncharged* while its start has yet to be counted against its rate limit.
 
 use super::operation::{CHARGES_PER_CALL, Operation, OperationContext, clear_and_end_heartbeats};
 use super::settlement::{EndedTask, Reassignment};
@@ -23,6 +27,7 @@ impl Operation for EndedTask {
         self.lock.take()
     }
 
+    /// How many of the oldest waiting tasks one script can end.
     fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
         // The script also charges the tasks' starts to their rate limits, so a call takes at most `CHARGES_PER_CALL`
         // uncharged tasks.
@@ -36,6 +41,7 @@ impl Operation for EndedTask {
         endings_per_call(&context.queue.store, endings)
     }
 
+    /// Ends the tasks, even on a full server. After an error they stay in `items`, and fetching pauses.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let needs_memory = false;
         end_runs(context, items.iter(), needs_memory)
@@ -51,7 +57,7 @@ impl Operation for EndedTask {
 /// other.
 pub(super) struct GrowingTask(pub(super) EndedTask);
 
-/// Whether a task has to end as a [`GrowingTask`].
+/// Whether a task has to end as a [`GrowingTask`]. `deletes_entry` is whether its queue deletes acknowledged entries.
 pub(super) fn is_growing(task: &EndedTask, deletes_entry: bool) -> bool {
     let effects = &task.effects;
     // An entry that stays in the stream frees no memory.
@@ -81,6 +87,8 @@ impl Operation for GrowingTask {
         EndedTask::per_call(context, waiting.map(|Self(task)| task))
     }
 
+    /// Ends the tasks. After an error they stay in `items` for another try, unless the server is full during a stop: then
+    /// they are handed back to the group.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let needs_memory = true;
         match end_runs(context, items.iter().map(|Self(task)| task), needs_memory) {
@@ -115,8 +123,8 @@ fn hand_back_all(tasks: &[GrowingTask], context: &mut OperationContext<'_>) -> R
 
 /// Ends tasks with one call. With `needs_memory`, a full server refuses it.
 ///
-/// It passes on the chores that the call leaves: the timer for tasks that a limit holds back, the upkeep of new records,
-/// and the locks that are still to be released.
+/// It tells upkeep when to admit tasks that a limit holds back, and whether there are new records, such as results, to look
+/// after. Locks that the script could not release go to the settler.
 fn end_runs<'a>(
     context: &mut OperationContext<'_>,
     tasks: impl Iterator<Item = &'a EndedTask> + Clone,

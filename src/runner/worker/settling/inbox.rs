@@ -1,4 +1,7 @@
-//! How the other threads reach a queue's settler.
+//! How the other threads reach a queue's *settler*, the thread `tr-settle`.
+//!
+//! A *settlement* is a write that they ask of it, such as an acknowledgement. To *charge* a task's start is to count it
+//! against its rate limit. A stop sets `stopping` first, later *flushes* (waits for the settler), and then sets `exiting`.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -28,7 +31,8 @@ impl SettlerInbox {
         Self { sender, received: AtomicUsize::new(0), is_charge_failing: AtomicBool::new(false) }
     }
 
-    /// Sends a settlement, and waits while the channel is full.
+    /// Passes a settlement to the settler, and waits while the channel is full. That wait ends at `exiting`,
+    /// and drops the settlement.
     ///
     /// If the settler has panicked, the entry stays pending, and another instance runs it again.
     pub(crate) fn send(&self, mut settlement: Settlement, stopping: &StopSignal, exiting: &StopSignal) {
@@ -45,7 +49,8 @@ impl SettlerInbox {
             pause = (2 * pause).min(LONGEST_SETTLE_PAUSE);
         }
 
-        // During a stop the send blocks, so that the stop's flush cannot overtake it. It fails if the settler is gone.
+        // Either a stop has begun or the settler is gone. During a stop the send blocks, so that the flush cannot overtake
+        // it. Without a settler it fails, and `received` keeps the settlement in the count of unsettled ones.
         select! {
             send(self.sender, settlement) -> sent => if sent.is_err() {
                 self.received.fetch_add(1, Ordering::Relaxed);
@@ -56,7 +61,8 @@ impl SettlerInbox {
 
     /// Asks the settler to count a task's start against its rate limit, so that the worker need not wait for that call.
     ///
-    /// Returns false if the settler could not do so soon, because its last such call has failed or its channel is full.
+    /// Returns false if the settler could not do so soon, because its last such call has failed or its channel is full. The
+    /// worker must then ask the server itself.
     pub(crate) fn try_charge_start(&self, task: &FetchedEntry) -> bool {
         if self.is_charge_failing.load(Ordering::Relaxed) {
             return false;
@@ -84,12 +90,13 @@ impl SettlerInbox {
             && is_done.recv_timeout(left()).is_ok()
     }
 
-    /// The settler has counted the settlements that it has received and not done.
+    /// Publishes how many settlements the settler has received and not done.
     pub(super) fn backlog_counted(&self, count: usize) {
         self.received.store(count, Ordering::Relaxed);
     }
 
-    /// The settler has tried to charge starts. After a failure, [`try_charge_start`](Self::try_charge_start) takes no more.
+    /// Notes how the settler's last call to charge starts went. After a failure, [`try_charge_start`](Self::try_charge_start)
+    /// declines until a call succeeds.
     pub(super) fn charge_ended(&self, has_failed: bool) {
         self.is_charge_failing.store(has_failed, Ordering::Relaxed);
     }

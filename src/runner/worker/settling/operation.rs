@@ -1,4 +1,11 @@
 //! What all of the settler's operations have in common, and the checks that precede each call.
+//!
+//! An *operation*, or *item*, is one write, such as an acknowledgement. An entry whose operation is dropped stays pending
+//! without heartbeats, so an instance reclaims it.
+//!
+//! A *generation* is a period in which the connections reach the same server. A delivery or a heartbeat *confirms* that this
+//! instance holds an entry on that server. An entry is *foreign* if the present server does not know its delivery, as after a
+//! failover. To *charge* a task's start is to count it against its rate limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +37,8 @@ pub(super) type UndeletedId = Arc<str>;
 
 /// A write that the settler sends in batches. It must be safe to repeat.
 pub(super) trait Operation: Sized {
-    /// How many are kept while the server refuses them. With `None`, the workers wait instead.
+    /// How many are kept while the server refuses them; beyond that, the oldest are dropped. With `None`, the
+    /// workers wait instead.
     const MAX_WAITING: Option<usize> = Some(10_000);
     /// Whether [`send`](Self::send) charges its tasks' starts to their rate limits, so that they need no call before it.
     const CHARGES_STARTS: bool = false;
@@ -100,7 +108,8 @@ impl<'a> OperationContext<'a> {
         }
     }
 
-    /// Calls [`Operation::send`] on a server that has delivered or confirmed the items' entries.
+    /// Calls [`Operation::send`] on a server that has delivered or confirmed the items' entries. It first drops the foreign
+    /// ones, and charges uncharged starts. What remains in `items` has to be sent again.
     ///
     /// After a failover, the same id may name another task on the new primary, which must not be acknowledged.
     pub(super) fn send_checked<T: Operation>(&mut self, items: &mut Vec<T>) -> Result<(), Error> {
@@ -109,6 +118,7 @@ impl<'a> OperationContext<'a> {
         }
 
         let stream = &self.queue.store.keys.stream;
+        // If the server changes midway, the remaining calls fail unsent, and the closure runs again.
         on_one_server(self, stream, |context, generation| {
             context.confirm_deliveries(items, generation)?;
             context.drop_foreign(items);
@@ -126,6 +136,7 @@ impl<'a> OperationContext<'a> {
             return Ok(());
         }
 
+        // `confirm` applies `is_in_doubt` again under its lock, since another thread may have been quicker.
         confirm(self.instance, self.queue, self.connection, generation, &in_doubt, is_in_doubt)
             .map_err(|error| self.acknowledgement_failed(items.len(), error))
     }
@@ -183,8 +194,8 @@ impl<'a> OperationContext<'a> {
         Error::call(format!("acknowledge {} of the stream {stream:?}", counted(count, "task")), error)
     }
 
-    /// After a permanent error, drops the items and leaves their entries to be reclaimed. Any other error is returned, so
-    /// that they are sent again.
+    /// After a permanent error, reports it, drops the items and leaves their entries to be reclaimed. Any other error is
+    /// returned, so that they are sent again. So is a denied permission, unless a stop is waiting.
     pub(super) fn leave_pending_if_permanent<T: Operation>(
         &mut self,
         items: &mut Vec<T>,
@@ -207,7 +218,8 @@ impl<'a> OperationContext<'a> {
     }
 }
 
-/// Charges these tasks' starts to their rates. It skips the tasks that are already charged.
+/// Charges these tasks' starts to their rates, skipping those that are already charged. After an error, the remaining tasks
+/// are still marked as uncharged.
 pub(super) fn charge_starts<'a>(
     queue: &QueueState,
     connection: &mut BoundedConnection,
@@ -221,6 +233,7 @@ pub(super) fn charge_starts<'a>(
         for task in part {
             task.set_uncharged(false);
         }
+        // Upkeep admits held-back tasks once the rate allows it.
         if let Some(after) = timer {
             queue.upkeep.admission_due_in(after);
         }

@@ -1,4 +1,9 @@
 //! The operations of one kind that wait to be sent, with a backoff after a failed call.
+//!
+//! An *operation*, or *item*, is one write to the server. Most kinds settle an entry, which stays *pending* until then, so a
+//! stop waits for them. Deletions, lock releases and counts against a rate limit keep no entry pending.
+//!
+//! `paused_until` is `Some` from a failed call until the next successful one, even once that time has passed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -54,7 +59,8 @@ impl<T: Operation> OperationQueue<T> {
         }
     }
 
-    /// Makes one call with the oldest items.
+    /// Makes one call with the oldest items, and pauses the queue if it fails. Reports its error, and any items
+    /// that `push` has dropped.
     fn send_next_call(&mut self, context: &mut OperationContext<'_>) {
         // Some kinds return a fixed limit, however few items wait.
         let count = T::per_call(context, self.items.iter()).min(self.items.len());
@@ -73,7 +79,7 @@ impl<T: Operation> OperationQueue<T> {
         }
     }
 
-    /// Begins a pause after a failed call, and ends it after a successful one.
+    /// Begins a pause after a failed call, longer each time, and ends it after a successful one.
     fn record(&mut self, has_succeeded: bool, now: Instant) {
         if !has_succeeded {
             self.paused_until = Some(now + self.backoff.next());
@@ -127,7 +133,7 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
 
     fn end_pause(&mut self, now: Instant) {
         if self.pending_entries() > 0 {
-            // It stays `Some`, which also records that the last call has failed.
+            // The pause ends now. `paused_until` stays `Some`, since that also records that the last call has failed.
             self.paused_until = self.paused_until.map(|until| until.min(now));
         }
     }

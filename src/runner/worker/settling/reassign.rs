@@ -1,4 +1,8 @@
 //! Handing entries back to the group, with one call for each consumer and recipient.
+//!
+//! An entry that is *handed back* stays pending for an instance to take over, and this delivery uses no
+//! attempt. Its *consumer* is the name under which this instance holds it. Its *recipient* (`to`) says which
+//! instances may take it, and when.
 
 use std::sync::Arc;
 
@@ -15,7 +19,8 @@ impl Operation for Reassignment {
         Some(&self.entry)
     }
 
-    /// May need several calls. It returns after one [`TIME_SLICE`], and leaves the items that it has not sent.
+    /// Hands the items back. That may take several calls, so it returns after one [`TIME_SLICE`] and leaves the
+    /// rest in `items`.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let end_of_slice = Instant::now() + TIME_SLICE;
         while !items.is_empty() && Instant::now() < end_of_slice {
@@ -25,7 +30,8 @@ impl Operation for Reassignment {
     }
 }
 
-/// Hands back the first item, and all others with the same consumer and recipient. `items` must not be empty.
+/// Hands back the first item and all others with the same consumer and recipient, and removes them if that succeeds. `items`
+/// must not be empty.
 fn send_next_call(items: &mut Vec<Reassignment>, context: &mut OperationContext<'_>) -> Result<(), Error> {
     let consumer = Arc::clone(&items[0].entry.batch.consumer);
     let to = items[0].to.clone();

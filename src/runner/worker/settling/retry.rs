@@ -15,6 +15,8 @@ impl Operation for ScheduledRetry {
         retries_per_call(waiting.map(|retry| retry.entry.entry()))
     }
 
+    /// Stores the retries, and reports the entries that somebody has deleted from the stream meanwhile. After an error, the
+    /// items are tried again or left to be reclaimed.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let OperationContext { instance, queue, .. } = *context;
         let requests = items.iter().map(|retry| RetryRequest {

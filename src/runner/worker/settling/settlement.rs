@@ -1,4 +1,7 @@
 //! The messages from the workers to the [settler](super), which writes them to the server.
+//!
+//! A task is *tracked* if its end takes more than an acknowledgement, and *given up* once it has failed for good. A *lock* is
+//! that of a unique task.
 
 use std::time::Duration;
 
