@@ -3,6 +3,10 @@
 //! An entry waits for a worker in the [`pool`], and gets a [`heartbeat`] for as long as it is held. The instance [`returns`]
 //! the entries that it cannot start soon. [`custody`] keeps all this in step with the server through a failover.
 //!
+//! A *batch* is some entries that were delivered together, and `queue.fetched` lists the batches that are held. A
+//! *confirmation* is the server's word, valid until a deadline, that this instance owns them. To *withdraw* an entry is to
+//! keep it from starting here, and to list it for handing back.
+//!
 //! This part imports no other. It fetches nothing, and never calls a handler or acknowledges an entry.
 
 pub(super) mod cap;
@@ -28,7 +32,8 @@ pub(super) struct Delivery {
 
 /// Adds a delivery to the pool, and begins its heartbeats. The tasks with the ids in `cancelled` will not run.
 ///
-/// Returns the last of the batches that it is split into.
+/// The delivery is split into batches of a bounded size. Returns the last batch, so that the caller can see later whether
+/// its entries still wait for a worker, or `None` for an empty delivery.
 pub(super) fn hold(
     instance: &Instance,
     queue: &QueueState,
@@ -36,6 +41,7 @@ pub(super) fn hold(
     delivery: Delivery,
     cancelled: &HashSet<String>,
 ) -> Option<Arc<EntryBatch>> {
+    // Only under strict priority do the entries of a queue with a higher weight start before those that arrived earlier.
     let priority = if instance.settings.is_strict { queue.store.options.weight } else { 0 };
     let mut batches = EntryBatch::split(consumer, delivery.entries, queue.heartbeat_interval());
 
@@ -44,7 +50,7 @@ pub(super) fn hold(
         batch.cancel(cancelled);
         queue.fetched.add(batch);
 
-        // A stop has closed the pool, and hands the withdrawn entries back.
+        // The pool refuses a batch only once a stop has closed it. The stop then hands the withdrawn entries back.
         let is_added = instance.pool.add(queue.index, priority, queue.cap.as_ref(), batch);
         if !is_added {
             queue.fetched.withdraw(batch);
@@ -54,6 +60,9 @@ pub(super) fn hold(
 }
 
 /// Takes a queue's waiting entries out of the pool, so that [`returns::return_withdrawn`] hands them back.
+///
+/// A batch stays if one of its entries has waited in vain for an instance that knows its task, since handing the entry back
+/// would restart that wait.
 pub(super) fn withdraw_waiting(instance: &Instance, queue: &QueueState) {
     for shared in instance.pool.remove_waiting(|shared| shared.can_return_to(queue.index)) {
         queue.fetched.withdraw(&shared.batch);

@@ -4,6 +4,10 @@
 //! - Each queue's `tr-heartbeat` does the [`queue_chores`].
 //! - `tr-listen` wakes a chore as soon as a notification arrives, and the [`poll`] makes up for lost ones.
 //!
+//! A *chore* is a function that returns when to run it next. A notification on its *topic* runs it earlier. The *capacity*
+//! is the number of workers that the leader has decided on for each instance. A *Go instance* runs the Go TaskRunner, which
+//! can share a group with this crate.
+//!
 //! This part calls `holding` for heartbeats, and `running` to resize the pool. It never fetches or settles an entry. The other
 //! parts only report events to its [`state`].
 
@@ -41,13 +45,14 @@ use crate::runner::store::{
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
+/// How often to check whether a connection was interrupted, after which the schedules are declared again.
 const CHECK_INTERRUPTIONS_EVERY: Duration = Duration::from_secs(1);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
 /// How often the capacity is read, in case a message was missed.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
 /// How often to check whether a Go instance leads.
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
-/// How often to warn about that.
+/// How often to warn that a Go instance leads.
 const WARN_OF_GO_LEADER_EVERY: Duration = Duration::from_secs(10 * 60);
 /// The longest single wait for a message.
 const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
@@ -111,7 +116,9 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         match chores.wait(&events) {
             WakeReason::Ending => return,
             WakeReason::Received(event) => {
-                if !report_election(instance, event) {
+                let has_more_events = report_election(instance, event);
+                if !has_more_events {
+                    // A disconnected channel would end every wait at once.
                     events = never();
                 }
             }
@@ -128,6 +135,7 @@ pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
     subscriber.listen(&instance.exiting, LISTEN_LIMIT, |notification| {
         match notification {
             Notification::Subscribed => {
+                // The server is reachable, so other calls may connect at once despite a recent failure.
                 instance.store.forget_outage();
                 // Messages may have been missed until now.
                 instance.wake_all();
@@ -143,12 +151,15 @@ pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
             }
             Notification::Nothing => {}
         }
+        // Keep listening.
         true
     });
 }
 
-/// Reports an error of the election, without which nobody does the leader's chores. Returns false if there will be no
-/// more events.
+/// Passes an error or a crash of the elector on to the user, since nobody does the leader's chores without an election.
+/// Other events are not reported, and neither are errors during a stop.
+///
+/// `event` is `None` if the elector's channel is disconnected. Returns whether more events can follow.
 fn report_election(instance: &Instance, event: Option<Event>) -> bool {
     let error = match event {
         Some(Event::Error(error)) => error,
@@ -160,7 +171,7 @@ fn report_election(instance: &Instance, event: Option<Event>) -> bool {
         }
     };
     if !instance.stopping.is_set() {
-        // The election has logged it.
+        // Unlike `report`, `send` does not log the error, which the elector has done already.
         instance.callbacks.send(CallbackEvent::Error(error.into()));
     }
     true
@@ -180,7 +191,8 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
 }
 
 impl InstanceChores<'_> {
-    /// Writes this instance's schedules for the leader, and repeats that to show that they are still wanted. Returns when to call
+    /// Writes this instance's schedules of periodic tasks to the server, for the leader to run. It repeats that after
+    /// `DECLARE_EVERY`, to show that they are still wanted, and after a connection was interrupted. Returns when to check
     /// again.
     fn declare_schedules(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, declared, .. } = self;
@@ -188,13 +200,14 @@ impl InstanceChores<'_> {
             return Ok(Instant::NEVER);
         }
 
-        // After a failover or a restart, the server may lack them.
+        // An interruption may have been a failover or a restart, in which the server has lost the schedules.
         let now = Instant::now();
         let interruptions = instance.schedules.iter().map(|(store, _)| store.interruptions()).sum();
         let is_due =
             declared.is_none_or(|last| last.at + DECLARE_EVERY <= now || last.interruptions != interruptions);
 
         if is_due {
+            // Marks this instance's start. If definitions of a schedule differ, the instance that started last wins.
             let is_first = declared.is_none();
             all_of(&instance.schedules, |(store, schedules)| {
                 store.session(connection).schedules().declare(&instance.id, schedules, is_first)
@@ -204,11 +217,14 @@ impl InstanceChores<'_> {
         Ok(now + CHECK_INTERRUPTIONS_EVERY)
     }
 
-    /// Reads the leader's last decision about the number of workers, and applies it if it is new. Without a decision
-    /// the configured number applies.
+    /// Reads the leader's last decision about the number of workers, and resizes the pool if the decision is new and the
+    /// instance is not stopping. Returns when to read again.
+    ///
+    /// Without a decision the pool stays as it is. A decision without a number restores the configured number.
     fn apply_capacity(&mut self) -> Result<Instant, Error> {
         let Self { instance, connection, applied, .. } = self;
         let decision = instance.store.session(connection).capacity().read()?;
+        // Except on a cluster, the poll wakes this chore after a change, so the interval is much longer.
         let next = Instant::now() + unless_polled(&instance.store, READ_CAPACITY_EVERY);
 
         let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
@@ -226,6 +242,7 @@ impl InstanceChores<'_> {
             Ok(()) => *applied = Some(decision),
             Err(error) => {
                 instance.report_unless(&instance.exiting, error);
+                // The decision still counts as new, so the next run tries again.
                 return Ok(Instant::now() + READ_CAPACITY_EVERY);
             }
         }
@@ -233,13 +250,16 @@ impl InstanceChores<'_> {
     }
 }
 
-/// Reports the run times since the last report.
+/// Sends the server each task's run times since the last report, for the leader to collect.
+///
+/// Both `tr-keeper` and a stop call this, so they take turns at the reporter. It fails if the other's report does not end
+/// within the time that a call may take.
 pub(crate) fn report_timings(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
     let times = instance.handlers.iter().map(|(name, handler)| (name, &handler.times));
-    let limit = connection.remaining();
+    let longest_wait = connection.remaining();
     let report = instance
         .timing_reporter
-        .with(limit, |reporter| reporter.report(&mut instance.store.session(connection), times));
+        .with(longest_wait, |reporter| reporter.report(&mut instance.store.session(connection), times));
     report.unwrap_or_else(|| {
         let metrics = &instance.store.keys.metrics;
         let what = format!("could not report timings to {metrics:?}: an earlier report has not ended");

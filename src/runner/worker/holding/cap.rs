@@ -1,5 +1,7 @@
-//! The cap on the workers of one queue. The pool enforces it. Each fetcher asks for no more than fits, and what several
-//! of them get beyond that is handed back if it stalls.
+//! A queue's *cap*: the most workers that may run its tasks at once on this instance.
+//!
+//! The pool enforces the cap by counting workers. The fetchers count the entries that wait or run, and each asks for no
+//! more than fits. Together they may get more, and the excess is handed back if it waits too long.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,18 +28,23 @@ impl WorkerCap {
         self.max.saturating_sub(self.entries.load(Ordering::SeqCst)) as u32
     }
 
+    /// Counts entries that were added to the pool.
     pub(super) fn add_entries(&self, count: usize) {
         self.entries.fetch_add(count, Ordering::SeqCst);
     }
 
+    /// Stops counting entries that were finished, or taken out of the pool.
     pub(super) fn remove_entries(&self, count: usize) {
         self.entries.fetch_sub(count, Ordering::SeqCst);
     }
 
+    /// Whether the queue has as many workers as it may have.
     pub(super) fn is_reached(&self) -> bool {
         self.workers.load(Ordering::SeqCst) >= self.max
     }
 
+    /// Counts the calling worker against the cap, until it drops the returned guard.
+    ///
     /// The caller has checked [`is_reached`](Self::is_reached) under the pool's lock, which it still holds.
     pub(super) fn enter(self: &Arc<Self>) -> CappedWorker {
         self.workers.fetch_add(1, Ordering::SeqCst);

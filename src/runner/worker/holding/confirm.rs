@@ -1,4 +1,14 @@
 //! Asking the server whether this instance still holds its entries. `custody.rs` says when that is needed.
+//!
+//! A heartbeat asks that, and resets the entry's idle time. The answer *confirms* the entry's batch, whose tasks may then
+//! start until a deadline, within the same generation. A *generation* is a period in which the connections have reached the
+//! same server; a failover ends it.
+//!
+//! An entry that is no longer *held* is one of these:
+//!
+//! - *lost*: its consumer no longer owns it, usually because another instance has taken it over;
+//! - *deleted*: it is gone from the stream, although its task may still run here;
+//! - *foreign*: another server delivered it, and on this one its id may name another task.
 
 use crate::redis::{CallError, Generation};
 use crate::runner::error::Error;
@@ -7,10 +17,10 @@ use crate::runner::store::{BoundedConnection, HeartbeatRequest, Holding, WithCan
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
-/// Sends heartbeats for these batches, and marks the entries that this instance has lost.
+/// Sends heartbeats for these batches, marks the entries that are no longer held, and renews each batch's confirmation.
 ///
-/// It skips a batch for which `is_needed` is false once it has the lock, since another thread may have confirmed it
-/// meanwhile. The connection must be kept [on one server](on_one_server) in this generation.
+/// A batch is skipped if `is_needed` is false. That is checked under the lock, since another thread may have confirmed the
+/// batch during the wait. The connection must be kept [on one server](on_one_server) in `generation`.
 pub(crate) fn confirm(
     instance: &Instance,
     queue: &QueueState,
@@ -28,7 +38,8 @@ pub(crate) fn confirm(
 
     // The batches of one consumer share their calls.
     for batches in batches.chunk_by(|one, other| one.consumer == other.consumer) {
-        // Its deadline must count from before the heartbeats are sent.
+        // Made before the heartbeats are sent, so that its deadline passes before any other instance can reclaim the
+        // entries.
         let confirmation = queue.confirmation(generation);
         let entries = entries_to_confirm(batches, generation);
         send_heartbeats(instance, queue, connection, &batches[0].consumer, &entries)?;
@@ -66,7 +77,8 @@ fn entries_to_confirm<'a>(batches: &[&'a EntryBatch], generation: Generation) ->
     entries
 }
 
-/// Sends a heartbeat for each of a consumer's entries, in as many calls as that takes, and records the replies.
+/// Sends a heartbeat for each of a consumer's entries, and marks those that are lost, foreign or deleted. The replies also
+/// list the cancelled tasks, which are marked too.
 fn send_heartbeats(
     instance: &Instance,
     queue: &QueueState,
@@ -76,6 +88,8 @@ fn send_heartbeats(
 ) -> Result<(), CallError> {
     let mut remaining = entries;
     while !remaining.is_empty() {
+        // For an entry from another generation (`is_in_doubt`), the server also compares the content and the number of
+        // deliveries. `has_started` and `could_expire` tell it which number to expect.
         let requests =
             remaining.iter().map(|&UnconfirmedEntry { batch, index, is_in_doubt }| HeartbeatRequest {
                 entry: batch.entry(index),
@@ -90,7 +104,7 @@ fn send_heartbeats(
         for (holding, &UnconfirmedEntry { batch, index, .. }) in holdings.iter().zip(remaining) {
             match holding {
                 Holding::Held => {}
-                // The heartbeat that found it deleted has also ended its delivery. No other instance has taken it over.
+                // An earlier heartbeat found the entry deleted, which ended its delivery. So it only looks lost.
                 Holding::Lost if batch.is_deleted(index) => {}
                 Holding::Lost => batch.set_lost(index),
                 Holding::Foreign => batch.set_foreign(index),
@@ -102,12 +116,15 @@ fn send_heartbeats(
                 }
             }
         }
+        // A call is bounded, and may have covered only the first entries.
         remaining = &remaining[holdings.len()..];
     }
     Ok(())
 }
 
-/// Confirms a batch before one of its tasks starts.
+/// Confirms a batch before one of its tasks starts, unless its last confirmation is still valid.
+///
+/// `Ok` does not mean that every entry is still held: those that are not are marked in the batch.
 pub(crate) fn confirm_for_start(
     instance: &Instance,
     queue: &QueueState,

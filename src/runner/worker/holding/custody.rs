@@ -1,9 +1,13 @@
 //! Keeping what this instance holds in step with what the server shows, through pauses, lost replies and failovers.
 //!
-//! A delivery is confirmed for one [generation](crate::redis::Generation) of the connections, and until a deadline. A task starts only
-//! within both, and is settled only within the generation. Otherwise a heartbeat first confirms it again (`confirm.rs`). In
-//! the other direction, a recovery hands back the entries that the server shows under this instance's name although it does
-//! not hold them (`returns.rs`).
+//! A fetch or a heartbeat *confirms* that this instance owns some entries. That holds until a deadline, and for one
+//! [generation](crate::redis::Generation): a period in which the connections have reached the same server. A task starts
+//! only within both, and is settled only within the generation. Otherwise a heartbeat first confirms its entry again
+//! (`confirm.rs`).
+//!
+//! In the other direction, a *recovery* hands back the entries that the server shows as pending under this instance's name
+//! although they are in none of its batches (`returns.rs`). A recovery follows each *interruption*: a replaced connection,
+//! a moved cluster slot or a lost reply.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -23,9 +27,9 @@ const RECOVER_AGAIN_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct Custody {
     /// A lock with a timeout. Without it, a heartbeat or a claim could confirm an entry that a recovery is about to hand back.
     lock: (Sender<()>, Receiver<()>),
-    recovered: Mutex<LastRecovery>,
+    last_recovery: Mutex<LastRecovery>,
     /// The entries that stay pending on purpose, each until its reclaim delay has passed.
-    left: Mutex<VecDeque<(Instant, Arc<str>)>>,
+    left_pending: Mutex<VecDeque<(Instant, Arc<str>)>>,
     /// The entries that are claimed and not read yet.
     unread: Mutex<HashSet<Arc<str>>>,
     since: Instant,
@@ -45,8 +49,8 @@ impl Default for Custody {
     fn default() -> Self {
         Self {
             lock: bounded(1),
-            recovered: Mutex::new(LastRecovery { interruptions: 0, repeat_at: Instant::NEVER }),
-            left: Mutex::default(),
+            last_recovery: Mutex::new(LastRecovery { interruptions: 0, repeat_at: Instant::NEVER }),
+            left_pending: Mutex::default(),
             unread: Mutex::default(),
             since: Instant::now(),
         }
@@ -59,15 +63,19 @@ impl Custody {
         self.since
     }
 
-    /// Whether a recovery is due: the count of interruptions has changed since the last one, or it is time to repeat that.
+    /// Whether a recovery is due: `interruptions`, the total so far, has changed since the last recovery, or the time for
+    /// repeating that recovery has come.
     pub(super) fn needs_recovery(&self, interruptions: u64) -> bool {
-        let last = *locked(&self.recovered);
+        let last = *locked(&self.last_recovery);
         last.interruptions != interruptions || last.repeat_at <= Instant::now()
     }
 
-    /// Records a recovery. The first one after an interruption is repeated once.
+    /// Notes that a recovery has succeeded, and covers this total of interruptions.
+    ///
+    /// The first recovery after an interruption is repeated once, since it can miss an entry whose read or acknowledgement
+    /// was still in flight.
     pub(super) fn set_recovered(&self, interruptions: u64) {
-        let mut last = locked(&self.recovered);
+        let mut last = locked(&self.last_recovery);
         let is_repetition = last.interruptions == interruptions;
         let repeat_at = if is_repetition { Instant::NEVER } else { Instant::now() + RECOVER_AGAIN_AFTER };
         *last = LastRecovery { interruptions, repeat_at };
@@ -75,25 +83,29 @@ impl Custody {
 
     /// Makes a recovery due now.
     pub(super) fn request_recovery(&self) {
-        locked(&self.recovered).repeat_at = Instant::now();
+        locked(&self.last_recovery).repeat_at = Instant::now();
     }
 
-    /// Keeps a recovery from handing back an entry that should stay pending for this long.
-    pub(crate) fn leave_pending(&self, id: &Arc<str>, time: Duration) {
-        let mut left = locked(&self.left);
+    /// Keeps a recovery from handing back an entry during `reclaim_delay`. The entry stays pending on purpose, so that it
+    /// is taken over only after that delay.
+    pub(crate) fn leave_pending(&self, id: &Arc<str>, reclaim_delay: Duration) {
+        let mut left_pending = locked(&self.left_pending);
         let now = Instant::now();
 
-        let expired = left.partition_point(|(until, _)| *until < now);
-        left.drain(..expired);
-        left.push_back((now + time, Arc::clone(id)));
+        // The delay is always the same, so the expired exemptions are at the front.
+        let expired = left_pending.partition_point(|(until, _)| *until < now);
+        left_pending.drain(..expired);
+        left_pending.push_back((now + reclaim_delay, Arc::clone(id)));
     }
 
-    /// Keeps a recovery from handing back these claimed entries while they are being read.
+    /// Keeps a recovery from handing back entries that were just taken over, until `reading_ended`. They are in no batch
+    /// while their contents are being read.
     pub(crate) fn entries_claimed(&self, ids: &[Arc<str>]) {
         locked(&self.unread).extend(ids.iter().cloned());
     }
 
-    /// These claimed entries are in a batch by now, or could not be read.
+    /// Ends the exemption from recovery that `entries_claimed` gave these entries. They are in a batch by now, or could not
+    /// be read.
     pub(crate) fn reading_ended(&self, ids: &[Arc<str>]) {
         let mut unread = locked(&self.unread);
         for id in ids {
@@ -101,12 +113,13 @@ impl Custody {
         }
     }
 
-    /// The entries that a recovery leaves alone although they are in no batch.
+    /// The entries that a recovery leaves alone although they are in no batch: those that are claimed and still being read,
+    /// and those that stay pending on purpose.
     pub(super) fn exempt_from_recovery(&self) -> HashSet<Arc<str>> {
         let mut ids = locked(&self.unread).clone();
         let now = Instant::now();
 
-        for (until, id) in locked(&self.left).iter() {
+        for (until, id) in locked(&self.left_pending).iter() {
             if *until >= now {
                 ids.insert(Arc::clone(id));
             }
@@ -114,7 +127,8 @@ impl Custody {
         ids
     }
 
-    /// Waits until no other thread confirms, claims or recovers entries, for as long as a call on this connection may take.
+    /// Takes the lock that lets one thread at a time confirm, claim or recover entries. Fails if the wait takes longer than
+    /// a call on `connection` may.
     ///
     /// The lock is a channel with room for one message, since a mutex has no timeout.
     pub(crate) fn lock(&self, connection: &BoundedConnection) -> Result<CustodyGuard<'_>, CallError> {
@@ -130,6 +144,7 @@ impl Custody {
 
 impl Drop for CustodyGuard<'_> {
     fn drop(&mut self) {
+        // The lock is a channel with room for one message, so taking the message out unlocks it.
         self.0.try_recv().ok();
     }
 }

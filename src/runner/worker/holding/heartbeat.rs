@@ -1,4 +1,8 @@
 //! Heartbeats, which keep other instances from reclaiming the entries that wait or run here.
+//!
+//! A heartbeat resets an entry's idle time on the server, and *confirms* that this instance still owns the entry. A
+//! *recovery* hands back the entries that the server shows under this instance's name although it does not hold them, as
+//! after a lost reply.
 
 use std::time::Duration;
 
@@ -14,13 +18,15 @@ use crate::runner::worker::instance::queue::QueueState;
 /// The longest time between two checks for entries that need a heartbeat.
 const LONGEST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest time between two checks for entries that need a heartbeat. New entries may have been fetched since the
-/// last one.
+/// The longest time between two checks for this queue's due heartbeats.
+///
+/// A fetch does not wake `tr-heartbeat`, so only a check finds new entries. Four checks per heartbeat interval find them
+/// well before their first heartbeat is due. The lower bound keeps a tiny reclaim delay from causing a busy loop.
 pub(crate) fn check_interval(queue: &QueueState) -> Duration {
     (queue.heartbeat_interval() / 4).clamp(Duration::from_millis(5), LONGEST_CHECK_INTERVAL)
 }
 
-/// Sends the heartbeats that are due, so that no other instance reclaims those entries. Returns when to call again.
+/// Sends the heartbeats that are due, and then runs a recovery if one is due. Returns when to call again.
 pub(crate) fn send_due(
     instance: &Instance,
     queue: &QueueState,
@@ -35,6 +41,7 @@ pub(crate) fn send_due(
             confirm(instance, queue, connection, generation, &batches, |_| true)
         });
         if let Err(error) = sent {
+            // `fetched.due` has counted these heartbeats as sent, so they must be made due again.
             for heartbeat in &due {
                 queue.fetched.heartbeat_failed(heartbeat);
             }
@@ -43,7 +50,7 @@ pub(crate) fn send_due(
         }
     }
 
-    // Usually a fetcher recovers lost deliveries and reports the errors, but none runs while all workers are busy.
+    // Usually a fetcher runs the recovery and reports its errors, but the fetchers sleep while all workers are busy.
     if let Err(error) = recover(instance, queue, connection) {
         log::debug!("could not check the pending entries of the stream {stream:?}: {error}");
     }

@@ -1,4 +1,13 @@
 //! The worker threads, and the entries that wait for one.
+//!
+//! - Entries wait in *batches*, sorted by priority and then by arrival. Several workers take entries from the same batch. A
+//!   batch is *exhausted* once all its entries are taken.
+//! - A queue's *cap* is the most workers that may run its tasks at once. A batch is *startable* unless it is exhausted or
+//!   its cap is reached.
+//! - The pool should have its *target* number of workers, plus *substitutes* for those whose task ignores its timeout or
+//!   its cancellation. Any further workers are *surplus*, and end after their task.
+//! - *Room* is how many more entries are worth fetching. A fetcher *reserves* room before it asks the server, so that no
+//!   other fetcher fills the same room.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -31,7 +40,7 @@ pub(crate) struct Pool {
     /// Wakes a fetcher that waits for room.
     room: Wakeup,
     /// Workers wake a fetcher only once `finished` has reached this.
-    room_at: AtomicU64,
+    wake_fetcher_at: AtomicU64,
     /// How many fetchers wait for room.
     fetchers_waiting: AtomicU32,
     /// How many workers have to end, because the pool was made smaller.
@@ -75,8 +84,8 @@ pub(crate) struct SharedBatch {
 impl SharedBatch {
     /// Whether the batch is from this queue and may be handed back.
     ///
-    /// A task without a handler waits an hour for an instance that has one, and is then given up. Handing its entry back after
-    /// that hour would restart the wait, so its batch stays.
+    /// A task without a handler waits an hour for an instance that has one, and is then given up. `has_waited` marks an
+    /// entry whose hour is over. Handing it back would restart the wait, so its whole batch stays.
     pub(super) fn can_return_to(&self, queue: usize) -> bool {
         self.queue == queue && (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
     }
@@ -97,7 +106,8 @@ impl SharedBatch {
         (index < self.batch.len()).then_some(index)
     }
 
-    /// Takes all entries that are left, and returns how many.
+    /// Exhausts the batch, so that no worker starts its remaining entries, and frees their room under the cap. Returns how
+    /// many remained.
     fn take_all(&self) -> usize {
         let next = self.next.swap(self.batch.len(), Ordering::Relaxed);
         let count = self.batch.len().saturating_sub(next);
@@ -115,7 +125,7 @@ impl SharedBatch {
 
 impl PoolState {
     /// How many workers there should be, including substitutes.
-    fn most_workers(&self) -> u32 {
+    fn wanted_workers(&self) -> u32 {
         self.target.saturating_add(self.substitutes)
     }
 
@@ -136,32 +146,33 @@ impl PoolState {
         self.batches.iter().find(|shared| shared.is_startable()).cloned()
     }
 
-    /// Whether a second worker may find an entry, too.
+    /// Whether more than one entry may be waiting, so that it is worth waking a second worker.
     fn has_several_entries(&self) -> bool {
         self.batches.len() > 1 || self.batches.front().is_some_and(|shared| shared.left() > 1)
     }
 }
 
 impl Pool {
-    /// Sets the number of workers. New ones run what `body` returns; surplus ones end after the task that they run.
+    /// Sets the target number of workers. Each new thread runs a closure from `make_worker`, and surplus workers end after
+    /// their task.
     pub(crate) fn resize<B: FnOnce() + Send + 'static>(
         &self,
         target: u32,
-        body: impl Fn() -> B,
+        make_worker: impl Fn() -> B,
     ) -> Result<(), Error> {
         let mut state = self.lock();
         state.target = target;
-        self.spawn_missing(state, body)
+        self.spawn_missing(state, make_worker)
     }
 
-    /// Sets the number of extra workers to `overdue`, but at most doubles the pool. If there were more, the surplus ends as
-    /// in [`resize`](Self::resize).
+    /// Keeps one substitute for each of the `overdue` tasks, but at most doubles the pool. If there were more substitutes
+    /// before, the surplus workers end as in [`resize`](Self::resize).
     ///
     /// A task is *overdue* if it still runs a while after its timeout or its cancellation, and so blocks its worker.
     pub(crate) fn substitute<B: FnOnce() + Send + 'static>(
         &self,
         overdue: usize,
-        body: impl Fn() -> B,
+        make_worker: impl Fn() -> B,
     ) -> Result<(), Error> {
         let mut state = self.lock();
         let substitutes = u32::try_from(overdue).unwrap_or(u32::MAX).min(state.target);
@@ -169,21 +180,23 @@ impl Pool {
             return Ok(());
         }
         state.substitutes = substitutes;
-        self.spawn_missing(state, body)
+        self.spawn_missing(state, make_worker)
     }
 
-    /// Starts threads until there are enough, and wakes the others so that any surplus ends.
+    /// Starts threads until the pool has the wanted number. Then wakes the sleeping workers, so that any surplus ends, and
+    /// a fetcher, since there may be more room.
+    ///
+    /// If a thread cannot be started, it lowers the wanted number to the workers that exist, and returns the error.
     fn spawn_missing<B: FnOnce() + Send + 'static>(
         &self,
         mut state: MutexGuard<'_, PoolState>,
-        body: impl Fn() -> B,
+        make_worker: impl Fn() -> B,
     ) -> Result<(), Error> {
         let mut spawned = Ok(());
-        while state.workers < state.most_workers() {
+        while state.workers < state.wanted_workers() {
             // A surplus worker that has not ended yet may have the same name.
-            spawned = self.threads.spawn(&format!("tr-work-{}", state.workers), body());
+            spawned = self.threads.spawn(&format!("tr-work-{}", state.workers), make_worker());
             if spawned.is_err() {
-                // The pool keeps the size that the system allows.
                 state.target = state.target.min(state.workers);
                 state.substitutes = state.workers - state.target;
                 break;
@@ -197,7 +210,7 @@ impl Pool {
         spawned
     }
 
-    /// How many workers there should be.
+    /// How many workers there should be, without substitutes.
     pub(crate) fn target(&self) -> u32 {
         self.lock().target
     }
@@ -217,11 +230,11 @@ impl Pool {
         self.finished.load(Ordering::SeqCst)
     }
 
-    /// Idle workers minus waiting entries.
+    /// Idle workers minus waiting entries. It is negative if more entries wait than workers are idle.
     pub(crate) fn idle(&self) -> i64 {
         let state = self.lock();
         // Surplus workers take no more entries.
-        let workers = state.workers.min(state.most_workers());
+        let workers = state.workers.min(state.wanted_workers());
         let waiting = self.waiting.load(Ordering::SeqCst);
         let busy = self.busy.load(Ordering::SeqCst);
 
@@ -231,7 +244,8 @@ impl Pool {
 
     /// Reserves room for entries before they are fetched, or returns `None` if there is no room.
     ///
-    /// `fetch_count` decides for how many, from the number of [idle](Self::idle) workers and of entries already reserved.
+    /// `fetch_count` gets the number of [idle](Self::idle) workers and of entries already reserved, and returns for how
+    /// many entries to reserve room. The room stays reserved until the result is dropped.
     pub(crate) fn reserve(&self, fetch_count: impl Fn(i64, u32) -> u32) -> Option<Reservation<'_>> {
         let idle = self.idle();
         let mut reserved = self.reserved.load(Ordering::SeqCst);
@@ -258,15 +272,15 @@ impl Pool {
         }
     }
 
-    /// Lets a fetcher sleep until the workers have [finished](Self::finished) this many entries since the start.
+    /// Lets a fetcher sleep until the workers have [finished](Self::finished) `finished_goal` entries since the start.
     ///
     /// It returns earlier if something else may have made room, `timeout` passes or `stop` is set.
-    pub(crate) fn wait_for_room(&self, finished: u64, timeout: Duration, stop: &StopSignal) {
-        self.room_at.store(finished, Ordering::SeqCst);
+    pub(crate) fn wait_for_room(&self, finished_goal: u64, timeout: Duration, stop: &StopSignal) {
+        self.wake_fetcher_at.store(finished_goal, Ordering::SeqCst);
         self.fetchers_waiting.fetch_add(1, Ordering::SeqCst);
 
-        // Workers wake only a fetcher that is counted as waiting, so it checks for room that they made before that.
-        let has_room = self.finished() >= finished || self.has_unreserved_worker();
+        // Workers wake only a fetcher that is counted in `fetchers_waiting`. Room that they made earlier has woken nobody.
+        let has_room = self.finished() >= finished_goal || self.has_unreserved_worker();
         if !has_room {
             self.room.wait(stop, timeout);
         }
@@ -278,10 +292,11 @@ impl Pool {
         self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
     }
 
-    /// The lowest priority among the next waiting entries, counting one for each worker. An entry that outranks it is worth
-    /// fetching even into a full pool, since it would be among the next to start.
+    /// The lowest priority among the entries that will start next: the first `target` waiting ones, one for each worker. An
+    /// entry with a higher priority is worth fetching even into a full pool, since it would be among them.
     ///
-    /// An entry that cannot be handed back does not count, since it may wait for a long time.
+    /// Batches that are not startable do not count. Nor do those that cannot be handed back, since they may wait for a long
+    /// time. Returns `None` if no batch counts.
     pub(crate) fn lowest_next_priority(&self) -> Option<u32> {
         let state = self.lock();
         let mut lowest = None;
@@ -301,7 +316,8 @@ impl Pool {
         lowest
     }
 
-    /// Whether an entry of this queue has waited this long while no worker is free, or while its cap is reached.
+    /// Whether an entry of this queue has waited for `time` and still cannot start, because workers are lacking or the
+    /// queue's cap is reached. The caller then hands entries back, so a batch that cannot be handed back does not count.
     pub(crate) fn is_stalled_for(&self, queue: usize, time: Duration) -> bool {
         let is_full = self.idle() < 0;
         let is_stalled = |shared: &Arc<SharedBatch>| {
@@ -341,7 +357,7 @@ impl Pool {
             cap.add_entries(batch.len());
         }
 
-        // The workers of batches with a lower priority come back for this one.
+        // `is_overtaken` makes the workers leave the batches with a lower priority after their task, and choose again.
         let position = state.batches.partition_point(|other| other.priority >= priority);
         for later in state.batches.range(position..) {
             later.is_overtaken.store(true, Ordering::Relaxed);
@@ -388,7 +404,7 @@ impl Pool {
         batches
     }
 
-    /// Closes the pool and joins its threads, see [`Threads::join`].
+    /// Closes the pool, and waits for its threads until `grace` ends. Returns how many still run, see [`Threads::join`].
     pub(crate) fn join(&self, grace: &GracePeriod) -> usize {
         self.close();
         self.threads.join(grace)
@@ -410,6 +426,7 @@ impl Pool {
         worker.unpark();
     }
 
+    /// Unlocks the pool, and wakes all sleeping workers.
     fn wake_all(mut state: MutexGuard<'_, PoolState>) {
         let workers = std::mem::take(&mut state.sleeping);
         drop(state);
@@ -427,7 +444,7 @@ impl Pool {
 
         thread::park();
 
-        // A worker that nobody has woken is still on the list.
+        // Clearing `waking` lets `wake_worker` wake the next worker. One that woke by itself is still listed in `sleeping`.
         let mut state = self.lock();
         if state.waking == Some(id) {
             state.waking = None;
@@ -437,14 +454,15 @@ impl Pool {
         state
     }
 
-    /// Waits for a batch with entries that no worker has taken. `None` tells the worker to end.
+    /// Waits for a startable batch, and returns the most urgent one. `None` tells the calling worker to end, because the
+    /// pool is closed or has surplus workers.
     ///
     /// If the batch's queue has a cap, the worker counts against it until it drops the [`CappedWorker`].
     pub(crate) fn next_batch(&self) -> Option<(Arc<SharedBatch>, Option<CappedWorker>)> {
         let mut state = self.lock();
         loop {
             state.pop_exhausted_batches();
-            if state.is_closed || state.workers > state.most_workers() {
+            if state.is_closed || state.workers > state.wanted_workers() {
                 self.retire_worker(state);
                 return None;
             }
@@ -472,7 +490,7 @@ impl Pool {
         state.workers -= 1;
         self.publish_surplus(&state);
 
-        // It may have been woken for entries that another worker has to take now.
+        // This worker may have been woken for entries that another worker has to take now.
         if !state.batches.is_empty() {
             Self::wake_worker(state);
         }
@@ -480,7 +498,8 @@ impl Pool {
 
     /// Takes the next entry of a batch, and returns its index. The worker counts as busy until it drops the guard.
     ///
-    /// Returns `None` if no entry is left, another batch comes first, or a worker has to end.
+    /// Returns `None` if the batch is exhausted, one with a higher priority has arrived, or the pool has surplus workers.
+    /// The worker then calls `next_batch`, which gives it a batch or ends it.
     pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
         if self.surplus.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
             return None;
@@ -495,7 +514,7 @@ impl Pool {
 
     /// Lets the workers see without the lock whether any of them has to end.
     fn publish_surplus(&self, state: &PoolState) {
-        self.surplus.store(state.workers.saturating_sub(state.most_workers()), Ordering::Relaxed);
+        self.surplus.store(state.workers.saturating_sub(state.wanted_workers()), Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
@@ -510,6 +529,7 @@ pub(crate) struct BusyWorker<'a> {
 }
 
 impl Drop for BusyWorker<'_> {
+    /// Counts the worker's entry as finished, and wakes a fetcher once the total that it waits for is reached.
     fn drop(&mut self) {
         let pool = self.pool;
         if let Some(cap) = self.cap {
@@ -519,7 +539,7 @@ impl Drop for BusyWorker<'_> {
         // In this order, so that a fetcher never counts an entry as finished without the room that it has left.
         pool.busy.fetch_sub(1, Ordering::SeqCst);
         let finished = pool.finished.fetch_add(1, Ordering::SeqCst) + 1;
-        if finished >= pool.room_at.load(Ordering::SeqCst) {
+        if finished >= pool.wake_fetcher_at.load(Ordering::SeqCst) {
             pool.wake_fetcher();
         }
     }
@@ -538,6 +558,7 @@ impl Reservation<'_> {
 }
 
 impl Drop for Reservation<'_> {
+    /// Frees the reserved room, and wakes a fetcher to use whatever the fetch has not filled.
     fn drop(&mut self) {
         self.pool.reserved.fetch_sub(self.count, Ordering::SeqCst);
         self.pool.wake_fetcher();

@@ -1,8 +1,16 @@
 //! Returning entries that this instance has not run to the group, so that others take them over at once and not after
 //! the reclaim delay.
 //!
-//! That happens to entries that were *withdrawn* from the pool, to all entries at a stop, and in a *recovery*. A recovery follows
-//! each *interruption*, which is a connection that had to be replaced, or a fetch whose reply was lost.
+//! A delivery that is handed back does not count as an attempt. Entries are handed back in three cases:
+//!
+//! - They were *withdrawn*: taken out of the pool before they started, as when the queue is paused or they wait too long.
+//! - The instance stops.
+//! - A *recovery* finds them pending under this instance's name, although it does not hold them. A recovery follows each
+//!   *interruption*: a replaced connection, a moved cluster slot or a lost reply. `queue.custody` knows when one is due.
+//!
+//! To *confirm* a batch of entries is to ask the server whether this instance still owns them. A *generation* is a period
+//! in which the connections have reached the same server. In a new one, each batch must be confirmed before its tasks
+//! start.
 
 use super::confirm::confirm;
 use crate::base::text::counted;
@@ -18,7 +26,7 @@ use crate::runner::worker::instance::queue::QueueState;
 /// Hands a consumer's entries back to the group, and reports those that were deleted meanwhile. `to` says who may take them over,
 /// and when.
 ///
-/// It returns an error only if the call is safe to repeat.
+/// An error is returned only if the call is safe to repeat. Otherwise it is reported, and the result is `Ok`.
 pub(crate) fn hand_back(
     instance: &Instance,
     queue: &QueueState,
@@ -52,8 +60,8 @@ pub(crate) fn hand_back(
     Ok(())
 }
 
-/// After an interruption, hands back the entries that are pending under this instance's name although it does not hold
-/// them: their delivery never arrived, or a failover has lost their end. That delivery does not count as an attempt.
+/// Runs a recovery if one is due: hands back the entries that are pending under this instance's name although it does not
+/// hold them. Their delivery never arrived, or a failover has lost their acknowledgement.
 pub(crate) fn recover(
     instance: &Instance,
     queue: &QueueState,
@@ -64,14 +72,17 @@ pub(crate) fn recover(
         return Ok(());
     }
 
-    let interruptions = confirm_all(instance, queue, connection)?;
+    // First learn which entries are still held. The lock then keeps heartbeats and claims away from those being handed
+    // back.
+    let interruptions = confirm_outdated(instance, queue, connection)?;
     let _lock = custody.lock(connection)?;
-    // Another thread may have done it meanwhile.
+    // Another thread may have run the recovery meanwhile.
     if !custody.needs_recovery(interruptions) {
         return Ok(());
     }
 
     for consumer in instance.consumers() {
+        // A missing consumer group is no error, since it has no pending entries.
         if let Err(error) = return_unheld(instance, queue, connection, &consumer)
             && !may_lack_group(&error)
         {
@@ -82,10 +93,11 @@ pub(crate) fn recover(
     Ok(())
 }
 
-/// Asks the server about the held batches that were last confirmed before the connections changed, as in a failover.
+/// Confirms the held batches whose last confirmation is from an earlier generation, as after a failover.
 ///
-/// Returns the number of interruptions so far, which this check covers.
-fn confirm_all(
+/// Returns the total of interruptions before the server was asked. The recovery covers only those, so a later interruption
+/// causes another recovery.
+fn confirm_outdated(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
@@ -102,7 +114,10 @@ fn confirm_all(
     })
 }
 
-/// Hands back the pending entries of one consumer that this instance knows nothing of.
+/// Hands back the entries that the server shows as pending for one consumer, except the *known* ones: those that wait or
+/// run here, are being read, are withdrawn, or stay pending on purpose.
+///
+/// Deliveries from before this instance began to serve the queue (`since`) went to an earlier process, and stay too.
 fn return_unheld(
     instance: &Instance,
     queue: &QueueState,
@@ -123,7 +138,7 @@ fn return_unheld(
         return Ok(());
     }
 
-    // A fetch in flight may be bringing some of them. Those that have arrived by now stay. For the rest, a new generation makes
+    // A fetch in flight may bring some of `unheld`. Those that have arrived by now stay. For the rest, a new generation makes
     // their worker ask the server first, and learn that they were handed back.
     queue.store.changes().begin_generation();
     let known_after = known_ids();
@@ -154,9 +169,12 @@ pub(crate) fn return_withdrawn(
     Ok(())
 }
 
-/// At a stop, hands back the tasks that still run after the grace period, so that this run uses no attempt.
+/// At a stop, hands back some of the tasks that still run after the grace period, so that their run uses no attempt.
 ///
-/// Since they still run here, other instances take them over only after the reclaim delay.
+/// It skips a task that another instance has taken over, one that has exceeded its timeout, and one with an expiry that is
+/// on its first delivery. Their attempts count.
+///
+/// The returned tasks still run here, so other instances take them over only after the reclaim delay.
 pub(crate) fn return_running(
     instance: &Instance,
     queue: &QueueState,
@@ -175,24 +193,28 @@ pub(crate) fn return_running(
     Ok(())
 }
 
-/// Whether a stop may leave a running task's attempt uncounted. It may not if another instance has taken the task over, or if
-/// the run has exceeded its timeout, which is the task's own failure.
+/// Whether a stop may hand a running task back, so that its run uses no attempt.
 fn may_take_back_attempt(fetched: &FetchedEntry) -> bool {
+    // Another instance has taken the task over.
     if fetched.batch.is_lost(fetched.index) {
         return false;
     }
     let Some(run) = fetched.run() else { return true };
 
-    // Older workers (format 4) take a task without a counted delivery for one that never started, and would let it expire.
+    // A task with an expiry must keep one counted delivery. Without it, workers of an older release (format 4) would
+    // believe that the task never started, and let it expire.
     if run.could_expire && fetched.entry().deliveries <= 1 {
         return false;
     }
+
+    // Exceeding the timeout is the task's own failure, which uses an attempt.
     run.deadline().is_none_or(|deadline| deadline > Instant::now())
 }
 
 /// At a stop, hands back the entries that no worker has started, and those whose delivery never arrived.
 ///
-/// It tries every step, and returns the first error. The first of `consumers` is the one that claims.
+/// It tries every step, and returns the first error. The entries of all consumers are handed back; of `consumers`, it needs
+/// only the first, under whose name this instance reclaims idle entries.
 pub(crate) fn return_all(
     instance: &Instance,
     queue: &QueueState,
@@ -206,7 +228,7 @@ pub(crate) fn return_all(
         let recovered = recover(instance, queue, connection);
         outcome = outcome.and(explain_failure(queue, "return entries to", consumer, recovered));
 
-        // One consumer at a time searches for idle entries. If it is this one, another instance can now take that over.
+        // Only one consumer of the group searches for idle entries at a time. If ours has that turn, it gives the turn up.
         let ended = queue.store.session(connection).pending().end_search(consumer);
         outcome = outcome.and(explain_failure(queue, "leave", consumer, ended));
     }
@@ -216,6 +238,7 @@ pub(crate) fn return_all(
 /// Repeats the recovery at the end of a stop, since the server can still serve a read that the stop has abandoned. If
 /// this call fails, such an entry only waits for the reclaim delay.
 pub(crate) fn return_late(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    // An abandoned read counts as an interruption, so no read was abandoned.
     if queue.store.interruptions() == 0 {
         return;
     }
@@ -240,14 +263,15 @@ pub(crate) fn delete_consumers(
     outcome
 }
 
-/// Names the action, the stream and the consumer in a call's error. A missing group is no error, since there was nothing to do.
+/// Names the action, the stream and the consumer in a call's error. A missing consumer group becomes `Ok`, since it has no
+/// entries to return and no consumer to remove.
 fn explain_failure(
     queue: &QueueState,
     action: &str,
     consumer: &str,
-    done: Result<(), CallError>,
+    call_result: Result<(), CallError>,
 ) -> Result<(), Error> {
-    match done {
+    match call_result {
         Err(error) if !may_lack_group(&error) => {
             let stream = &queue.store.keys.stream;
             Err(Error::call(format!("{action} the stream {stream:?} as the consumer {consumer:?}"), error))

@@ -1,4 +1,7 @@
 //! Adds this instance's runs to the history of each queue, and reports those that take long.
+//!
+//! A *run* is one execution of a task. The *history* is a queue's statistics on the server. Ended runs are added to its
+//! counts, whereas each list of an instance's runs in progress replaces the previous one.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -16,20 +19,23 @@ const LONG_RUN: Duration = Duration::from_secs(1);
 /// How many runs in progress are reported for each queue, the oldest first.
 const MAX_REPORTED: usize = 200;
 
-/// Sends one command for each queue that has had runs since the last call. A failed command is not repeated, because
-/// its runs could be counted twice, or in the wrong minute.
+/// Sends each queue's history the runs that have ended since the last call, and the long runs in progress. A queue with
+/// nothing to report costs no command. It tries every queue, and returns the first error.
+///
+/// The ended runs of a failed command are not sent again, because they could be counted twice, or in the wrong minute.
 pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnection) -> Result<(), Error> {
+    // For each queue, the ended runs of each task name.
     let mut ended: Vec<Vec<(&str, EndedRuns)>> = instance.queues.iter().map(|_| Vec::new()).collect();
     for (name, handler) in &instance.handlers {
-        for (queue, metrics) in handler.metrics.iter() {
-            ended[queue].extend(metrics.take_unsent().map(|runs| (&**name, runs)));
+        for (queue_index, metrics) in handler.metrics.iter() {
+            ended[queue_index].extend(metrics.take_unsent().map(|runs| (&**name, runs)));
         }
     }
 
     all_of(&instance.queues, |queue| {
         let ended = &ended[queue.index];
         let running = long_runs(instance, queue);
-        // Even an empty report is needed to clear the runs in progress of the last one.
+        // If the last report listed runs in progress, even an empty report must be sent, to clear them.
         let had_running = queue.upkeep.swap_reported_runs(!running.is_empty());
         if ended.is_empty() && running.is_empty() && !had_running {
             return Ok(());
@@ -38,11 +44,12 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
     })
 }
 
-/// A queue's runs that have been in progress for [`LONG_RUN`], the oldest first.
+/// A queue's runs that have been in progress for at least [`LONG_RUN`]: at most `MAX_REPORTED`, the oldest first.
 fn long_runs(instance: &Instance, queue: &QueueState) -> Vec<RunReport> {
     let mut runs = Vec::from_iter(queue.fetched.running().into_iter().filter_map(|fetched| {
         let run = fetched.run().filter(|run| run.began.elapsed() >= LONG_RUN)?;
         let age = run.began.elapsed();
+        // For how long the task has reported the same progress. `None` until it repeats a report.
         let unchanged = run.progress().unchanged_for(age);
         Some(RunReport {
             id: fetched.entry().task_id().to_owned(),

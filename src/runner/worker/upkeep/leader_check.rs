@@ -1,4 +1,8 @@
 //! Warns if the group's leader leaves chores undone, because it is not a task runner or is of an older version.
+//!
+//! Every task runner of this crate writes a *record* of itself to the server, which shows whether its version *knows
+//! queues*: supports several queues in a group. An *older* leader does not, and the Go TaskRunner counts as one. A leader
+//! that has a fencing token but no record is probably a plain elector with the same group name.
 
 use std::time::Duration;
 
@@ -9,7 +13,7 @@ use crate::runner::worker::instance::Instance;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How many checks must miss the leader's record, since a runner can win the election before it has written one.
-const MISSES: u32 = 3;
+const MISSES_TO_WARN: u32 = 3;
 /// How often to look for tasks that an older leader leaves waiting.
 const CHECK_WAITING_EVERY: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
@@ -17,13 +21,16 @@ const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 /// What is known about the current leader. One that is of this version costs a single command.
 #[derive(Default)]
 pub(super) struct LeaderCheck {
-    id: String,
+    leader_id: String,
+    /// How many checks have found no record of it.
     misses: u32,
+    /// It is not checked again before this time.
     skip_until: Option<Instant>,
 }
 
 impl LeaderCheck {
-    /// Checks what kind of instance leads, if it is another one. Returns when to run again.
+    /// Looks up the leader's record, unless this instance or nobody leads. Warns if the record stays missing, or if an
+    /// older leader leaves tasks waiting. Returns when to run again.
     pub(super) fn run(
         &mut self,
         instance: &Instance,
@@ -31,22 +38,23 @@ impl LeaderCheck {
     ) -> Result<Instant, Error> {
         let now = Instant::now();
         let next = now + CHECK_EVERY;
-        let leader = instance.elector.status().leader.filter(|it| it.id != instance.id);
+        let leader = instance.elector.status().leader.filter(|leader| leader.id != instance.id);
         let Some(leader) = leader else { return Ok(next) };
 
-        if leader.id != self.id {
-            *self = Self { id: leader.id, ..Self::default() };
+        if leader.id != self.leader_id {
+            *self = Self { leader_id: leader.id, ..Self::default() };
         }
         if self.skip_until.is_some_and(|until| now < until) {
             return Ok(next);
         }
 
-        // A Go leader has no token and no record.
+        // `None` means that the record is missing. A leader without a token is a Go instance, which never writes one.
         let knows_queues = match leader.token {
-            Some(_) => instance.store.session(connection).instances().knows_queues(&self.id)?,
+            Some(_) => instance.store.session(connection).instances().knows_queues(&self.leader_id)?,
             None => Some(false),
         };
         match knows_queues {
+            // This leader does all chores, and needs no further check.
             Some(true) => self.skip_until = Some(Instant::NEVER),
             Some(false) => self.check_older_leader(instance, connection, now)?,
             None => self.count_missing_record(instance, now),
@@ -54,7 +62,8 @@ impl LeaderCheck {
         Ok(next)
     }
 
-    /// Warns if tasks are waiting that a leader of an older version does not see.
+    /// Warns if tasks are waiting that an older leader does not see. Postpones the next check, and for longer after a
+    /// warning.
     fn check_older_leader(
         &mut self,
         instance: &Instance,
@@ -67,16 +76,16 @@ impl LeaderCheck {
                 "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is of an \
                  older version that knows neither several queues nor headers; upgrade or restart it",
                 instance.store.keys.group,
-                self.id,
+                self.leader_id,
             );
             self.skip_until = Some(now + WARN_EVERY);
         }
         Ok(())
     }
 
-    /// Notes that the leader has not recorded itself as a task runner, and warns once that has happened [`MISSES`] times.
+    /// Notes that the leader has not recorded itself as a task runner, and warns once that has happened [`MISSES_TO_WARN`] times.
     fn count_missing_record(&mut self, instance: &Instance, now: Instant) {
-        if self.misses + 1 < MISSES {
+        if self.misses + 1 < MISSES_TO_WARN {
             self.misses += 1;
             return;
         }
@@ -85,18 +94,20 @@ impl LeaderCheck {
             "group {:?}: delayed and periodic tasks are not running, because the leader {:?} is not a live task \
              runner; if a plain elector or `taskrunner run` uses this group name, give it another one",
             instance.store.keys.group,
-            self.id,
+            self.leader_id,
         );
         self.skip_until = Some(now + WARN_EVERY);
     }
 }
 
-/// One of this instance's queues that has tasks which an older leader does not see.
+/// The name of the first of this instance's queues with periodic or delayed tasks that an older leader does not see, if
+/// any.
 fn waiting_queue<'a>(
     instance: &'a Instance,
     connection: &mut BoundedConnection,
 ) -> Result<Option<&'a str>, Error> {
-    // Such a leader runs the schedules of its own queue only, which can at best be our main queue.
+    // An older leader runs the schedules of its one queue only. At best that is this instance's main queue, and only if an
+    // older version can have such a queue.
     let main = &instance.store;
     let may_know_main = main.options.may_have_older_leader(&main.keys.group);
     for (queue, _) in &instance.schedules {
@@ -105,7 +116,7 @@ fn waiting_queue<'a>(
         }
     }
 
-    // It also moves only the group's shared set of delayed tasks, and no queue's own.
+    // An older leader also moves only the group's shared set of delayed tasks, and no queue's own.
     for queue in instance.stores() {
         if queue.session(connection).delayed().has_own()? {
             return Ok(Some(&queue.name));

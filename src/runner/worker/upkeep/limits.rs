@@ -1,8 +1,13 @@
 //! The chores that keep a queue's limits moving. The instances that serve the queue do them, and not the leader, which
 //! may not know the tasks or may be an older release.
 //!
-//! An instance sets its timer when it starts a task, and gives it up when another instance was faster. So the calls grow
-//! with the rate, and not with the rate times the instances.
+//! To *admit* a held-back task is to move it into the stream. The server keeps a *timer* for each lane that can admit a
+//! task later, but an instance has to call when that time comes. An instance plans such a call when it starts a task, and
+//! stops calling when another instance was faster. So the calls grow with the rate, and not with the rate times the
+//! instances.
+//!
+//! To *declare* limits is to tell the server that they still apply. A *repair* searches, in steps, for permits whose task
+//! is gone, and releases them.
 
 use std::time::Duration;
 
@@ -20,12 +25,15 @@ const CHECK_HELD_BACK_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the steps of a repair, which leaves the server time for others.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 
-/// Admits the tasks whose time has come. Returns when to call again.
+/// Admits the held-back tasks whose timer is due, without declaring any limits.
+///
+/// Returns when to call again: at the next timer, if this call found one due or came just too early. Otherwise it returns
+/// `NEVER`, and the chore sleeps until `admission_due_in` gives it a new time.
 pub(super) fn run_timers(queue: &QueueState, connection: &mut BoundedConnection) -> Result<Instant, Error> {
     let TimerRun { was_due, next } = queue.store.session(connection).limits().run_timers(&[])?;
     match next {
         Some(next) if was_due || next <= TIMER_RESOLUTION => Ok(Instant::now() + next.max(TIMER_RESOLUTION)),
-        // There is no timer, or another instance was faster and keeps it.
+        // There is no timer, or another instance has run the due one and will run the next, too.
         _ => Ok(Instant::NEVER),
     }
 }
@@ -38,8 +46,9 @@ pub(super) struct LimitUpkeep {
 }
 
 impl LimitUpkeep {
-    /// Tells the server this instance's limits, which lapse unless they are repeated, and takes one step of the search for permits
-    /// whose task is gone. It does neither while the queue has no limited tasks.
+    /// Takes one step of the repair if that is due. Then declares this instance's limits, which lapse unless they are
+    /// repeated, and admits the tasks whose timer is due. It does none of this while the server has no limits for the
+    /// queue.
     ///
     /// Returns when to call again.
     pub(super) fn run(
@@ -52,6 +61,8 @@ impl LimitUpkeep {
         let now = Instant::now();
         let limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
 
+        // `has_records` also finds the lanes and tasks of a limit that Redis has lost, which need a repair. An instance
+        // without limits only asks whether any `exist`, as from an earlier deploy, and asks less often.
         let has_own_limits = limits.clone().any(|(_, limits)| !limits.is_empty());
         if has_own_limits && !store.session(connection).limits().has_records()? {
             return Ok(now + DECLARE_EVERY);
@@ -61,7 +72,7 @@ impl LimitUpkeep {
         }
 
         let is_repair_due = self.repair_at.is_none_or(|at| at <= now);
-        let repaired =
+        let repair_result =
             is_repair_due.then(|| store.session(connection).limits().repair_permits(&mut self.cursor));
 
         // The limits are declared even after a failed repair, or they would lapse.
@@ -70,8 +81,8 @@ impl LimitUpkeep {
             queue.upkeep.admission_due_in(next);
         }
 
-        if let Some(repaired) = repaired {
-            let has_more = repaired?;
+        if let Some(repair_result) = repair_result {
+            let has_more = repair_result?;
             let pause = if has_more { REPAIR_PAUSE } else { DECLARE_EVERY };
             self.repair_at = Some(Instant::now() + pause);
         }

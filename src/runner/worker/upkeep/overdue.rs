@@ -1,4 +1,7 @@
 //! Signalling timeouts, and replacing the workers whose tasks ignore them.
+//!
+//! A thread cannot be killed, so a task is only asked to end. It is *overdue* if it still runs `OVERDUE_AFTER` after its
+//! timeout or its cancellation. The pool then gets a *substitute*: an extra worker, until the task returns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +19,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a task may take to end after its timeout or its cancellation.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
-/// Wakes the tasks whose timeout has ended. Reports those that run on although they should have ended, and lets other workers
-/// take their place. Returns when to check again.
+/// Asks the tasks that have timed out or were cancelled to end. Reports each overdue task once, and adjusts the number of
+/// substitutes to the number of such tasks. Returns when to check again.
 pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Error> {
     let now = Instant::now();
     let timeouts = instance.handlers.values().filter_map(Handler::timeout);
@@ -27,21 +30,22 @@ pub(super) fn end_overdue_tasks(instance: &Arc<Instance>) -> Result<Instant, Err
 
     for (queue, fetched) in instance.running() {
         let Some(run) = fetched.run() else { continue };
-        let should_end = run.deadline().into_iter().chain(fetched.cancelled_at()).min();
-        let Some(should_end) = should_end else { continue };
-        if should_end > now {
-            next = next.min(should_end);
+        let should_end_at = run.deadline().into_iter().chain(fetched.cancelled_at()).min();
+        let Some(should_end_at) = should_end_at else { continue };
+        if should_end_at > now {
+            next = next.min(should_end_at);
             continue;
         }
 
+        // Wakes the task if it sleeps on its context.
         run.end().set();
-        if now < should_end + OVERDUE_AFTER {
+        if now < should_end_at + OVERDUE_AFTER {
             continue;
         }
 
         overdue += 1;
-        let is_news = run.set_reported();
-        if is_news {
+        let is_first_report = run.set_reported();
+        if is_first_report {
             report_overdue(instance, queue, &fetched, run, now);
         }
     }

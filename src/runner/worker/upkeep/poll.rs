@@ -1,4 +1,8 @@
 //! The poll that renews this instance's record, and wakes the chores whose notification was lost or never sent.
+//!
+//! The *record* tells the group that this instance is alive. A *topic* is a kind of notification, and waking it runs the
+//! chores that wait for it. The *registry* is the server's list of the group's queues, with the time at which each was last
+//! used.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -11,8 +15,8 @@ use crate::runner::store::{
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
-/// How soon a promotion shortens the interval.
-const ROLE_CHECK: Duration = Duration::from_secs(1);
+/// How often to check whether this instance has become the leader, which polls more often than a follower.
+const CHECK_ROLE_EVERY: Duration = Duration::from_secs(1);
 /// With a poll every 2 s, the leader checks the schedules every 10 s.
 const SCHEDULES_PAUSE: Duration = Duration::from_secs(9);
 /// Longer than a client goes without registering a queue that it uses.
@@ -22,16 +26,20 @@ const RECENTLY_USED: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct PollState {
     polled_at: Option<Instant>,
-    schedules_at: Option<Instant>,
+    schedules_checked_at: Option<Instant>,
     registry: Registry,
-    /// By topic.
+    /// For each topic, a text that changes when the topic's data does.
     versions: [String; Topic::ALL.len()],
     /// The queues and groups that a warning has named.
     warned: HashSet<(usize, String)>,
 }
 
 impl PollState {
-    /// Polls if it is time. Returns when to call again.
+    /// Polls the server if a poll is due, and acts on the reply. Every call also closes the idle connections that a burst
+    /// has left.
+    ///
+    /// Returns when to call again. That is within `CHECK_ROLE_EVERY` even if no poll is due by then, because this instance
+    /// may become the leader, which polls more often.
     pub(super) fn run(
         &mut self,
         instance: &Instance,
@@ -43,14 +51,16 @@ impl PollState {
 
         let due = self.polled_at.map_or(now, |at| at + poll_interval(&instance.store, is_leader));
         if due > now {
-            return Ok(due.min(now + ROLE_CHECK));
+            return Ok(due.min(now + CHECK_ROLE_EVERY));
         }
 
-        let with_schedules = is_leader && self.schedules_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
+        // Only the leader runs periodic tasks, and only some of its polls wake the chore that checks their schedules.
+        let with_schedules =
+            is_leader && self.schedules_checked_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
         let reply = match send_poll(instance, connection, is_leader, with_schedules) {
             Ok(reply) => reply,
             Err(error) => {
-                // Each chore has to check for itself.
+                // Without a reply it is unknown which chores have work, so each has to check for itself.
                 instance.wake_all();
                 return Err(error);
             }
@@ -58,10 +68,10 @@ impl PollState {
 
         self.polled_at = Some(now);
         if with_schedules {
-            self.schedules_at = Some(now);
+            self.schedules_checked_at = Some(now);
         }
         self.act_on(instance, connection, reply)?;
-        Ok(now + ROLE_CHECK)
+        Ok(now + CHECK_ROLE_EVERY)
     }
 
     /// Wakes the chores for which a poll has found work, and reports the problems that it has found.
@@ -73,7 +83,8 @@ impl PollState {
     ) -> Result<(), Error> {
         if reply.is_full {
             let what = "Redis is out of memory (OOM): dispatches fail, and schedules and the tasks whose end would add data wait; raise maxmemory, or free memory with `taskrunner queue purge`";
-            // Under its own name, so that the errors that it causes do not keep it from the log.
+            // The log limits repeated errors by name. With its own name, this one is not hidden by the failures that it
+            // causes.
             instance.callbacks.report_of(Some(&"maxmemory".into()), Error::new(ErrorKind::Transient, what));
         }
 
@@ -94,9 +105,11 @@ impl PollState {
         self.compare_queues(instance, connection, reply.registry)
     }
 
-    /// Compares the server's registry of queues with that of the last poll, and wakes the leader if it may have changed.
+    /// Compares the registry with that of the last poll, and keeps it for the next. Wakes the leader's chores if the queues
+    /// differ, or if `registry` is `None` because it could not be read.
     ///
-    /// It registers a queue again that has vanished while in use, as after a flush, since its clients believe it to be registered.
+    /// A queue that has vanished although it was recently used, as after a flush, is registered again, since its clients
+    /// believe that it still is.
     fn compare_queues(
         &mut self,
         instance: &Instance,
@@ -111,7 +124,8 @@ impl PollState {
         let Some(mut registry) = registry else { return Ok(()) };
 
         let is_lost = |name: &&str| {
-            registry.unused_for(name).is_none() && before.unused_for(name) < Some(RECENTLY_USED)
+            let has_vanished = registry.unused_for(name).is_none();
+            has_vanished && before.unused_for(name) < Some(RECENTLY_USED)
         };
         let lost = Vec::from_iter(before.names().filter(is_lost));
         if !lost.is_empty() {
@@ -143,6 +157,9 @@ impl PollState {
 }
 
 /// Renews this instance's record and its queues on the server, and asks which chores have work.
+///
+/// The queues include those for which it only has schedules. `with_schedules` also asks about the schedules of periodic
+/// tasks.
 fn send_poll(
     instance: &Instance,
     connection: &mut BoundedConnection,
@@ -150,7 +167,7 @@ fn send_poll(
     with_schedules: bool,
 ) -> Result<PollReply, Error> {
     let store = &instance.store;
-    let scheduled = instance.schedules.iter().map(|(queue, _)| &*queue.name);
+    let scheduled_queues = instance.schedules.iter().map(|(queue, _)| &*queue.name);
     store.session(connection).instances().poll(&PollRequest {
         instance: InstanceReport {
             id: &instance.id,
@@ -159,7 +176,7 @@ fn send_poll(
             stalled: instance.stalled_for(),
             served: &instance.stores(),
         },
-        registration: &registration(&store.keys.group, &instance.settings, scheduled),
+        registration: &registration(&store.keys.group, &instance.settings, scheduled_queues),
         is_leader,
         with_schedules,
     })

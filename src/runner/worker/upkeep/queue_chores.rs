@@ -1,5 +1,8 @@
 //! The chores of one queue. Each queue has a thread for them, so that a cluster node that hangs costs no other queue its
 //! heartbeats.
+//!
+//! A *chore* is a function that returns when to run it next, or `NEVER` to sleep until it is woken, as by a notification on
+//! its *topic*. To *admit* a task is to move it into the stream after a limit has held it back.
 
 use std::time::Duration;
 
@@ -26,7 +29,7 @@ pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut Boun
         Chore::new(now, QueueChores::maintain_limits).woken_by(Topic::LimitTimerSet),
         Chore::new(Instant::NEVER, QueueChores::admit_due_tasks),
     ];
-    // The other threads say when the last chore is due.
+    // `admit_due_tasks` has no interval. The times at which it is due arrive through `admission_times`.
     let admit_index = chores.len() - 1;
 
     let Instance { callbacks, exiting, .. } = instance;
@@ -51,32 +54,38 @@ struct QueueChores<'a> {
 }
 
 impl QueueChores<'_> {
+    /// Sends the heartbeats that are due, and hands back any entries whose delivery was lost.
     fn send_heartbeats(&mut self) -> Result<Instant, ChoreError> {
         Ok(heartbeat::send_due(self.instance, self.queue, self.connection)?)
     }
 
-    /// Tells intake whether the queue is paused.
+    /// Reads whether an operator has paused the queue, and tells intake.
     fn read_pause(&mut self) -> Result<Instant, ChoreError> {
         let store = &self.queue.store;
         let is_paused = store.session(self.connection).consumer_group().is_paused()?;
         self.queue.intake.pause_read(is_paused);
 
-        // A paused queue cannot rely on the instance's poll, which sees no change if a pause begins and ends between two polls.
+        // Except on a cluster, the instance's poll wakes this chore, so `unless_polled` gives a much longer interval. A
+        // paused queue cannot rely on that, since the poll sees no change if a pause begins and ends between two polls.
         let interval = if is_paused { READ_PAUSE_EVERY } else { unless_polled(store, READ_PAUSE_EVERY) };
         Ok(Instant::now() + interval)
     }
 
-    /// Marks the held tasks that were cancelled. Only a notification repeats this; if that is lost, the next heartbeat finds them.
+    /// Reads the ids of the cancelled tasks, and marks those that wait or run here.
+    ///
+    /// This chore runs again only when it is woken. If a notification is lost, the next heartbeat brings the same ids.
     fn read_cancellations(&mut self) -> Result<Instant, ChoreError> {
         let cancelled = self.queue.store.session(self.connection).cancellations().read_ids()?;
         self.queue.fetched.cancel(&cancelled);
         Ok(Instant::NEVER)
     }
 
+    /// Tells the server that this instance's limits still apply, and releases the permits of tasks that are gone.
     fn maintain_limits(&mut self) -> Result<Instant, ChoreError> {
         Ok(self.limits.run(self.instance, self.queue, self.connection)?)
     }
 
+    /// Admits the held-back tasks whose time has come.
     fn admit_due_tasks(&mut self) -> Result<Instant, ChoreError> {
         Ok(run_timers(self.queue, self.connection)?)
     }
