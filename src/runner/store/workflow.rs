@@ -8,7 +8,8 @@
 //!   task with an expiry has started. Kept: the task's life, or 30 days after the last write.
 //! - `batch:<id>`: JSON: `id`, `members` once sealed, `added` follow-ups, `succeeded`, `dead`, `cancelled`,
 //!   `final_task_id`, the queues `marked` by a cancellation and those since `swept`, `is_cancelled`, `is_abandoned`,
-//!   `is_uncounted` and `is_finished`. Kept: 30 days after its last change; a day if unsealed or finished.
+//!   `is_uncounted`, `is_finished`, and by queue the number of the last count `received`.
+//!   Kept: 30 days after its last change; a day if unsealed or finished.
 //! - `final:<id>`: The final task's fields and lanes, as MessagePack. Kept: as long as its batch is unfinished.
 //! - `sent`, `received:<queue>`: The number of the last message in this outbox, and of the last from that queue's.
 //!   Kept: 7 days.

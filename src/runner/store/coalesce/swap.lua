@@ -119,9 +119,9 @@ local function swap_tasks(queue, tasks)
     ids[i] = id
     if swap then push_pair(lanes, swap.name, encode_lane(lane, now)) end
   end
-  redis.call('HDEL', queue.tasks, unpack(replaced))
   redis.call('HSET', queue.tasks, unpack(records))
   redis.call('HSET', queue.lanes, unpack(lanes))
+  redis.call('HDEL', queue.tasks, unpack(replaced))
   redis.call('XDEL', queue.stream, unpack(deleted))
   pcall(count_dropped, queue.history, 'replaced', string.match(swaps[#tasks].name, '^[^\t]*'), math.floor(now / 1000000), #tasks)
   return ids

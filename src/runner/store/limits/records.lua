@@ -115,12 +115,18 @@ local function limit_records(keys)
     return self.list_fields(task.id, fields)
   end
 
-  local function save(key, all, encode)
+  -- Returns the names and values to write, and the names to delete.
+  local function encode_all(all, encode)
     local kept, removed = {}, {}
     for name, record in pairs(all) do
       local value = record and encode(record)
       if value then push_pair(kept, name, value) else removed[#removed + 1] = name end
     end
+    return kept, removed
+  end
+
+  local function save(key, all, encode)
+    local kept, removed = encode_all(all, encode)
     call_in_parts('HSET', key, kept)
     call_in_parts('HDEL', key, removed)
   end
@@ -146,8 +152,13 @@ local function limit_records(keys)
   end
 
   function self.save()
-    save(keys.tasks, tasks, encode_task)
-    save(keys.tasks, large_fields, cmsgpack.pack)
+    local kept_tasks, removed_tasks = encode_all(tasks, encode_task)
+    local kept_fields, removed_fields = encode_all(large_fields, cmsgpack.pack)
+    -- In this order, a record never names fields that are missing.
+    call_in_parts('HSET', keys.tasks, kept_fields)
+    call_in_parts('HSET', keys.tasks, kept_tasks)
+    call_in_parts('HDEL', keys.tasks, removed_tasks)
+    call_in_parts('HDEL', keys.tasks, removed_fields)
     local listed = {}
     save(keys.lanes, lanes, function(lane)
       if lane.was_listed ~= (lane.first and true or false) then listed[lane.name] = not lane.was_listed and '0' end

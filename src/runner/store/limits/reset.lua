@@ -1,4 +1,5 @@
--- Recovers from the loss of some of the limits' keys, as in an eviction or a failover during a slot's move.
+-- Recovers from the loss of some of the limits' keys, as in an eviction or a failover during a slot's move, and from a
+-- script that has written only some of them.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/ids.lua"

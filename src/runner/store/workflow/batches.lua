@@ -36,13 +36,14 @@ local function open_batches(queue, records, outbox)
     -- Without a count of its members, more of them may still be waiting.
     local unmarks = batch.is_cancelled and not batch.is_uncounted
     local other_queues = unmarks and batch.marked or {}
-    batch.is_finished, batch.marked, batch.swept = true, nil, nil
+    batch.is_finished, batch.marked, batch.swept, batch.received = true, nil, nil, nil
     local task = not batch.is_abandoned and records.get(final)
     if task then
       task = cmsgpack.unpack(task)
       table.insert(task, #task, 'finished_batch')
       table.insert(task, #task, cjson.encode(batch))
       batch.final_task_id = enqueue(queue, task)
+      save_enqueued(queue)
     end
     if unmarks then redis.call('ZREM', queue.cancelled, id) end
     for _, other in ipairs(other_queues) do outbox.add('unmark', other, id) end
@@ -52,9 +53,16 @@ local function open_batches(queue, records, outbox)
   end
 
   -- Adds to a batch's counts, and perhaps notes that a queue is swept. Returns false if this queue does not have it.
-  function batches.count(id, counts, swept_queue)
+  -- Counts from another queue come with their `source` and their message's `number`. The batch stores that in the same write,
+  -- so they count once even if the script fails later.
+  function batches.count(id, counts, swept_queue, source, number)
     local batch = batches.load(id)
     if batch and not batch.is_finished then
+      if source then
+        batch.received = batch.received or {}
+        if tonumber(batch.received[source] or 0) >= tonumber(number) then return batch end
+        batch.received[source] = number
+      end
       for name, count in pairs(counts) do batch[name] = batch[name] + count end
       if swept_queue and batch.swept then batch.swept[swept_queue] = true end
       batches.save(id, batch)

@@ -33,7 +33,7 @@ for _, message in ipairs(messages) do
   if tonumber(number) > before then
     last = number
     if kind == 'count' then
-      batches.count(target, body, extra and source)
+      batches.count(target, body, extra and source, source, number)
     elseif kind == 'mark' then
       batches.mark_cancelled(body, channel)
     elseif kind == 'unmark' then

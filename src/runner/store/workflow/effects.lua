@@ -3,6 +3,7 @@
 --#include "../includes/lists.lua"
 --#include "../limits/opened.lua"
 --#include "batches.lua"
+--#include "enqueue.lua"
 --#include "outbox.lua"
 --#include "records.lua"
 --#include "tags.lua"
@@ -78,13 +79,14 @@ local function open_workflow(queue)
   end
 
   function workflow.commit(follow_ups)
+    -- Follow-ups are stored before they are counted, or a failure would leave a batch waiting for tasks that do not exist.
     if follow_ups then follow_ups.enqueue() end
-    -- The counts go first, or a batch could learn that a follow-up has ended before it knows that it exists.
+    local reserved = follow_ups and follow_ups.send()
+    if next(workflow.counts) then save_enqueued(queue) end
     for id, counts in pairs(workflow.counts) do
       local is_swept = workflow.swept[id]
-      if not batches.count(id, counts, is_swept and '') then outbox.add('count', id, counts, id, nil, is_swept) end
+      if not batches.count(id, counts, is_swept and '') then outbox.add('count', id, counts, id, nil, is_swept, reserved and reserved[id]) end
     end
-    if follow_ups then follow_ups.send() end
     for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
     if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
     for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end

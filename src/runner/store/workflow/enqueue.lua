@@ -1,4 +1,5 @@
 --#include "../includes/append.lua"
+--#include "../includes/lists.lua"
 --#include "../limits/opened.lua"
 
 -- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields, and then its lanes,
@@ -6,5 +7,23 @@
 local function enqueue(queue, task, coalescing, id)
   local lanes = table.remove(task)
   if lanes == '' then return append(queue, next_id(queue), unpack(task)) end
-  return (coalescing or limits_of(queue)).add(task, lanes, id)
+  id = (coalescing or limits_of(queue)).add(task, lanes, id)
+  local limits = queue.opened_limits
+  limits.enqueued = limits.enqueued or {}
+  table.insert(limits.enqueued, id)
+  return id
+end
+
+-- A new task with limits is only in memory until they commit, but a batch must not count on one that can still be lost. So
+-- this stores each as held back, in no line. The commit overwrites that record. If it fails, limits/reset.lua finds the task.
+local function save_enqueued(queue)
+  local limits = queue.opened_limits
+  if not (limits and limits.enqueued) then return end
+  local records = {}
+  for _, id in ipairs(limits.enqueued) do
+    local task = limits.tasks[id]
+    if task then push_pair(records, id, cmsgpack.pack(false, false, 0, nil, nil, nil, task.fields, unpack(task.lanes))) end
+  end
+  call_in_parts('HSET', queue.tasks, records)
+  limits.enqueued = nil
 end

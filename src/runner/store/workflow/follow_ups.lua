@@ -76,13 +76,19 @@ local function open_follow_ups(queue, endings)
     if has_delayed then redis.pcall('PUBLISH', 'taskrunner:' .. queue.group .. ':workflow-delayed:wake', '') end
   end
 
-  -- Writes the others to the outbox.
+  -- Writes the others to the outbox. Returns the numbers that it has reserved there for counts, by batch.
   function self.send()
-    if not uses_outbox then return end
+    if not uses_outbox then return nil end
+    -- The counts must arrive first, or a batch could learn that a follow-up has ended before it knows that it exists.
+    local outbox, reserved = workflow.outbox, {}
+    for id in pairs(workflow.counts) do
+      if not workflow.batches.load(id) then reserved[id] = outbox.next_number() end
+    end
     each(function(follow_up, time, tag)
       local task, target, lock = unpack(follow_up)
-      if target and type(task) == 'table' then workflow.outbox.add('task', target, task, batch_of(tag), lock, nil, time) end
+      if target and type(task) == 'table' then outbox.add('task', target, task, batch_of(tag), lock, nil, outbox.next_number(time)) end
     end)
+    return reserved
   end
   return self
 end

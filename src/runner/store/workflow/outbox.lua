@@ -5,16 +5,20 @@
 local function open_outbox(queue, records)
   local outbox = {}
 
-  -- Older releases ignore `extra`, which follows the body. ../workflow.rs says what it means for each kind. The message's number is
-  -- at least `time`, if that is given.
-  function outbox.add(kind, target, body, batch, lock, extra, time)
+  -- Takes the next message's number, which is at least `time` if that is given.
+  function outbox.next_number(time)
     if not outbox.last then
       -- The clock keeps the numbers rising after a failover has lost the last one.
       records.now()
       outbox.last = math.max(tonumber(records.get('sent')) or 0, records.micros)
     end
     outbox.last = math.max(outbox.last + 1, time or 0)
-    local number = digits(outbox.last)
+    return digits(outbox.last)
+  end
+
+  -- Older releases ignore `extra`, which follows the body. ../workflow.rs says what it means for each kind.
+  function outbox.add(kind, target, body, batch, lock, extra, number)
+    number = number or outbox.next_number()
     local message = cmsgpack.pack({number, kind, target, lock or {}, batch or ''}, body)
     redis.call('ZADD', queue.outbox, number, extra and message .. cmsgpack.pack(extra) or message)
   end
