@@ -4,6 +4,7 @@
 
 mod group;
 mod halfway;
+mod limited_batches;
 pub(crate) mod lua_54;
 mod refusals;
 mod test_client;

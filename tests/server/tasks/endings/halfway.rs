@@ -1,21 +1,23 @@
 //! A script that reads or moves tasks strands none, whichever command the server refuses, and from whichever call on.
 //!
-//! A proxy keeps samples of the scripts' calls during the [`tour`], each with a copy of its data. `halfway.lua` has the trials.
+//! A proxy keeps samples of the scripts' calls during the [`tour`] and the [`limited_batches`], each with a copy of its data.
+//! `halfway.lua` has the trials, and `drain.lua` works off what they leave.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use super::refusals::{CONTENT, COPY};
-use super::tour;
+use super::{limited_batches, tour};
 use crate::support::command_proxy::CommandProxy;
 use crate::support::scripts::{ASSEMBLED, lua_files};
 use crate::support::{Admin, BULK_CAP, CAP, Server, rounds};
 
 const TRIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/tasks/endings/halfway.lua");
-/// The databases before this one have the tasks and the trial in progress.
-const FIRST_SAMPLE: usize = 2;
+/// The databases before this one have the tasks, the trial in progress, and its copy for `drain.lua`.
+const FIRST_SAMPLE: usize = 3;
 
 #[test]
 fn no_task_is_stranded_when_a_script_fails_halfway() {
@@ -24,24 +26,12 @@ fn no_task_is_stranded_when_a_script_fails_halfway() {
     let mut faults = BTreeSet::new();
     // A cluster has only one database, so its scripts run on a single server here.
     for scheme in ["redis", "redis-cluster"] {
-        let server = Server::with(&["--databases", "1024", "--lua-time-limit", "600000"]);
-        let trials = Arc::new(Mutex::new(Trials::new(&server)));
-        let (shared, known) = (Arc::clone(&trials), scripts.clone());
-        let proxy = CommandProxy::start(&server, move |command| {
-            if let Some(name) = command.get(1).and_then(|text| known.get(text)) {
-                shared.lock().expect("no panic with it").sample(name, command);
-            }
+        let outcome = try_calls(rounds(12, 4), |server, address| {
+            tour::run(server, &format!("{scheme}://{address}")).expect("the tour succeeds");
+            call_rare_scripts(address.port());
         });
-        tour::run(&server, &format!("{scheme}://{}", proxy.address)).expect("the tour succeeds");
-        call_rare_scripts(proxy.address.port());
-
-        let mut trials = trials.lock().expect("no panic with it");
-        for sample in std::mem::take(&mut trials.samples) {
-            faults.extend(
-                trials.eval("try", &sample).iter().map(|fault| format!("{}: {fault}", sample.script)),
-            );
-            tried.insert(sample.script);
-        }
+        tried.extend(outcome.tried);
+        faults.extend(outcome.faults);
     }
 
     // `refusals` sees to it that the scripts which end tasks are tried.
@@ -54,6 +44,55 @@ fn no_task_is_stranded_when_a_script_fails_halfway() {
         required.filter(|(_, name)| !tried.contains(*name)).map(|(_, name)| format!("{name} was not tried")),
     );
     assert!(faults.is_empty(), "{faults:#?}\ntried: {tried:?}");
+}
+
+#[test]
+fn a_batch_with_limits_finishes_when_a_script_fails_halfway() {
+    let Outcome { tried, faults } = try_calls(30, |_, address| {
+        limited_batches::run(&format!("redis://{address}")).expect("the batches finish");
+    });
+    assert!(faults.is_empty(), "{faults:#?}");
+    assert!(tried.contains("settle/end_runs.lua"), "{tried:?}");
+}
+
+#[derive(Default)]
+struct Outcome {
+    /// The names of the scripts.
+    tried: BTreeSet<String>,
+    faults: BTreeSet<String>,
+}
+
+/// Samples the calls that `work` sends to the address, and then tries each sample.
+fn try_calls(samples_per_script: usize, work: impl FnOnce(&Server, SocketAddr)) -> Outcome {
+    let server = Server::with(&["--databases", "1024", "--lua-time-limit", "600000"]);
+    let trials = Arc::new(Mutex::new(Trials::new(&server, samples_per_script)));
+    let (shared, known) = (Arc::clone(&trials), scripts());
+    let proxy = CommandProxy::start(&server, move |command| {
+        if let Some(name) = command.get(1).and_then(|text| known.get(text)) {
+            shared.lock().expect("no panic with it").sample(name, command);
+        }
+    });
+    work(&server, proxy.address);
+
+    let mut trials = trials.lock().expect("no panic with it");
+    let mut outcome = Outcome::default();
+    for sample in std::mem::take(&mut trials.samples) {
+        let faults = trials.eval("try", &sample);
+        outcome.faults.extend(faults.iter().map(|fault| format!("{}: {fault}", sample.script)));
+        outcome.tried.insert(sample.script);
+    }
+    outcome
+}
+
+/// The code of `drain.lua`, after the scripts that it calls.
+fn drain_code() -> String {
+    let drain = fs::read_to_string(TRIALS.replace("halfway.lua", "drain.lua")).expect("the code");
+    let mut code = "local scripts = {}\n".to_owned();
+    for (text, name) in scripts().iter().filter(|(_, name)| drain.contains(&format!("'{name}'"))) {
+        let text = String::from_utf8_lossy(text);
+        code.extend(["scripts['", name, "'] = function(redis, KEYS, ARGV)\n", &text, "end\n"]);
+    }
+    code + &drain
 }
 
 /// The names of the scripts that deal with tasks, by their text.
@@ -92,6 +131,8 @@ fn call_rare_scripts(port: u16) {
 struct Trials {
     connection: redis::Connection,
     code: String,
+    drain_code: String,
+    samples_per_script: usize,
     /// The script of each sample, with the commands that it calls.
     kinds: BTreeSet<(String, Vec<String>)>,
     samples: Vec<Sample>,
@@ -105,7 +146,7 @@ struct Sample {
 }
 
 impl Trials {
-    fn new(server: &Server) -> Self {
+    fn new(server: &Server, samples_per_script: usize) -> Self {
         let connection =
             redis::Client::open(server.url()).and_then(|client| client.get_connection_with_timeout(CAP));
         let connection = connection.expect("it connects");
@@ -113,12 +154,19 @@ impl Trials {
         let trials = fs::read_to_string(TRIALS).expect("the trials");
         let code =
             format!("local function copy(ARGV) {COPY} end\nlocal function content() {CONTENT} end\n{trials}");
-        Self { connection, code, kinds: BTreeSet::new(), samples: Vec::new() }
+        Self {
+            connection,
+            code,
+            drain_code: drain_code(),
+            samples_per_script,
+            kinds: BTreeSet::new(),
+            samples: Vec::new(),
+        }
     }
 
     /// Keeps this call, unless another of its script has used the same commands.
     fn sample(&mut self, script: &str, command: &[Vec<u8>]) {
-        if self.samples.iter().filter(|sample| sample.script == script).count() >= rounds(12, 4) {
+        if self.samples.iter().filter(|sample| sample.script == script).count() >= self.samples_per_script {
             return;
         }
         let database = FIRST_SAMPLE + self.samples.len();
@@ -130,8 +178,10 @@ impl Trials {
     }
 
     fn eval(&mut self, action: &str, Sample { script, command, database }: &Sample) -> Vec<String> {
+        // Sampling holds up the group, so it does without this long text.
+        let drain = if action == "try" { &self.drain_code } else { "" };
         let text = format!(
-            "local function script(redis)\n{}\nend\n{}",
+            "local function script(redis)\n{}\nend\nlocal function drain(...)\n{drain}\nend\n{}",
             String::from_utf8_lossy(&command[1]),
             self.code
         );
