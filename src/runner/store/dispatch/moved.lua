@@ -16,7 +16,7 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local ids, moved, at = {}, {}, 1
 while values[at] do
-  local last = at + values[at]
+  local last = at + tonumber(values[at])
   local entry_id, task_id = try_append(queue, next_id(queue), unpack(values, at + 1, last)), string.match(values[last], '^%S+')
   if entry_id.err then return entry_id end
   if task_id then moved[#moved + 1], moved[#moved + 2] = task_id, entry_id end

@@ -19,10 +19,10 @@ local function is_foreign(id, digest)
 end
 
 local function check(id, deliveries, digest, start)
-  if deliveries ~= '' and is_foreign(id, digest) then return 'foreign' end
+  if deliveries and is_foreign(id, digest) then return 'foreign' end
   local row = redis.call('XPENDING', key, group, id, id, 1)[1]
   if not row or row[2] ~= consumer then return 'lost' end
-  local delivery = tonumber(deliveries) or row[4]
+  local delivery = deliveries or row[4]
   if row[4] == 0 and delivery == 1 and start == '2' then
     -- A failover has lost the start of a task that can expire. For any other task, a stop has cleared the count.
     return redis.call('XCLAIM', key, group, consumer, 0, id, 'RETRYCOUNT', 1, 'JUSTID')[1] and 'held' or 'deleted'
@@ -33,5 +33,5 @@ local function check(id, deliveries, digest, start)
 end
 
 local found = {}
-for i = 3, #ARGV, 4 do found[#found + 1] = check(unpack(ARGV, i, i + 3)) end
+for i = 3, #ARGV, 4 do found[#found + 1] = check(ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], ARGV[i + 3]) end
 return found

@@ -5,10 +5,11 @@
 -- that of other entries (1 or 0), (id, deliveries)...
 -- Returns how many entries it has handled, and the ids of those that were deleted from the stream.
 local stream = KEYS[1]
-local group, consumer, next_consumer, idle, channel, is_oldest = unpack(ARGV, 1, 6)
+local group, consumer, next_consumer, idle, channel = unpack(ARGV, 1, 5)
+local is_oldest = ARGV[6] == '1'
 
 local deleted, count = {}, math.floor((#ARGV - 6) / 2)
-if is_oldest == '1' then
+if is_oldest then
   -- Redis 8.8 keeps pending entries in a list by time, and walks past all newer ones to place each of these.
   count = math.min(count, math.ceil(1000000 / math.max(redis.call('XPENDING', stream, group)[1], 1)))
 end

@@ -17,6 +17,7 @@ end
 local function open_finished(queue)
   if not pcall(check_memory, queue.finished_expiries) then return nil end
   local lasts, most = string.match(queue.retention, '^(%d+) (%d*)$')
+  lasts, most = tonumber(lasts), tonumber(most)
   local finished, records, expiries, values = {}, open_records(queue.finished, queue.finished_expiries), {}, {}
   local now = digits(records.now())
 
@@ -32,9 +33,9 @@ local function open_finished(queue)
     if not values[1] then return end
     local step = math.floor(#values / 2) + EXTRA_DELETIONS
     records.put_all(expiries, values)
-    if most ~= '' then
+    if most then
       -- Records from a longer retention would pass for the newest. The minute allows for a clock that was set back.
-      delete_range(digits(now + lasts + 60000), '+inf', 'BYSCORE', 'LIMIT', 0, step)
+      delete_range(digits(records.now() + lasts + 60000), '+inf', 'BYSCORE', 'LIMIT', 0, step)
       delete_range(digits(-most - step), digits(-most - 1))
     end
     records.commit()

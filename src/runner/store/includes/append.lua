@@ -7,6 +7,7 @@
 
 -- The two parts of an id for this time in Unix µs: `%d` is faster than `%.0f`, but has only 32 bits on some servers.
 local function id_at(micros, seed)
+  seed = tonumber(seed)
   return string.format('%.0f-%d', math.floor(micros / 1000), 1000 + micros % 1000 * 9 + seed % 9), 100000 + seed % 700001
 end
 

@@ -12,9 +12,9 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local schedules, stream, shared_lock, scoped_lock = unpack(KEYS, 3, 6)
-local name, done_before, done_now, message, lock_value, lasts, waits = unpack(ARGV, 5, 11)
+local name, done_before, done_now, message, lock_value, lasts = unpack(ARGV, 5, 10)
 local queue = {stream = stream, seed = ARGV[4]}
-local due_times = slice(ARGV, 12)
+local waits, due_times = ARGV[11] == '1', slice(ARGV, 12)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
@@ -25,7 +25,7 @@ redis.call('HSET', schedules, 'done:' .. name, done)
 if shared_lock then
   local lock = choose_lock(shared_lock, scoped_lock, lock_value)
   if not lock then
-    if waits == '0' then redis.call('HSET', schedules, 'done:' .. name, done_now) end
+    if not waits then redis.call('HSET', schedules, 'done:' .. name, done_now) end
     return 'duplicate'
   end
   if lock == scoped_lock then message = with_lock(message, lock) end

@@ -22,7 +22,7 @@ local function undeleted(stream, group, delivered)
 end
 
 -- Counts the entries that a group has not acknowledged.
--- Takes the stream, the group, whether acknowledged entries are deleted (1 or 0), how many bytes of entries may be read
+-- Takes the stream, the group, whether acknowledged entries are deleted, how many bytes of entries may be read
 -- to count them, the consumer that holds the entries that were handed back, and the prefix of those that hold unknown
 -- tasks.
 -- Returns nil without a stream. `open` has the number of entries, `returned` those that were handed back, and `unhandled`
@@ -37,7 +37,7 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
     end
   end
   local length = redis.call('XLEN', stream)
-  local left_over = deletes == '1' and (known == 0 and {} or undeleted(stream, group, delivered))
+  local left_over = deletes and (known == 0 and {} or undeleted(stream, group, delivered))
   -- A task that is running can have been trimmed from the stream.
   local open, is_estimate = math.max(length - #(left_over or {}), pending), 0
   if not left_over and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
@@ -45,7 +45,7 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
   elseif not left_over then
     -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
     -- counted: one by one, since a whole range could be too large.
-    local new, at, left = 0, delivered, tonumber(most_bytes)
+    local new, at, left = 0, delivered, most_bytes
     while at and left > 0 do
       local entry = redis.call('XRANGE', stream, '(' .. at, '+', 'COUNT', 1)[1]
       at = entry and entry[1]

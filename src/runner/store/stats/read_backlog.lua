@@ -11,7 +11,7 @@
 --#include "backlog.lua"
 
 local stream = KEYS[1]
-local group, deletes, most_bytes, returned_to, unknown_prefix = unpack(ARGV, 1, 5)
+local group, deletes, most_bytes, returned_to, unknown_prefix = ARGV[1], ARGV[2] == '1', tonumber(ARGV[3]), ARGV[4], ARGV[5]
 
 local counts = backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
 if not counts then return {0, 0} end

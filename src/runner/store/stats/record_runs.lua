@@ -17,11 +17,10 @@ local second = math.floor(now / 1000)
 local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600000, replaced = 3600000}
 
 -- Returns whether the task is new here.
-local function add_to_task(name, values)
-  local task = {name = name, succeeded = tonumber(values[1]), runs = tonumber(values[3]), expired = tonumber(values[5]),
-    longest = tonumber(values[6]), outcomes = values[7], last_success = 0}
+local function add_to_task(task)
+  local name = task.name
   local before = update_step(history, 'task:' .. name, second, 6, function(step)
-    for i = 1, 4 do step[i] = step[i] + values[i] end
+    for i = 1, 4 do step[i] = step[i] + task.counts[i] end
     step[5] = math.max(step[5], task.longest)
     if task.succeeded > 0 then step[6] = second end
   end)
@@ -44,15 +43,21 @@ local function delete_outdated()
   end
 end
 
-local totals = {0, 0, 0, 0}
+local tasks, totals = {}, {0, 0, 0, 0}
 for i = 3, #ARGV, 8 do
-  for j = 1, 4 do totals[j] = totals[j] + ARGV[i + j] end
+  local counts = {}
+  for j = 1, 4 do
+    counts[j] = tonumber(ARGV[i + j])
+    totals[j] = totals[j] + counts[j]
+  end
+  tasks[#tasks + 1] = {name = ARGV[i], counts = counts, succeeded = counts[1], runs = counts[3], expired = tonumber(ARGV[i + 5]),
+    longest = tonumber(ARGV[i + 6]), outcomes = ARGV[i + 7], last_success = 0}
 end
 local succeeded, failed, runs, micros = unpack(totals)
 add_to_history(history, succeeded, failed)
 
 local has_grown = false
-for i = 3, #ARGV, 8 do has_grown = add_to_task(ARGV[i], {unpack(ARGV, i + 1, i + 7)}) or has_grown end
+for _, task in ipairs(tasks) do has_grown = add_to_task(task) or has_grown end
 if running == '[]' then
   redis.call('HDEL', history, 'running:' .. host)
 elseif redis.call('HSET', history, 'running:' .. host, digits(now) .. ' ' .. running) == 1 then

@@ -10,7 +10,7 @@
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local history, stream, limits_key = unpack(KEYS, 3, 5)
 local may_delete = ARGV[4] == '1'
-local group, deletes, most_bytes, returned_to, unknown_prefix = unpack(ARGV, 5, 9)
+local group, deletes, most_bytes, returned_to, unknown_prefix = ARGV[5], ARGV[6] == '1', tonumber(ARGV[7]), ARGV[8], ARGV[9]
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 

@@ -60,8 +60,8 @@ local function open_batches(queue, records, outbox)
     if batch and not batch.is_finished then
       if source then
         batch.received = batch.received or {}
-        if tonumber(batch.received[source] or 0) >= tonumber(number) then return batch end
-        batch.received[source] = number
+        if tonumber(batch.received[source] or 0) >= number then return batch end
+        batch.received[source] = digits(number)
       end
       for name, count in pairs(counts) do batch[name] = batch[name] + count end
       if swept_queue and batch.swept then batch.swept[swept_queue] = true end

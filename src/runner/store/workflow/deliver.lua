@@ -29,9 +29,9 @@ local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
 for _, message in ipairs(messages) do
   local head, body, extra = cmsgpack.unpack(message)
-  local number, kind, target = unpack(head)
-  if tonumber(number) > before then
-    last = number
+  local number, kind, target = tonumber(head[1]), head[2], head[3]
+  if number > before then
+    last = head[1]
     if kind == 'count' then
       batches.count(target, body, extra and source, source, number)
     elseif kind == 'mark' then
@@ -48,7 +48,7 @@ for _, message in ipairs(messages) do
         endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
       else
         -- A message's number is the time at which it was sent, and a coalescing task's id has to tell that.
-        local is_dated = coalescing_rule(body[#body]) and tonumber(number) < records.micros
+        local is_dated = coalescing_rule(body[#body]) and number < records.micros
         enqueue(queue, body, coalescing, is_dated and string.format('%s%d', id_at(number, queue.seed)))
       end
     end

@@ -65,7 +65,7 @@ local function open_follow_ups(queue, endings)
     each(function(follow_up, time)
       if type(follow_up[1]) == 'string' then
         has_delayed = true
-        add_delayed(queue.workflow_delayed, time, time + follow_up[1], follow_up[2], follow_up[3])
+        add_delayed(queue.workflow_delayed, time, time + tonumber(follow_up[1]), follow_up[2], follow_up[3])
         if coalescing then begin_ids(queue, time + 1) end
       elseif follow_up[2] then
         uses_outbox = true
