@@ -9,14 +9,14 @@ use redis::Value;
 use serde_json::value::RawValue;
 
 use super::reply::{bytes, lossy, malformed};
+use super::script::lua_constant;
 use super::workflow::records::{PRUNE, PRUNED_AT_ONCE, READ};
 use super::{QueueKeys, Session};
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
 
-/// `keep.lua` has the same number.
-const KEPT_BYTES: usize = 8192;
+const KEPT_BYTES: usize = lua_constant!("finished/keep", KEPT_BYTES) as usize;
 
 impl QueueKeys {
     /// The hash of the finished tasks, and the sorted set of when they expire. They are in the stream's slot.

@@ -3,10 +3,11 @@
 -- Returns the time in Unix ms; for each of the first four keys its size and its first score; the names and expiries of
 -- unfinished batches; and the names of some schedules.
 --#include "../../../lua/time.lua"
+--#include "../workflow/lifetimes.lua"
 
 local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
 
-local now, DAY, SAMPLE = server_millis(), 86400000, 500
+local now, SAMPLE = server_millis(), 500
 local sets, batches, names = {}, {}, {}
 for i = 1, 4 do
   local first = redis.call('ZRANGE', set_keys[i], 0, 0, 'WITHSCORES')[2]
@@ -22,11 +23,10 @@ local function add_batches(...)
   end
   return #found == 2 * SAMPLE
 end
--- A batch expires a day after its last change, or 30 days once sealed. Other records lie among them, so these ranges begin
--- with the batches that have just become suspect.
+-- Other records lie among the batches, so these ranges begin with the batches that have just become suspect.
 if add_batches(digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES') then
-  add_batches(digits(now + DAY - 600000), digits(now), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
-  add_batches(digits(now + 30 * DAY - 60000), digits(now + DAY), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  add_batches(digits(now + OPEN_BATCH_LASTS - 600000), digits(now), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  add_batches(digits(now + SEALED_BATCH_LASTS - 60000), digits(now + OPEN_BATCH_LASTS), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
 end
 
 if redis.call('EXISTS', schedules) == 1 then

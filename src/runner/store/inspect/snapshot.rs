@@ -19,11 +19,15 @@ use crate::runner::model::{
     TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::reply::parse_id;
+use crate::runner::store::script::lua_constant;
 use crate::runner::store::{DelayedSet, Registry, Script, Session, is_denied, script};
 
 const PROBE: Script = script!("inspect/probe");
 
-const DAY: Duration = Duration::from_secs(86400);
+const OPEN_BATCH_LASTS: Duration =
+    Duration::from_millis(lua_constant!("workflow/lifetimes", OPEN_BATCH_LASTS));
+const SEALED_BATCH_LASTS: Duration =
+    Duration::from_millis(lua_constant!("workflow/lifetimes", SEALED_BATCH_LASTS));
 /// How many unfinished batches are read, those that have been idle for longest first.
 const MAX_BATCHES: usize = 5;
 /// How many tasks are read in a search for one that is known to be there.
@@ -131,10 +135,14 @@ impl InspectionStore<'_> {
         now_ms: u64,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        // A batch expires a day after its last change, or 30 days once it is sealed, so its expiry tells when that was.
+        // A batch expires a fixed time after its last change, so its expiry tells when that was.
         let changed_at = |expiry_ms: u64| {
-            let is_sealed = Duration::from_millis(expiry_ms.saturating_sub(now_ms)) > DAY;
-            from_unix_ms(expiry_ms)?.checked_sub(if is_sealed { 30 * DAY } else { DAY })
+            let is_sealed = Duration::from_millis(expiry_ms.saturating_sub(now_ms)) > OPEN_BATCH_LASTS;
+            from_unix_ms(expiry_ms)?.checked_sub(if is_sealed {
+                SEALED_BATCH_LASTS
+            } else {
+                OPEN_BATCH_LASTS
+            })
         };
         let batches = expiries.into_iter().filter_map(|(id, expiry_ms)| Some((changed_at(expiry_ms)?, id)));
         let idle = BTreeSet::from_iter(batches.filter(|(at, _)| Some(*at + BUSY_BATCH) <= details.now));

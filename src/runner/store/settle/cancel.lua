@@ -1,8 +1,7 @@
 -- Cancels a task that is in the queue, is held back, waits for a retry, or runs. Searches one step, and is called again for
 -- the rest.
 -- KEYS: those of `queue`.
--- ARGV: those of `queue`; then the task's id, the channel that announces cancelled tasks, for how many ms an id stays among
--- these, and the cursor (empty at first).
+-- ARGV: those of `queue`; then the task's id, the channel that announces cancelled tasks, and the cursor (empty at first).
 -- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
 -- such task; or a cursor.
 --#include "../../../lua/time.lua"
@@ -12,11 +11,12 @@
 --#include "../includes/queue.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/opened.lua"
+--#include "../workflow/lifetimes.lua"
 --#include "end.lua"
 --#include "places.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local id, channel, kept_for, cursor = unpack(ARGV, 6, 9)
+local id, channel, cursor = unpack(ARGV, 6, 8)
 
 local endings, retries, retries_index = open_endings(queue), queue.retries, queue.retries_index
 local cancelled, stream = queue.cancelled, queue_stream(queue.stream, queue.group)
@@ -26,10 +26,10 @@ check_access(cancelled, 'ZREM')
 local function request()
   local now = server_millis()
   -- Those that no instance of this version has ended.
-  local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - kept_for), 'BYSCORE', 'LIMIT', 0, 1000)
+  local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - CANCELLATION_LASTS), 'BYSCORE', 'LIMIT', 0, 1000)
   call_in_parts('ZREM', cancelled, outdated)
   redis.call('ZADD', cancelled, digits(now), id)
-  redis.call('PEXPIRE', cancelled, kept_for)
+  redis.call('PEXPIRE', cancelled, CANCELLATION_LASTS)
   -- If the user may not publish, the instances find the id with their next heartbeats.
   redis.pcall('PUBLISH', channel, id)
   return 'requested'

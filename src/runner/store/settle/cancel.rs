@@ -4,12 +4,11 @@
 //! id of a running task is added to the set of cancelled tasks and published, and the instance that runs it ends it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use redis::{Value, cmd};
 
 use super::command::{eval_ending, is_awaited};
-use crate::base::{log, millis};
+use crate::base::log;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
@@ -19,8 +18,6 @@ use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const CANCEL: Script = script!("settle/cancel");
 
-/// How long the id of a cancelled task or batch is kept for the instances, unless it ends sooner.
-const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// How many members and about how many bytes one call of ZSCAN looks at.
 const SCANNED_AT_ONCE: usize = 5000;
 const SCANNED_BYTES: usize = 4 << 20;
@@ -75,7 +72,7 @@ impl CancellationStore<'_> {
         let mut cursor = String::new();
         loop {
             let mut eval = eval_ending(store, CANCEL, &[]);
-            eval.arg(id).arg(keys.cancel_channel()).arg(millis(KEPT_FOR)).arg(&cursor);
+            eval.arg(id).arg(keys.cancel_channel()).arg(&cursor);
 
             let reply: String = self.session.query(&keys.stream, &eval)?;
             match &*reply {

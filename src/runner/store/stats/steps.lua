@@ -2,7 +2,8 @@
 -- start in Unix seconds, and some numbers.
 --#include "../../../lua/time.lua"
 
-local STEP_SECONDS, KEPT_STEPS = 600, 6
+local STEP_SECONDS = 600
+local KEPT_STEPS = 6
 
 -- Lets `change` update the numbers of the current step. Returns the field's old value.
 local function update_step(history, field, now, size, change)

@@ -12,9 +12,10 @@ use crate::runner::model::{
     HistoryPoint, HistorySpan, LongRun, QueueHistory, RunReport, Streak, TaskHistory, TaskStreaks,
 };
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
+use crate::runner::store::script::lua_constant;
 
 /// The length of the steps in which a task's runs are counted.
-const STEP_SECONDS: u64 = 600;
+const STEP_SECONDS: u64 = lua_constant!("stats/steps", STEP_SECONDS);
 /// The Unix second from which all stored steps count.
 const ALL_STEPS: u64 = 0;
 

@@ -1,5 +1,6 @@
 --#include "../../../lua/time.lua"
 --#include "enqueue.lua"
+--#include "lifetimes.lua"
 --#include "records.lua"
 
 -- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
@@ -29,7 +30,7 @@ local function open_batches(queue, records, outbox)
       batch.cancelled, batch.is_uncounted, open = batch.cancelled + open, true, 0
     end
     if not open or open > 0 then
-      local lasts = (batch.members and 30 or 1) * DAY
+      local lasts = batch.members and SEALED_BATCH_LASTS or OPEN_BATCH_LASTS
       records.put(final, lasts)
       return records.put(name, lasts, cjson.encode(batch))
     end
@@ -73,7 +74,7 @@ local function open_batches(queue, records, outbox)
   -- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
   function batches.mark_cancelled(id, channel)
     redis.call('ZADD', queue.cancelled, digits(records.now()), id)
-    redis.pcall('PEXPIRE', queue.cancelled, 30 * DAY)
+    redis.pcall('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
     redis.pcall('PUBLISH', channel, id)
   end
   return batches

@@ -15,13 +15,15 @@ use crate::runner::model::{
     CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
 };
 use crate::runner::store::reply::text;
+use crate::runner::store::script::lua_constant;
 use crate::runner::store::{MAX_IDS, QueueKeys, Script, Session, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 /// How long `save_run.lua` keeps a record after each write.
-const RUN_RECORD_LASTS: Duration = Duration::from_secs(30 * 86400);
+const RUN_RECORD_LASTS: Duration =
+    Duration::from_millis(lua_constant!("workflow/lifetimes", RUN_RECORD_LASTS));
 
 pub(crate) enum RunUpdate {
     /// Only makes sure that the record exists.
