@@ -59,7 +59,7 @@ plant open-fence one_server 'stale write' src/election/store/redis/scripts/fence
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
     '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'
 plant hasty-reclaim one_server 'started over' src/runner/store/fetch/reclaim.lua \
-    'tonumber(ARGV[3]), ARGV[4]' 'math.floor(ARGV[3] / 20), ARGV[4]'
+    'tonumber(ARGV[3])' 'math.floor(ARGV[3] / 20)'
 plant outage-is-a-crash one_server 'started over' src/runner/store/fetch/reclaim.lua \
     '(excused or 0)' '0'
 
