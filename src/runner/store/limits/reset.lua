@@ -17,7 +17,10 @@ local function some_tasks(limits)
     -- The pattern leaves out the fields that are stored apart.
     local reply = redis.call('HSCAN', limits.keys.tasks, cursor, 'MATCH', '*[^ ]', 'COUNT', 500)
     cursor = reply[1]
-    for i = 1, #reply[2], 2 do tasks[#tasks + 1] = limits.task(reply[2][i]) end
+    for i = 1, #reply[2], 2 do
+      -- A failed `check_access` can leave its field behind.
+      if reply[2][i] ~= NONE then tasks[#tasks + 1] = limits.task(reply[2][i]) end
+    end
   until tasks[1] or cursor == '0'
   table.sort(tasks, function(a, b) return is_before(a.first_entry, b.first_entry) end)
   return tasks, cursor == '0'

@@ -81,16 +81,16 @@ end
 
 local expected = count_lines()
 
--- Works off a copy of the trial's data. Returns the tasks that have ended or are kept, and the records that are stuck.
+-- Works off a copy of the trial's data. Returns the tasks that have ended or are kept, and the first thing that is stuck.
 local function work_off()
   copy({TRIAL, DRAINED, '*'})
   local has_returned, ended = pcall(drain, time[1])
-  local lines, stuck = has_returned and ended or {}, {}
-  if not has_returned then stuck['a failing script: ' .. cjson.encode(ended)] = true end
+  local lines = has_returned and ended or {}
+  local stuck = not has_returned and 'a failing script: ' .. cjson.encode(ended)
   for line in pairs(count_lines()) do
     local is_sealed_batch = line:find(' batch:.*"members"') and not line:find('is_finished')
     local is_limit = line:find('^%S*:limits:') or line:find('^%S*:limit%-lanes:') or line:find('^%S*:limit%-tasks:')
-    if is_sealed_batch or is_limit then stuck[line] = true end
+    if is_sealed_batch or is_limit then stuck = stuck or line end
     -- An entry that is still in a queue will never be delivered.
     if not (line:find('^shop:%a+ ') or line:find('^old:%a+ ')) then lines[line] = true end
   end
@@ -99,7 +99,7 @@ local function work_off()
 end
 
 local tasks_after, stuck_anyway = work_off()
-assert(not next(stuck_anyway), 'even without a refusal, this is left: ' .. tostring((next(stuck_anyway))))
+assert(not stuck_anyway, 'even without a refusal, this is left: ' .. tostring(stuck_anyway))
 copy({sample, TRIAL, '*'})
 local tasks_before = work_off()
 
@@ -114,7 +114,7 @@ local function find_stranded(is_repeated)
   is_checked[state] = true
 
   local tasks, stuck = work_off()
-  if next(stuck) then return 'leaves for ever ' .. next(stuck) end
+  if stuck then return 'leaves for ever ' .. stuck end
   for task in pairs(tasks_after) do
     if not tasks[task] and (is_repeated or tasks_before[task]) then return 'never runs ' .. task end
   end

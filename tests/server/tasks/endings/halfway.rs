@@ -22,13 +22,11 @@ const FIRST_SAMPLE: usize = 3;
 #[test]
 fn no_task_is_stranded_when_a_script_fails_halfway() {
     let scripts = scripts();
-    let mut tried = BTreeSet::new();
-    let mut faults = BTreeSet::new();
+    let Outcome { mut tried, mut faults } = try_calls(1, |_, address| call_rare_scripts(address.port()));
     // A cluster has only one database, so its scripts run on a single server here.
     for scheme in ["redis", "redis-cluster"] {
         let outcome = try_calls(rounds(12, 4), |server, address| {
             tour::run(server, &format!("{scheme}://{address}")).expect("the tour succeeds");
-            call_rare_scripts(address.port());
         });
         tried.extend(outcome.tried);
         faults.extend(outcome.faults);
