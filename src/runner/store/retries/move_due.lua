@@ -7,13 +7,11 @@
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/fence.lua"
---#include "../includes/index.lua"
---#include "../limits/moved.lua"
+--#include "moves.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
-local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 3, 7)
-local ahead = tonumber(ARGV[5])
-local queue = {stream = stream, seed = ARGV[4]}
+local retries, ahead = KEYS[3], tonumber(ARGV[5])
+local queue = {stream = KEYS[4], retries_index = KEYS[5], index = KEYS[6], tasks = KEYS[7], seed = ARGV[4]}
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
@@ -22,20 +20,14 @@ local now = server_millis()
 local function due_by(time, count, ...)
   return redis.call('ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
-local task_ids, moved, is_indexed, has_limited = {}, {}, nil, nil
+local moves = open_moves(queue)
 local function add(task)
   local id, fields = cmsgpack.unpack(task)
-  local entry_id = assert(type(id) == 'string') and append(queue, next_id(queue), unpack(fields))
-  if has_limited == nil then has_limited = redis.pcall('EXISTS', limited_tasks) == 1 end
-  if has_limited then record_entry(limited_tasks, id, entry_id) end
-  if is_indexed == nil then is_indexed = redis.pcall('EXISTS', retries_index) == 1 or is_longer(stream, LONG_STREAM) end
-  if not is_indexed then return end
-  local count = #task_ids + 1
-  task_ids[count], moved[2 * count - 1], moved[2 * count] = id, id, entry_id
+  assert(type(id) == 'string')
+  moves.add(id, fields)
 end
 local function finish(result)
-  if #task_ids > 0 then redis.pcall('ZREM', retries_index, unpack(task_ids)) end
-  index_entries(stream_index, stream, moved)
+  moves.update_indexes()
   return result
 end
 local count, tasks_left, bytes_left = 1, 500, 1048576

@@ -5,15 +5,14 @@
 -- Returns the ids of the entries.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
---#include "../includes/append.lua"
 --#include "../includes/claims.lua"
---#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/sets.lua"
---#include "../limits/moved.lua"
+--#include "moves.lua"
 
-local retries, stream, retries_index, stream_index, limited_tasks = unpack(KEYS, 1, 5)
-local queue, group, consumer, members = {stream = stream, seed = ARGV[1]}, ARGV[2], ARGV[3], slice(ARGV, 4)
+local retries, stream = KEYS[1], KEYS[2]
+local queue = {stream = stream, retries_index = KEYS[3], index = KEYS[4], tasks = KEYS[5], seed = ARGV[1]}
+local group, consumer, members = ARGV[2], ARGV[3], slice(ARGV, 4)
 
 -- A refusal adds its whole pause to the time that the task has waited. Takes back the part that has not passed.
 local function refund_pause(fields, unused_ms)
@@ -26,18 +25,15 @@ check_access(retries, 'ZREM')
 check_reading(stream)
 -- No entry has such an id, so this only checks the permission and the group.
 redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '9999999999999999999-0')
-local now, fetched, moved, bytes_left = server_millis(), {}, {}, 1048576
+local now, fetched, moves, bytes_left = server_millis(), {}, open_moves(queue, true), 1048576
 keep_taken(fetched, function()
   for _, member in ipairs(members) do
     local due = redis.call('ZSCORE', retries, member)
     if due then
       local id, fields = unpack_failing(member)
       refund_pause(fields, math.max(due - now, 0))
-      local entry_id = append(queue, next_id(queue), unpack(fields))
+      moves.add(id, fields)
       redis.call('ZREM', retries, member)
-      redis.pcall('ZREM', retries_index, id)
-      record_entry(limited_tasks, id, entry_id)
-      push_pair(moved, id, entry_id)
 
       local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
       local entry = found and found[1][2][1]
@@ -47,5 +43,5 @@ keep_taken(fetched, function()
     end
   end
 end)
-index_entries(stream_index, stream, moved)
+moves.update_indexes()
 return fetched
