@@ -9,7 +9,7 @@
 --#include "add.lua"
 
 local delayed, sent_keys = KEYS[1], slice(KEYS, 2)
-local mode, micros, channel, wakes_all, window = ARGV[1], tonumber(ARGV[2]), unpack(ARGV, 3, 5)
+local mode, micros, channel, wakes_all, window = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4] == '1', ARGV[5]
 local parts = slice(ARGV, 6)
 
 local count = math.floor(#parts / 2)
@@ -32,5 +32,5 @@ end
 idempotency.commit()
 
 -- Without a notification the leader finds the tasks at its next poll, which is soon enough for those that are due in 10 s.
-if score and (wakes_all == '0' or due_time(now) - now < 10000000) then redis.pcall('PUBLISH', channel, score) end
+if score and (not wakes_all or due_time(now) - now < 10000000) then redis.pcall('PUBLISH', channel, score) end
 return ids

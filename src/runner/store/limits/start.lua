@@ -17,8 +17,8 @@
 
 local queue = new_queue(KEYS, ARGV)
 local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8])
-local id, has_come_back, may_be_uncharged, keeps_crashing = unpack(ARGV, 9, 12)
-local is_charged, batch, lane_list, kept_values = ARGV[13], ARGV[14], ARGV[15], tonumber(ARGV[16])
+local id, has_come_back, may_be_uncharged, keeps_crashing = ARGV[9], ARGV[10] == '1', ARGV[11] == '1', ARGV[12] == '1'
+local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16])
 local last_fields = slice(ARGV, 17)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
@@ -37,11 +37,11 @@ end
 if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
 
 -- A task that keeps crashing gives way to a later one of its key, like a task that has failed.
-local crashing_lane = keeps_crashing == '1' and task.passed > 0 and coalescing_lane(limits, id)
+local crashing_lane = keeps_crashing and task.passed > 0 and coalescing_lane(limits, id)
 if crashing_lane and is_superseded(task, line_of_key(limits, crashing_lane)) then return {'replaced', false} end
 
 task.entry = entry
-if may_be_uncharged == '1' then limits.start(task) end
+if may_be_uncharged then limits.start(task) end
 
 -- This instance's keys replace the stored ones. Limits that it does not know still apply.
 local by_position, names = {}, {}
@@ -63,7 +63,7 @@ while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
 local endings = rule and open_endings(queue)
-if rule and has_come_back == '1' then task.order = fallback_order(id) end
+if rule and has_come_back then task.order = fallback_order(id) end
 -- It is due, or somebody has asked for its retry.
 if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run
@@ -71,7 +71,7 @@ if rule then may_run = open_coalescing(queue, endings).enter(task, batch ~= '' a
 if may_run == nil then return {'replaced', false} end
 local function commit() if rule then endings.commit() else limits.commit(true) end end
 if may_run then
-  if is_charged == '1' then limits.start(task) end
+  if is_charged then limits.start(task) end
   limits.check_after(task, limits.now)
   commit()
   return {'run', limits.next_timer()}

@@ -32,25 +32,26 @@ for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', math.
 local failed, deleted, next_lock = {}, {}, 1
 for i = 1, #values, 9 do
   local entry, consumer, deliveries, delay, member, copied, value, lasts, postpones = unpack(values, i, i + 8)
+  deliveries, delay, copied, postpones = tonumber(deliveries), tonumber(delay), tonumber(copied), postpones == '1'
   local lock = value ~= '' and lock_keys[next_lock]
   if lock then next_lock = next_lock + 1 end
   local pending = known[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
   -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
-  if pending and pending[2] == consumer and pending[4] == tonumber(deliveries) then
+  if pending and pending[2] == consumer and pending[4] == deliveries then
     local id, fields, why = cmsgpack.unpack(member)
-    local stored = copied ~= '0' and redis.call('XRANGE', stream, entry, entry)[1]
+    local stored = copied > 0 and redis.call('XRANGE', stream, entry, entry)[1]
     if stored then
       local last = fields
-      fields = {unpack(stored[2], 1, tonumber(copied))}
+      fields = {unpack(stored[2], 1, copied)}
       for _, text in ipairs(last) do fields[#fields + 1] = text end
       member = cmsgpack.pack(id, fields, why)
-    elseif copied ~= '0' then
+    elseif copied > 0 then
       deleted[#deleted + 1], member = entry, nil
     end
     -- The instance may not have heard of a cancellation in time.
     local is_gone = not member or endings.has_cancelled() and endings.is_cancelled(id, tag_of(fields))
     local lane, record = coalescing_lane(limits, id)
-    if lane and postpones == '1' and not is_gone then lane.postponed_until = 1000 * (now + delay) end
+    if lane and postpones and not is_gone then lane.postponed_until = 1000 * (now + delay) end
     if is_gone or lane and is_superseded(record, line_of_key(limits, lane)) then
       endings.add({id = id, outcome = is_gone and 'cancelled' or 'replaced', fields = fields, entry = entry, is_deleted = deletes})
     else
@@ -65,13 +66,13 @@ check_access(retries, 'ZADD')
 local added, indexed, appended, scores = {}, {}, {}, {}
 for _, task in ipairs(failed) do
   local id, fields, member, delay, lock, coalesces = unpack(task)
-  local entry = delay == '0' and try_append(queue, next_id(queue), unpack(fields))
+  local entry = delay == 0 and try_append(queue, next_id(queue), unpack(fields))
   if type(entry) == 'string' then
     push_pair(appended, id, entry)
   else
     entry, scores[delay] = nil, scores[delay] or digits(now + delay)
     push_pair(added, scores[delay], member)
-    if coalesces or tonumber(delay) >= SHORT_DELAY then push_pair(indexed, scores[delay], id) end
+    if coalesces or delay >= SHORT_DELAY then push_pair(indexed, scores[delay], id) end
   end
   if limits then limits.task_failed(id, now + delay, entry) end
   -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.
