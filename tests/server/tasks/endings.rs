@@ -20,6 +20,7 @@ use taskrunner::runner::{
     Batch, Client, Completion, Context, Error, Retry, Task, TaskResult, TaskWithResult,
 };
 
+use self::unreadable::Detour;
 use crate::connections::logins::set_user;
 use crate::support::{CAP, Server, rounds};
 
@@ -62,14 +63,6 @@ enum Successor {
     FollowUp,
     /// Its producer does not know that it coalesces, so a worker has to find that out.
     ByName,
-}
-
-/// How a subject meets an instance that cannot read its payload, on its way to its state.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Detour {
-    Worker,
-    /// It is delayed, and becomes due while that instance leads.
-    LeaderAndWorker,
 }
 
 const UNIQUE: u16 = 1;
@@ -178,9 +171,20 @@ impl Subject {
             return Ok(());
         }
         let (task, is_delayed) = (self.declared(case, self.has(BY_NAME)), case.is_delayed());
+        self.open_batch(case, client, |batch| {
+            if is_delayed { batch.add_after(task, "subject", HOUR) } else { batch.add(task, "subject") }
+        })
+    }
+
+    /// Opens its batch, to which `add` adds the only member.
+    fn open_batch(
+        &mut self,
+        case: &Case,
+        client: &Client,
+        add: impl FnOnce(&mut Batch) -> Result<String, Error>,
+    ) -> Result<(), Error> {
         let mut batch = client.batch(Task::<u16>::new("final"), &self.features)?;
-        self.id =
-            if is_delayed { batch.add_after(task, "subject", HOUR)? } else { batch.add(task, "subject")? };
+        self.id = add(&mut batch)?;
         if case.ending != Ending::DropBatch {
             batch.seal()?;
         }
@@ -248,10 +252,13 @@ impl Subject {
         if let Some(id) = &self.batch_id {
             let counts =
                 client.wait_for_batch(id, CAP)?.map(|batch| [batch.succeeded, batch.dead, batch.cancelled]);
+            let parents = u64::from(case.detour.is_some_and(Detour::is_follow_up));
             let expected = match case.ending {
-                Ending::Success => [2, 0, 0],
-                Ending::DeadLetter | Ending::Callback => [0, 1, 0],
-                _ => [0, 0, 1],
+                // A batch counts only a member's first ending.
+                _ if case.detour == Some(Detour::Requeued) => [0, 1, 0],
+                Ending::Success => [parents + 2, 0, 0],
+                Ending::DeadLetter | Ending::Callback => [parents, 1, 0],
+                _ => [parents, 0, 1],
             };
             assert_eq!(counts, Some(expected), "{case:?}: the batch with features {features}");
         }
@@ -303,7 +310,7 @@ impl Case {
 
     /// Whether the subjects are dispatched with a delay.
     fn is_delayed(&self) -> bool {
-        self.state == State::Delayed || self.detour == Some(Detour::LeaderAndWorker)
+        self.state == State::Delayed || self.detour == Some(Detour::Delayed)
     }
 
     fn is_replaced(&self) -> bool {

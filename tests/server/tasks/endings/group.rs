@@ -5,20 +5,20 @@ use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, bounded, select};
 use taskrunner::runner::{
-    Client, Context, Error, Task, TaskLookup, TaskQuery, TaskResult, TaskRunner, TaskState,
+    Builder, Client, Context, Error, Task, TaskLookup, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
 
-use super::unreadable::start_outdated;
+use super::unreadable::Deploy;
 use super::{
     BY_NAME, Case, Ending, HOUR, IDEMPOTENCY_KEY, LIMIT, SOON, State, Subject, Successor, UNIQUE, queue_of,
 };
 use crate::support::{CAP, Reply, Server, eventually};
 
-const QUEUES: [&str; 2] = ["queue", "second"];
+pub(super) const QUEUES: [&str; 2] = ["queue", "second"];
 
 /// The features and the payload of each run that has begun.
 #[derive(Clone, Default)]
-struct Runs(Arc<Mutex<Vec<(u16, String)>>>);
+pub(super) struct Runs(Arc<Mutex<Vec<(u16, String)>>>);
 
 impl Runs {
     fn add(&self, features: u16, payload: &str) {
@@ -34,8 +34,13 @@ impl Runs {
             .count()
     }
 
+    /// Forgets the runs whose payload begins like this.
+    pub(super) fn forget(&self, prefix: &str) {
+        self.0.lock().expect("no panic with it").retain(|run| !run.1.starts_with(prefix));
+    }
+
     #[track_caller]
-    fn wait_for(&self, case: &Case, features: u16, payload: &str) {
+    pub(super) fn wait_for(&self, case: &Case, features: u16, payload: &str) {
         eventually(CAP, || {
             (self.count(features, payload) > 0).then_some(()).ok_or((case, features, payload))
         });
@@ -46,27 +51,18 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
     let client = Client::builder(client_url, &case.group).call_limit(CAP).connect()?;
     let (inspector, runs, (let_go, held)) = (client.inspector(), Runs::default(), bounded::<()>(0));
     let mut subjects = Vec::from_iter(case.features.iter().map(|features| Subject::new(case, *features)));
-    let start = |has_handlers| start(runner_url, case, has_handlers, &runs, &held);
+    let start = |has_handlers| builder(runner_url, case, has_handlers, &runs, &held).start();
     let pause = || QUEUES.iter().try_for_each(|queue| inspector.pause(queue).map(drop));
 
     // The subjects get into their state.
-    if case.is_paused() && case.state != State::HandedBack && case.detour.is_none() {
+    if let Some(detour) = case.detour {
+        Deploy { server, url: runner_url, client: &client, case, detour, runs: &runs }.run(&mut subjects)?;
+    } else if case.is_paused() && case.state != State::HandedBack {
         pause()?;
     }
-    let mut runner = match case.detour {
-        Some(_) => start_outdated(runner_url, case)?,
-        None => start(case.state != State::Unhandled)?,
-    };
-    // Until a leader has registered, a client cannot know which tasks have results.
-    eventually(CAP, || {
-        server
-            .command(&["HEXISTS", &format!("taskrunner:{}:queues", case.group), "second"])
-            .int()
-            .eq(&1)
-            .then_some(())
-            .ok_or(case)
-    });
-    for subject in &mut subjects {
+    let mut runner = start(case.state != State::Unhandled)?;
+    wait_for_registration(server, case);
+    for subject in subjects.iter_mut().filter(|_| case.detour.is_none()) {
         let blocker = if case.ending == Ending::Duplicate { "twin" } else { "blocker" };
         if case.state == State::Limited || case.ending == Ending::Duplicate {
             subject.task.dispatch(&client, blocker)?;
@@ -74,9 +70,6 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
         }
         if case.ending == Ending::Expired && matches!(case.state, State::Limited | State::Unhandled) {
             subject.expires_at = Some(SystemTime::now() + SOON);
-        }
-        if case.ending == Ending::Expired && case.detour.is_some() {
-            subject.expires_at = Some(SystemTime::now() + 10 * SOON);
         }
         subject.dispatch(case, &client)?;
     }
@@ -98,11 +91,6 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
         }
     };
     if case.detour.is_some() {
-        make_due(server, &case.group);
-        wait_for_state(TaskState::Failing);
-        pause()?;
-        runner.stop(CAP)?;
-        runner = start(true)?;
         QUEUES.iter().try_for_each(|queue| client.for_queue(queue)?.retry_now(None).map(drop))?;
     }
     wait_for_state(listed_state(case.state));
@@ -203,6 +191,10 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
         let least = usize::from(has_run) + usize::from(runs_again);
         let most = least + usize::from(may_get_its_turn(case, subject));
         assert!((least..=most).contains(&own), "{case:?}: {} ran {own} times", subject.features);
+        if let Some(detour) = case.detour {
+            let expected = subject_run(detour.next_run(subject.features));
+            assert_eq!(runs.count(subject.features, &expected), own, "{case:?}: {}", subject.features);
+        }
         assert_eq!(runs.count(subject.features, "successor"), usize::from(case.is_replaced()), "{case:?}");
         assert_eq!(follow_ups, usize::from(case.ending == Ending::Success), "{case:?}: {}", subject.features);
         // A purge can delete the final task too.
@@ -215,6 +207,19 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
     Ok(())
 }
 
+/// Until a leader has registered, a client cannot know which tasks have results.
+pub(super) fn wait_for_registration(server: &Server, case: &Case) {
+    let queues = format!("taskrunner:{}:queues", case.group);
+    eventually(CAP, || {
+        (server.command(&["HEXISTS", &queues, "second"]).int() == 1).then_some(()).ok_or(case)
+    });
+}
+
+/// What a subject's run adds to [`Runs`] besides its payload: its attempt, and whether it has found a checkpoint.
+fn subject_run(found: (u32, bool)) -> String {
+    format!("subject {found:?}")
+}
+
 /// Whether the subject has to end while its queue is still paused, or its blocker still runs.
 fn is_replaced_at_once(case: &Case, subject: &Subject) -> bool {
     let Ending::Replaced(by) = case.ending else { return false };
@@ -224,7 +229,9 @@ fn is_replaced_at_once(case: &Case, subject: &Subject) -> bool {
         _ if by == Successor::ByName => false,
         State::HandedBack => true,
         // Its key is known only if its producer knew it.
-        State::Waiting | State::Unhandled => !subject.has(BY_NAME) && !case.is_delayed(),
+        State::Waiting | State::Unhandled => {
+            case.detour.map_or(!subject.has(BY_NAME), |detour| detour.knows_key(subject))
+        }
         State::Delayed | State::Running => false,
     }
 }
@@ -248,17 +255,17 @@ fn has_successor_in_line(client: &Client, case: &Case, subject: &Subject) -> boo
 }
 
 /// Deadlines are stored in ms.
-fn is_past(deadline: SystemTime) -> bool {
+pub(super) fn is_past(deadline: SystemTime) -> bool {
     SystemTime::now() > deadline + Duration::from_millis(2)
 }
 
-fn start(
+pub(super) fn builder(
     url: &str,
     case: &Case,
     has_handlers: bool,
     runs: &Runs,
     held: &Receiver<()>,
-) -> Result<TaskRunner, Error> {
+) -> Builder {
     let mut builder = TaskRunner::builder(url, &case.group).call_limit(CAP).add_queue("second");
     builder = builder.workers(case.features.len() as u32 + 2).interrupt_after(Duration::ZERO);
     if case.ending == Ending::Callback {
@@ -294,6 +301,9 @@ fn start(
                 }
                 Ok(())
             };
+            if payload == "subject" && case.detour.is_some() {
+                runs.add(features, &subject_run((context.attempt(), context.checkpoint::<u8>()?.is_some())));
+            }
             match &*payload {
                 "subject" => case.run_subject(context, features, || {
                     let awaits_successor = case.is_replaced() && case.state != State::Failing;
@@ -305,7 +315,7 @@ fn start(
         };
         builder = if has_handlers { builder.task(task, work) } else { builder.declare(task) };
     }
-    builder.start()
+    builder
 }
 
 fn listed_state(state: State) -> TaskState {
@@ -324,7 +334,7 @@ fn send_twin(case: &Case, client: &Client, subject: &Subject) {
     eventually(CAP, || subject.task.dispatch(client, "twin").map_err(|error| (case, error)));
 }
 
-fn make_due(server: &Server, group: &str) {
+pub(super) fn make_due(server: &Server, group: &str) {
     let script = "for _, task in ipairs(redis.call('ZRANGE', KEYS[1], 0, -1)) do redis.call('ZADD', KEYS[1], 1, task) end";
     for key in keys(server, group).iter().filter(|key| key.contains("delayed") && !key.ends_with(":token")) {
         server.command(&["EVAL", script, "1", key]);
@@ -334,7 +344,7 @@ fn make_due(server: &Server, group: &str) {
     }
 }
 
-fn keys(server: &Server, group: &str) -> Vec<String> {
+pub(super) fn keys(server: &Server, group: &str) -> Vec<String> {
     server.command(&["KEYS", &format!("*{group}*")]).list().iter().map(|key| key.text().to_owned()).collect()
 }
 
@@ -370,7 +380,17 @@ fn leftovers(server: &Server, group: &str) -> Vec<String> {
             {
                 left.push(key);
             }
-        } else if !is(&[":dead", ":token", ":history:", ":reclaim:", ":metrics", ":instances", ":queues"]) {
+        } else if !is(&[
+            ":dead",
+            ":token",
+            ":history:",
+            ":reclaim:",
+            ":metrics",
+            ":instances",
+            ":queues",
+            ":schedules:",
+            ":declarations:",
+        ]) {
             left.push(key);
         }
     }
