@@ -124,7 +124,7 @@ impl QueueKeys {
     }
 
     /// The sorted set of tasks that were cancelled while an instance had them, by Unix ms. It is in the stream's slot.
-    pub(super) fn cancelled(&self) -> String {
+    pub(crate) fn cancelled(&self) -> String {
         self.beside_stream("cancelled")
     }
 

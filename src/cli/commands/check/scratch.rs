@@ -163,7 +163,7 @@ fn fixed_keys(queue: &QueueKeys) -> Vec<String> {
     keys.extend([queue.registry(), queue.declarations(), queue.schedules(), queue.history()]);
     keys.extend([queue.search(), queue.last_look(), queue.stream_index(), queue.dead_index()]);
     keys.extend([queue.retries(), queue.retries_index(), queue.ended_locks()]);
-    keys.extend([queue.records(), queue.expiries(), queue.outbox()]);
+    keys.extend([queue.records(), queue.expiries(), queue.outbox(), queue.cancelled()]);
     keys.extend(DelayedSet::ALL.map(|set| queue.delayed_set(set)));
     keys.extend(queue.limit_keys());
     keys.extend([beside(metrics, "taken"), beside(metrics, "last")]);

@@ -17,9 +17,9 @@ use crate::runner::TaskRunner;
 // These count from the start of the command, which must end within 30 s.
 /// The look at permissions and settings takes about ten round trips.
 pub(super) const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(6);
-/// When all waits end, so that there is time left to say what is missing.
+/// When all waits end, so that there is time left to watch for repeats and to say what is missing.
 const WAIT_LIMIT: Duration = Duration::from_secs(20);
-const TRIAL_LIMIT: Duration = Duration::from_millis(20_500);
+const TRIAL_LIMIT: Duration = Duration::from_secs(22);
 const TOTAL_LIMIT: Duration = Duration::from_millis(29_500);
 
 /// The longest clean-up, as after an early Ctrl-C.
@@ -54,9 +54,10 @@ pub(super) fn run(store: &RedisStore, name: &str, start: Instant) -> Result<Vec<
         report(left);
     }
 
+    let has_fault = group.errors.has_fault() || STEPS.iter().any(|step| group.observed.has_repeats(step));
     let advice = if group.errors.has_denial() {
         ACL_ADVICE
-    } else if !group.errors.has_fault() && (is_out_of_time || group.errors.has_timeout()) {
+    } else if !has_fault && (is_out_of_time || group.errors.has_timeout()) {
         SLOW_ADVICE
     } else {
         SERVER_ADVICE
@@ -193,7 +194,7 @@ impl Trial<'_> {
             }
             is_done.then_some(())
         });
-        thread::sleep(WATCH_FOR_REPEATS.min(self.end.time_left()));
+        thread::sleep(WATCH_FOR_REPEATS);
 
         let cause =
             errors.first_cause().map(|cause| format!("; the first error was: {cause}")).unwrap_or_default();
