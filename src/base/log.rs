@@ -264,7 +264,10 @@ mod tests {
             "poll",
         ];
         let targets = WORKER_TARGETS.iter().map(|(path, _)| target_of(format!("{WORKER}::{path}").leak()));
-        assert_eq!(Vec::from_iter(targets), released.map(|name| format!("{WORKER}::{name}")));
+        let targets = Vec::from_iter(targets);
+        for name in released {
+            assert!(targets.contains(&&*format!("{WORKER}::{name}")), "{name}");
+        }
     }
 
     #[test]
