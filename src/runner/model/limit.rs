@@ -250,6 +250,11 @@ impl Limits {
         self.all.iter().any(|limit| limit.period.is_some())
     }
 
+    /// Whether the tasks of a key run one at a time, as they do with coalescing.
+    pub(crate) fn orders_by_key(&self) -> bool {
+        self.all.iter().any(|limit| limit.position() == 1 && limit.count == 1)
+    }
+
     /// Whether a start has to be charged before it happens. A fast rate is charged afterwards, for many starts at once.
     pub(crate) fn has_slow_rate(&self) -> bool {
         self.all

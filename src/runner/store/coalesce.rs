@@ -26,6 +26,13 @@
 //! A member's record names its `open_batch`, and it waits behind the tasks from outside that batch. The batch may be in another
 //! slot, so the client that seals it tells the members' queues.
 //!
+//! # Keyless tasks
+//!
+//! A task that reaches its key through the stream may meet an instance that cannot read its payload. It then leaves the stream
+//! for the retries, with its key still unknown. To keep its order, it gets a record with its first entry, and a permit of
+//! the lane `<tab>1<task name>`. That lane's limit has no numbers, so it holds nothing back and is not listed. While the lane
+//! exists, the keys of that name keep their `newest`. The first worker that reads the key replaces the permit.
+//!
 //! # Waits
 //!
 //! The lane has no room before `quiet_until` (see `debounce.lua`) and `postponed_until`, and the timers of rate limits wake it.
@@ -35,10 +42,12 @@ pub(super) mod refusals;
 
 use super::settle::command::eval_ending;
 use crate::runner::error::Error;
+use crate::runner::model::Entry;
 use crate::runner::store::{Script, Session, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
 pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");
+const KEEP_ORDER: Script = script!("coalesce/keep_order");
 const SEAL: Script = script!("coalesce/seal");
 
 /// How many members one script looks at.
@@ -50,6 +59,19 @@ pub(crate) struct CoalescingStore<'a> {
 }
 
 impl CoalescingStore<'_> {
+    /// Records the order of a task whose key this instance cannot read. Call it before the entry leaves the stream.
+    pub(crate) fn keep_order(&mut self, task: &str, entry: &Entry) -> Result<(), Error> {
+        let keys = self.session.keys.limit_keys();
+        let id = entry.task_id();
+        let mut eval = KEEP_ORDER.eval(&keys.each_ref().map(String::as_str));
+        eval.arg(task).arg(id).arg(&*entry.id).arg(entry.has_run());
+
+        let reply = self.session.send(&keys[0], &eval);
+        reply
+            .map(drop)
+            .map_err(|error| Error::call(format!("record the order of task {task:?} ({id})"), error))
+    }
+
     /// Lets these members of a sealed batch replace the older tasks of their keys. While the batch was open, they only
     /// waited behind those.
     pub(crate) fn seal_members(&mut self, batch: &str, ids: &[String]) -> Result<(), Error> {

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use serde::de::{self, Deserialize, Deserializer};
+use serde::de::{self, Deserialize, DeserializeOwned, Deserializer};
+use serde_json::{Value, json};
 use taskrunner::runner::{Retry, Task};
 
 use super::*;
@@ -126,6 +127,90 @@ fn a_refused_task_does_not_look_new_to_older_releases() {
     let retry = commands.find(|command| command.contains(r#"] "ZADD""#) && command.contains("unreadable_ms"));
     let retry = retry.expect("it is refused");
     assert!(!retry.contains("is_unstarted"), "{retry}");
+}
+
+#[test]
+fn a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key() {
+    let bench = Bench::new("refused-stale");
+    let (note, old_runs) = noting::<u32>();
+    let old = bench.builder().task(coalescing::<u32>(), note).start().expect("it starts");
+    let client = bench.client().connect().expect("it connects");
+    coalescing::<String>().dispatch_after(&client, "delayed", Duration::ZERO).expect("it is dispatched");
+    Task::<String>::new("note").dispatch(&client, "by name").expect("it is dispatched");
+    wait_until(|| bench.failing() == 2);
+
+    coalescing::<u32>().dispatch(&client, &1).expect("it is dispatched");
+    assert_eq!(old_runs.recv_timeout(CAP), Ok((1, 1)));
+    // The key's timer must not forget that run either.
+    let timers = "local key = redis.call('KEYS', '*limit-timers*')[1]
+        return key and redis.call('ZRANGE', key, 0, -1, 'WITHSCORES') or {}";
+    let timer = || bench.server.command(&["EVAL", timers, "0"]);
+    wait_until(|| bench.left() == (0, 0));
+    let first = timer();
+    wait_until(|| first.list().is_empty() || timer() != first);
+    old.stop(CAP).expect("it stops");
+
+    let (note, runs) = noting::<Value>();
+    let _new = bench.builder().task(coalescing::<Value>(), note).start().expect("it starts");
+    bench.is_emptied();
+    wait_until(|| bench.server.command(&["KEYS", "*:limit*"]).list().is_empty());
+    assert_eq!(Vec::from_iter(runs.try_iter()), []);
+}
+
+#[test]
+fn a_refused_task_does_not_give_way_to_an_earlier_one_with_its_coalescing_key() {
+    for is_refused in [false, true] {
+        let bench = Bench::new("refused-newest");
+        let client = bench.client().connect().expect("it connects");
+        let task = coalescing::<String>().debounce(HOUR, HOUR);
+        task.dispatch(&client, "earlier").expect("it is dispatched");
+        // Its id has only its due time, which is before the other task's dispatch.
+        let by_name = Task::<String>::new("note");
+        by_name.dispatch_at(&client, "latest", SystemTime::now() - HOUR).expect("it is dispatched");
+        if is_refused {
+            let outdated = coalescing::<u32>().debounce(HOUR, HOUR);
+            let old = bench.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
+            wait_until(|| bench.failing() == 1);
+            old.stop(CAP).expect("it stops");
+        }
+
+        let _new = bench.builder().task(task, noting::<String>().0).start().expect("it starts");
+        wait_until(|| client.stats().is_ok_and(|stats| stats.delayed == 0));
+        bench.is_emptied();
+        assert_eq!(held_back(&client), [json!("latest")], "refused: {is_refused}");
+    }
+}
+
+#[test]
+fn a_refused_task_goes_ahead_of_the_later_ones_that_still_wait_for_its_key() {
+    fn ordered<P: DeserializeOwned + 'static>() -> Task<P> {
+        Task::new("note").concurrency_by(1, |_| "key".to_owned())
+    }
+    let bench = Bench::new("refused-order");
+    let keep_key = |_: &Context, _: u32| Err(Retry::postpone(HOUR));
+    let old = bench.builder().task(ordered::<u32>(), keep_key).start().expect("it starts");
+    let client = bench.client().connect().expect("it connects");
+    ordered::<u32>().dispatch(&client, &1).expect("it is dispatched");
+    Task::<String>::new("note").dispatch(&client, "two").expect("it is dispatched");
+    ordered::<u32>().dispatch(&client, &3).expect("it is dispatched");
+    wait_until(|| bench.failing() == 2);
+    old.stop(CAP).expect("it stops");
+
+    let _new = bench.builder().task(ordered::<Value>(), noting::<Value>().0).start().expect("it starts");
+    wait_until(|| held_back(&client).len() == 2);
+    assert_eq!(held_back(&client), [json!("two"), json!(3)]);
+}
+
+/// A task whose payloads all have the same key.
+fn coalescing<P: DeserializeOwned + 'static>() -> Task<P> {
+    Task::new("note").coalesce_by(|_| "key".to_owned())
+}
+
+/// The payloads that wait for their key, in order.
+fn held_back(client: &Client) -> Vec<Value> {
+    let page = client.inspector().list(STREAM, &TaskQuery::new(TaskState::Limited));
+    let payloads = page.expect("the server answers").tasks.into_iter().filter_map(|task| task.payload);
+    payloads.map(|payload| serde_json::from_str(&payload).expect("JSON")).collect()
 }
 
 /// Stores a refused task whose next offer is almost a minute away.

@@ -1,4 +1,5 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
+--#include "../coalesce/keyless.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "entries.lua"
@@ -200,10 +201,11 @@ local function open_limits(queue)
   end
 
   -- Only a limit of 1 keeps its permit while a task waits for a retry, since only that one promises an order.
+  -- A keyless task is on its way to such a limit.
   function self.task_failed(id, due_ms, entry)
     local task = self.task(id)
     if not task or task.fields then return end
-    if self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
+    if not is_keyless(task) and self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
     self.rewind(task, 1)
     task.entry, self.lane(task.lanes[1]).place = entry or task.entry, nil
     self.check_after(task, due_ms * 1000)

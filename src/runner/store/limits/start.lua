@@ -6,6 +6,7 @@
 -- fields and values that follow those.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "../coalesce/key.lua"
+--#include "../coalesce/keyless.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
@@ -28,8 +29,13 @@ if not pending or pending[4] ~= deliveries then return {'gone', false} end
 if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
 local limits = limits_of(queue)
-local rule = not limits.task(id) and coalescing_rule(lane_list)
-local task = limits.task(id) or limits.new_task(id, entry)
+local known = limits.task(id)
+local task = known or limits.new_task(id, entry)
+if is_keyless(task) then
+  limits.rewind(task, 0)
+  limits.set_lanes(task, {})
+end
+local rule = not task.lanes[1] and coalescing_rule(lane_list)
 local function is_open(other)
   return redis.call('XPENDING', stream, group, other, other, 1)[1]
     or deletes and redis.call('XRANGE', stream, '(' .. entry, other, 'COUNT', 1)[1] and redis.call('XRANGE', stream, other, other)[1]
@@ -63,7 +69,7 @@ while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
 local endings = rule and open_endings(queue)
-if rule and has_come_back then task.order = fallback_order(id) end
+if rule and has_come_back and not known then task.order = fallback_order(id) end
 -- It is due, or somebody has asked for its retry.
 if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run

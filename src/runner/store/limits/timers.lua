@@ -3,6 +3,7 @@
 -- ARGV: a seed for ids; then the group, and a JSON object with the lane list of each task that the instance runs.
 -- Returns how many lanes it visited, and the µs until the next timer.
 --#include "../coalesce/debounce.lua"
+--#include "../coalesce/keyless.lua"
 --#include "../coalesce/order.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/streams.lua"
@@ -36,7 +37,7 @@ for _, name in ipairs(due) do
   local lane = limits.lane(name)
   -- Set for a lane that has lost its record too, so that its timer is cleared.
   lane.timer = limits.now
-  if lane.newest then
+  if lane.newest and not awaits_keyless(limits, lane) then
     oldest = oldest or redis.call('XRANGE', queue.stream, queue_stream(queue.stream, group).start(), '+', 'COUNT', 1)[1] or {}
     -- The entries that were in the stream during the key's last run have all ended.
     if not (oldest[1] and is_before(oldest[1], id_after(lane.ended_at))) then lane.newest = nil end

@@ -2,6 +2,7 @@
 -- One that also writes by itself calls `endings.check` in between, before its own first write.
 --#include "../../../lua/time.lua"
 --#include "../coalesce/key.lua"
+--#include "../coalesce/keyless.lua"
 --#include "../finished/keep.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -171,7 +172,9 @@ local function open_endings(queue, lock_keys, dead_keys)
     endings.check(true)
     -- No older task can be on its way through an empty stream.
     if noted_lanes[1] and stream_length <= #deleted then
-      for _, lane in ipairs(noted_lanes) do lane.newest = nil end
+      for _, lane in ipairs(noted_lanes) do
+        if not awaits_keyless(queue.opened_limits, lane) then lane.newest = nil end
+      end
     end
     -- First, since a follow-up can end the task that it replaces.
     if workflow then workflow.commit(follow_ups) end

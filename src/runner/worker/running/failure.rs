@@ -31,6 +31,7 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     }
 
     if matches!(kind, FailureKind::UnknownTask { .. } | FailureKind::UnreadablePayload) {
+        keep_order(&task);
         note_refusal(&task);
     }
 
@@ -52,6 +53,20 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         Transition::Handled => end_handled(task, error),
         Transition::HandBack(to) => hand_back(task, error, to),
         Transition::Abandon => abandon(&task, error),
+    }
+}
+
+/// Lets a task keep its order within a key that this instance cannot read. Only its first refusal shows that order.
+fn keep_order(task: &HeldTask<'_>) {
+    let HeldTask { instance, queue, handler, .. } = task;
+    let has_order = handler.is_some_and(|handler| handler.task.limits().orders_by_key());
+    if !has_order || task.entry().counts().unreadable_ms > 0 {
+        return;
+    }
+
+    let connection = &mut instance.worker_connection(queue);
+    if let Err(error) = queue.store.session(connection).coalescing().keep_order(task.name(), task.entry()) {
+        instance.report_unless(&instance.exiting, error);
     }
 }
 
