@@ -10,8 +10,8 @@
 //! `tr-heartbeat` and `tr-settle`.
 //!
 //! Each part keeps its state private, and the others call methods on it that name an event, such as
-//! `queue.intake.acknowledgement_failed()`. Apart from that, imports point one way: intake and upkeep use running, which uses
-//! settling, and all use holding.
+//! `queue.intake.acknowledgement_failed()`. The exception is holding, whose pool and list of entries all parts use directly.
+//! Apart from the events, imports point one way: intake and upkeep use running, which uses settling.
 //!
 //! | word | meaning |
 //! |---|---|

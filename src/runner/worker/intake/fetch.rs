@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use super::claim::Claimer;
 use super::rules::{
-    FetchStep, OVERTAKE_EVERY, UsableQueues, blocking_count, blocking_time, has_emptied, next_fetch,
+    FetchStep, OVERTAKE_EVERY, UsableQueues, blocking_count, blocking_time, has_emptied, may_overtake,
+    next_fetch, queues_above,
 };
 use super::throughput::Throughput;
 use crate::base::{Instant, log};
@@ -249,20 +250,16 @@ impl<'a> Fetcher<'a> {
         }
         let Some(priority) = pool.lowest_next_priority() else { return Duration::MAX };
 
-        let mut higher =
-            Vec::from_iter((0..self.sources.len()).filter(|&index| self.weight(index) > priority));
-        higher.sort_by_key(|&index| self.weight(index));
-
-        for index in higher.into_iter().rev() {
+        let weights = Vec::from_iter((0..self.sources.len()).map(|index| self.weight(index)));
+        for index in queues_above(priority, &weights) {
             let FetchSource { queue, read_at, .. } = self.sources[index];
             let is_watched = self.instance.has_watchers() && queue.intake.is_empty();
             if is_watched || !self.is_usable(index) {
                 continue;
             }
 
-            // It is too soon to read this queue again, or its returned entries must go first. Lower queues wait too,
-            // since they are read only once this one has proved empty.
-            if read_at.elapsed() < OVERTAKE_EVERY || queue.intake.has_returned() {
+            // Lower queues wait too, since they are read only once this one has proved empty.
+            if !may_overtake(read_at.elapsed(), queue.intake.has_returned()) {
                 break;
             }
             // Together, the fetchers ask for one entry for each worker.

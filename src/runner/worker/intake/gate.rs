@@ -1,9 +1,6 @@
 //! Why a queue takes in no entries.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use crate::base::locked;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A reason not to take in a queue's entries. Several can apply at once.
 #[derive(Clone, Copy, Debug)]
@@ -20,31 +17,34 @@ pub(super) enum ClosedBy {
     ReturnInFlight,
 }
 
-/// The reasons that apply to one queue now. Reading them takes no lock.
-#[derive(Debug)]
-pub(super) struct Gate {
-    /// One for each variant of [`ClosedBy`].
-    reasons: [AtomicBool; 5],
-    /// Held while `Pause` and `UnreadPause` change together.
-    pause_lock: Mutex<()>,
+impl ClosedBy {
+    fn bit(self) -> u32 {
+        1 << self as u32
+    }
 }
+
+/// The reasons that apply to one queue now, with a bit for each.
+#[derive(Debug)]
+pub(super) struct Gate(AtomicU32);
 
 impl Gate {
     /// The gate of a queue that the server has not been asked about.
     pub(super) fn new() -> Self {
-        let gate = Self { reasons: Default::default(), pause_lock: Mutex::default() };
-        gate.set(ClosedBy::UnreadPause, true);
-        gate.set(ClosedBy::UncheckedAcknowledgement, true);
-        gate
+        Self(AtomicU32::new(ClosedBy::UnreadPause.bit() | ClosedBy::UncheckedAcknowledgement.bit()))
     }
 
     pub(super) fn is(&self, reason: ClosedBy) -> bool {
-        self.reasons[reason as usize].load(Ordering::SeqCst)
+        self.0.load(Ordering::SeqCst) & reason.bit() != 0
     }
 
     /// Sets whether a reason applies. Returns whether that is a change.
     pub(super) fn set(&self, reason: ClosedBy, applies: bool) -> bool {
-        self.reasons[reason as usize].swap(applies, Ordering::SeqCst) != applies
+        let before = match applies {
+            true => self.0.fetch_or(reason.bit(), Ordering::SeqCst),
+            false => self.0.fetch_and(!reason.bit(), Ordering::SeqCst),
+        };
+        let has_applied = before & reason.bit() != 0;
+        has_applied != applies
     }
 
     /// Whether the queue is paused or the server is full. Intake can only wait for those to end, whereas its own calls
@@ -55,19 +55,18 @@ impl Gate {
 
     /// Records whether the server shows a pause. Returns whether the queue has just been paused or resumed.
     pub(super) fn set_pause(&self, is_paused: bool) -> bool {
-        let _lock = locked(&self.pause_lock);
-        let has_changed = self.set(ClosedBy::Pause, is_paused);
-        self.set(ClosedBy::UnreadPause, false);
-        has_changed
+        self.set_pause_if_unread(is_paused) || self.set(ClosedBy::Pause, is_paused)
     }
 
     /// Records whether the server shows a pause, unless another thread has already done so: that thread's value may be
     /// newer. Returns whether this call has paused the queue.
     pub(super) fn set_pause_if_unread(&self, is_paused: bool) -> bool {
-        let _lock = locked(&self.pause_lock);
-        let has_changed = self.is(ClosedBy::UnreadPause) && self.set(ClosedBy::Pause, is_paused);
-        self.set(ClosedBy::UnreadPause, false);
-        has_changed
+        let unread = ClosedBy::UnreadPause.bit();
+        let pause = if is_paused { ClosedBy::Pause.bit() } else { 0 };
+
+        let replace_unread = |reasons: u32| (reasons & unread != 0).then_some((reasons & !unread) | pause);
+        let was_unread = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, replace_unread).is_ok();
+        was_unread && is_paused
     }
 }
 

@@ -63,6 +63,19 @@ pub(super) fn next_fetch(
     FetchStep::Turn { queue, check_first: if is_check_due { empty } else { Vec::new() } }
 }
 
+/// The indices of the queues whose weight is above `priority`, the most urgent first.
+pub(super) fn queues_above(priority: u32, weights: &[u32]) -> Vec<usize> {
+    let mut queues = Vec::from_iter((0..weights.len()).filter(|&index| weights[index] > priority));
+    queues.sort_by_key(|&index| weights[index]);
+    queues.reverse();
+    queues
+}
+
+/// Whether a fetcher without room may read an urgent queue now. Its returned entries must go before any new ones.
+pub(super) fn may_overtake(since_read: Duration, has_returned: bool) -> bool {
+    since_read >= OVERTAKE_EVERY && !has_returned
+}
+
 /// How many entries a blocking read of this many queues asks for, if the pool has this much room.
 pub(super) fn blocking_count(queues: usize, room: u32) -> u32 {
     // The count applies to each queue, so several of them together could exceed the room.

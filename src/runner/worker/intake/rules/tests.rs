@@ -37,6 +37,13 @@ fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
 }
 
 #[test]
+fn a_full_pool_lets_only_more_urgent_queues_overtake_every_ten_milliseconds() {
+    assert_eq!(queues_above(2, &[3, 1, 5, 2]), [2, 0]);
+    assert_eq!([9, 10].map(|ms| may_overtake(MS(ms), false)), [false, true]);
+    assert!(!may_overtake(MS(10), true));
+}
+
+#[test]
 fn a_blocking_read_stays_small_and_ends_early_for_a_queue_that_it_leaves_out() {
     assert_eq!([1, 2].map(|queues| blocking_count(queues, u32::MAX)), [MAX_PLAIN_READ, 1]);
     assert_eq!([false, true].map(|leaves_out| blocking_time(MS(5000), leaves_out)), [MS(5000), MS(500)]);
