@@ -44,6 +44,7 @@
 //!
 //! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
 //! from before its last run have ended.
+//! They also stay while their task name has keyless tasks, whose limit is `<tab>1`; see `coalesce.rs`.
 
 pub(super) mod admit;
 pub(super) mod dispatch;
