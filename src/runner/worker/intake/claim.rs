@@ -244,7 +244,7 @@ impl<'a> Claimer<'a> {
             return None;
         }
 
-        // A task with a deadline to start must look unstarted on the server until a worker takes it.
+        // This resets the delivery count of tasks that can expire. Otherwise they would seem to have started after a crash.
         uncount_expiring(queue, connection, consumer, &delivery.entries);
         hold(instance, queue, consumer, delivery, cancelled)
     }

@@ -225,9 +225,9 @@ impl<'a> Fetcher<'a> {
         queue.intake.request_fetch();
 
         let room = ClaimRoom {
-            // Another fetcher may have filled the cap since `is_usable` checked it.
+            // Another fetcher may have filled the cap since `is_usable` checked it. One entry is claimed anyway, and waits in the pool.
             entries: queue.room_for(count).max(1),
-            // Only the reclaimer claims more than there is room for.
+            // Only the reclaimer takes over a dead instance's entry while all workers are busy.
             takes_extra: false,
             // Only if no suspect runs here, so that a crash shows which one is to blame.
             takes_suspect: self.instance.suspects.is_empty(),

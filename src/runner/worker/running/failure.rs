@@ -1,4 +1,9 @@
-//! Settling a task that has failed: the model chooses its [`Transition`], and this reports the error and carries that out.
+//! Settling a task that has failed. The pure rules in `model::lifecycle` (*the model*) choose its [`Transition`], such as a retry.
+//! This file reports the error, and carries the transition out.
+//!
+//! - An instance *refuses* a task if it has no handler for it or cannot read its payload. That uses no attempt.
+//! - A task is *given up* once it will not run again. It becomes a dead letter, unless the user's `on_failed_task` handles it.
+//! - A task is *lost* if this instance no longer holds its entry, after a takeover or a failover.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -70,9 +75,11 @@ fn keep_order(task: &HeldTask<'_>) {
     }
 }
 
-/// Leaves a trace of a task that may be replaced before a check sees it. Only `problems` reads that, so a failure changes nothing.
+/// Records on the server that a coalescing task was refused. A newer task may soon replace it, which would hide the refusal
+/// from `taskrunner problems`. Nothing else reads the record, so an error is only logged.
 fn note_refusal(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, handler, .. } = task;
+    // Without a handler, a permit is the only sign that the task has limits.
     let may_coalesce = handler.map_or(task.entry().permit().is_some(), |it| it.task.limits().coalesces());
     if !may_coalesce {
         return;
@@ -145,9 +152,11 @@ fn release_lost(task: &HeldTask<'_>, error: Error) {
     task.fetched.end_heartbeats();
 }
 
-/// Releases the lock of a lost task that has failed for good, if the server no longer has the task.
+/// Releases the unique lock of a lost task that has failed for good, if the server no longer has the task. Nobody else would
+/// release it, so it would block new tasks until it expires.
 fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) {
     let HeldTask { instance, queue, retry_limits, .. } = *task;
+    // An instance that has taken the task over still needs the lock.
     let Some(lock) = task.unique_lock().filter(|_| !task.fetched.batch.may_be_taken_over()) else { return };
     let transition =
         retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), || None);
@@ -266,8 +275,9 @@ fn end_handled(task: HeldTask<'_>, error: Error) {
 /// Leaves the task to another instance, without using an attempt.
 fn hand_back(task: HeldTask<'_>, error: Error, to: NextInstance) {
     match to {
-        // An unknown task is an error. The only other cause is a stop, which is routine.
+        // This instance has no handler for the task, which is an error.
         NextInstance::KnowsTask(_) => task.report(error),
+        // A stop has interrupted the task, which is routine.
         _ => log::info!("{}", error.and(", and is handed back without using an attempt")),
     }
     task.instance.reassign(task.queue, task.fetched, to);

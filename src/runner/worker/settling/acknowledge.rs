@@ -77,8 +77,8 @@ fn delete_later(items: &[Acknowledgement], context: &mut OperationContext<'_>, e
     context.undeleted.extend(items.iter().map(|item| Arc::clone(item.entry.id())));
 }
 
-/// Deletes acknowledged entries that could not be deleted before.
 impl Operation for UndeletedId {
+    /// Deletes acknowledged entries that could not be deleted before. After an error, the ids stay for another try.
     fn send(ids: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let store = &context.queue.store;
         store

@@ -194,8 +194,8 @@ impl<'a> OperationContext<'a> {
         Error::call(format!("acknowledge {} of the stream {stream:?}", counted(count, "task")), error)
     }
 
-    /// After a permanent error, reports it, drops the items and leaves their entries to be reclaimed. Any other error is
-    /// returned, so that they are sent again. So is a denied permission, unless a stop is waiting.
+    /// Reports a permanent error, drops the items, and leaves their entries to be reclaimed. Returns any other error, so that
+    /// the items are sent again. A denied permission counts as permanent only while the runner is stopping.
     pub(super) fn leave_pending_if_permanent<T: Operation>(
         &mut self,
         items: &mut Vec<T>,

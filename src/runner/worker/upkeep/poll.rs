@@ -158,8 +158,8 @@ impl PollState {
 
 /// Renews this instance's record and its queues on the server, and asks which chores have work.
 ///
-/// The queues include those for which it only has schedules. `with_schedules` also asks about the schedules of periodic
-/// tasks.
+/// It also renews the queues that this instance does not serve, but sends periodic tasks to. `with_schedules` also asks
+/// whether the schedules of periodic tasks have changed.
 fn send_poll(
     instance: &Instance,
     connection: &mut BoundedConnection,

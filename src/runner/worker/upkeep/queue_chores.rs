@@ -17,8 +17,9 @@ use crate::runner::worker::instance::queue::QueueState;
 /// How often the pause is read, in case a message was missed.
 const READ_PAUSE_EVERY: Duration = Duration::from_secs(4);
 
-/// The thread `tr-heartbeat`: sends a queue's heartbeats, reads its pause and cancellations, and keeps its limits moving, until
-/// `exiting` is set.
+/// The thread `tr-heartbeat`. Until `exiting` is set, it sends a queue's heartbeats, and reads whether the queue is paused and
+/// which tasks are cancelled. It also declares this instance's limits, frees the permits of vanished tasks, and admits
+/// held-back tasks that are due.
 pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
     let now = Instant::now();
     let chores = vec![
