@@ -172,7 +172,8 @@ pub(crate) fn return_withdrawn(
 /// At a stop, hands back some of the tasks that still run after the grace period, so that their run uses no attempt.
 ///
 /// It skips a task that another instance has taken over, one that has exceeded its timeout, and one with an expiry that is
-/// on its first delivery. Their attempts count.
+/// on its first delivery. Their attempts count. If the last kind were handed back, older workers (data format 4) would assume
+/// that it never started, and let it expire.
 ///
 /// The returned tasks still run here, so other instances take them over only after the reclaim delay.
 pub(crate) fn return_running(

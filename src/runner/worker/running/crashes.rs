@@ -105,8 +105,9 @@ pub(super) fn check_suspect(
     let has_attempt_left = limits.extra_attempts(&counts) == 0 || limits.is_spared;
     let will_run = fetched.cancelled_at().is_none() && has_attempt_left;
     let check = if will_run { start_suspect(instance, queue, fetched, limits) } else { CrashCheck::Passed };
-    // This comes last, or `has_other_suspect` would take this suspect for another one.
-    instance.suspects.note_met();
+    // Notes that a suspect was here, even if it was alone or did not start. This comes last, since `start_suspect` reads the
+    // note and would take this suspect for another one.
+    instance.suspects.note_seen();
     check
 }
 

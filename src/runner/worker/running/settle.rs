@@ -32,7 +32,7 @@ pub(super) fn settle_cancelled(task: HeldTask<'_>) {
     end_without_effects(task, Ending::Cancelled);
 }
 
-/// Reports and ends a task that has missed its deadline to start.
+/// Reports and ends a task that has missed its deadline to start. If its result is kept, that says only that it expired.
 pub(super) fn settle_expired(task: HeldTask<'_>) {
     if let Some(handler) = task.handler {
         handler.metrics.of(task.queue.index).record_expired();

@@ -96,7 +96,7 @@ impl RunningSuspects {
     }
 
     /// Notes that a worker has just had a suspect, whether or not that started.
-    pub(super) fn note_met(&self) {
+    pub(super) fn note_seen(&self) {
         self.list().met_at = Some(Instant::now());
     }
 
