@@ -70,11 +70,22 @@ impl RedisStore {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn check(&self, group: &str) -> Result<Vec<Finding>, Error> {
-        self.check_within(group, CHECK_LIMIT)
+        self.check_within(group, CHECK_LIMIT, |_, _| ())
     }
 
-    /// Like [`check`](Self::check), with another time limit.
-    pub(crate) fn check_within(&self, group: &str, limit: Duration) -> Result<Vec<Finding>, Error> {
+    /// Like [`check`](Self::check), for a group that runs tasks, and with another time limit.
+    #[cfg(feature = "cli")]
+    pub(crate) fn check_for_tasks(&self, group: &str, limit: Duration) -> Result<Vec<Finding>, Error> {
+        self.check_within(group, limit, judge_for_queues)
+    }
+
+    /// `adjust` gets the text of INFO, and may change the findings.
+    fn check_within(
+        &self,
+        group: &str,
+        limit: Duration,
+        adjust: fn(&str, &mut [Finding]),
+    ) -> Result<Vec<Finding>, Error> {
         let group = Group::new(group)?;
         let (mut probe, mut listener) = Probe::with_listener(self)?;
         let deadline = Deadline::new(Instant::now() + limit, &probe.session().waker());
@@ -143,6 +154,7 @@ impl RedisStore {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(&mut probe, &group, &info, &deadline)),
         }
+        adjust(&info, &mut findings);
         Ok(findings)
     }
 

@@ -22,6 +22,10 @@ pub(crate) fn message(mut error: Error, line: &[OsString]) -> String {
     let value = text(&error, context);
     // These tips repeat the value.
     error.remove(ContextKind::Suggested);
+    // For a mistyped setting, the closest value is often `server`, which would ignore far more.
+    if value.starts_with("server:") {
+        error.remove(ContextKind::SuggestedValue);
+    }
     // An address is easily mixed up with the Redis login, so it is shown only if it is numeric.
     let is_address = text(&error, ContextKind::InvalidArg).starts_with("--http");
     if may_be_secret(&value) || is_address && value.contains(char::is_alphabetic) {

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use crate::base::text::counted;
 use crate::base::{Instant, escape_controls};
 use crate::cli::args::CheckOptions;
-use crate::cli::output::{CliError, Format, JsonObject, print};
+use crate::cli::output::{CliError, Format, JsonObject, Layout, print};
 use crate::cli::process::EarlyExit;
 use crate::election::Finding;
 
@@ -26,7 +26,7 @@ pub(crate) fn run(options: &CheckOptions) -> Result<ExitCode, CliError> {
     // Even without a group, this fails early if the server does not answer or refuses the login.
     let checked = options.group.as_ref().unwrap_or(&scratch);
     let mut found = match options.tasks {
-        true => store.check_within(checked, trial::FIRST_LOOK_LIMIT)?,
+        true => store.check_for_tasks(checked, trial::FIRST_LOOK_LIMIT)?,
         false => store.check(checked)?,
     };
     match &options.group {
@@ -59,7 +59,7 @@ fn print_lease(group: &str, found: Vec<Finding>, format: Format) -> Result<usize
 fn print_trial(group: &str, found: &[Finding], format: Format) -> Result<usize, CliError> {
     let lines = match format {
         Format::Json => found.iter().map(|finding| json(group, finding)).collect(),
-        Format::Text => trial_text(group, found),
+        Format::Text => trial_text(group, found, Layout::of_stdout()),
     };
     lines.into_iter().try_for_each(print)?;
     Ok(found.iter().filter(|finding| finding.advice.is_some()).count())
@@ -74,14 +74,16 @@ fn json(group: &str, finding: &Finding) -> String {
 }
 
 /// Many failures have one cause, so the advice comes once, at the end.
-fn trial_text(group: &str, found: &[Finding]) -> Vec<String> {
+fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
     let mut lines = vec![format!("tried the task queue in scratch group {group}")];
     for finding in found {
         let verdict = if finding.advice.is_some() { "FAILED" } else { "ok" };
-        lines.push(format!("  {:<11}  {verdict:<6}  {}", finding.subject, escape_controls(&finding.text)));
+        lines.extend(layout.paragraph(&format!("  {:<11}  {verdict:<6}  ", finding.subject), &finding.text));
     }
-    lines.extend(found.iter().flat_map(|finding| &finding.advice).map(|advice| format!("-> {advice}")));
-    lines.dedup();
+
+    let mut advice = Vec::from_iter(found.iter().flat_map(|finding| &finding.advice));
+    advice.dedup();
+    lines.extend(advice.into_iter().flat_map(|advice| layout.paragraph("-> ", advice)));
     lines
 }
 
@@ -98,4 +100,18 @@ fn lease_text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<Stri
     }
     lines.extend(others.iter().map(|finding| format!("  {:<11}  {}", finding.subject, finding.text)));
     lines.iter().map(|line| escape_controls(line)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_failures_fit_the_terminal_and_share_their_advice() {
+        let failure =
+            |subject| Finding::problem(subject, "a long cause ".repeat(20), "long advice ".repeat(20));
+        let lines = trial_text("scratch", &["plain", "retry"].map(failure), Layout { width: Some(80) });
+        assert!(lines.iter().all(|line| line.len() <= 80), "{lines:#?}");
+        assert_eq!(lines.iter().filter(|line| line.starts_with("-> ")).count(), 1, "{lines:#?}");
+    }
 }

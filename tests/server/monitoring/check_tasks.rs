@@ -171,6 +171,7 @@ fn it_passes_without_an_append_only_file_and_names_that_for_a_group() {
     let server = Server::with(&["--appendonly", "no"]);
     let output = exits(start(&server.url(), &["--group", "shop"]), 3);
     assert!(output.starts_with("found 1 problem") && output.contains("append-only file is off"), "{output}");
+    assert!(output.contains("can lose tasks") && !output.contains("strict mode"), "{output}");
     assert!(output.contains("dead_letter  ok") && !output.contains("FAILED"), "{output}");
 }
 

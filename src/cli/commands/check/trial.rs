@@ -33,7 +33,7 @@ const WATCH_FOR_REPEATS: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const ACL_ADVICE: &str = "give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group, \
-    and the commands that the guide's page on Redis lists for a task runner";
+    and the commands that the guide's page on Redis lists for a task runner; ACL LOG names what was refused";
 const SERVER_ADVICE: &str = "fix the cause before you rely on this server for tasks";
 const SLOW_ADVICE: &str = "the check ran out of time, so the server may only be slow or far away; \
     run it again from a machine near the server";

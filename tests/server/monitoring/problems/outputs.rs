@@ -5,6 +5,7 @@ use taskrunner::election::RedisStore;
 use taskrunner::runner::{Context, Monitor, Queue, Retry};
 
 use super::Shop;
+use crate::support::command_line::{nowhere, refused, taskrunner};
 use crate::support::wait_until;
 use crate::tasks::metrics::promtool;
 
@@ -165,4 +166,10 @@ fn a_terminal_of_80_columns_gets_shorter_lines_than_a_pipe_and_whole_commands() 
         assert_eq!(shown.matches("disk").count(), piped.matches("disk").count(), "{shown}");
         assert_eq!(shown.lines().any(is_whole_command), piped.lines().any(is_whole_command), "{shown}");
     }
+}
+
+#[test]
+fn a_mistyped_setting_gets_no_tip_to_ignore_the_whole_server() {
+    let error = refused(taskrunner(&["problems", "--ignore-warning", "server:aof", "--redis", &nowhere()]));
+    assert!(error.contains("server:persistence") && !error.contains("tip"), "{error}");
 }
