@@ -9,6 +9,8 @@ use taskrunner::runner::{
 };
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, act, expect_report, step};
+use crate::support::command_proxy::CommandProxy;
+use crate::support::scripts::ASSEMBLED;
 use crate::support::{CAP, Proxy, eventually};
 
 fn last() -> Task<u32> {
@@ -270,5 +272,34 @@ fn a_target_that_refuses_holds_up_only_its_own_messages_and_the_follow_ups_of_it
     shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
     assert_eq!(["shop:a", "shop:b", "shop:bad"].map(|stream| shop.count("XLEN", stream)), [1, 2, 1]);
     assert_eq!(wait_for_counts(&shop.client, batch.id(), [1, 0, 0]).total, Some(2));
+    Ok(())
+}
+
+#[test]
+fn a_count_from_another_queue_counts_once_even_if_its_receipt_is_lost() -> TaskResult {
+    let shop = Shop::new();
+    let script = std::fs::read(format!("{ASSEMBLED}/runner/store/workflow/deliver.lua"))?;
+    let (record, deliveries) = unbounded();
+    let proxy = CommandProxy::start(&shop.server, move |command| {
+        if command.get(1) == Some(&script) {
+            record.send(command.to_vec()).ok();
+        }
+    });
+    let builder = TaskRunner::builder(format!("redis://{}", proxy.address), "shop").call_limit(CAP);
+    let runner = builder.add_queue("b").task(step(), act).start()?;
+    let mut batch = shop.client.batch(step(), "final")?;
+    batch.add(step().queue("b"), "member")?;
+    let delivery = deliveries.recv_timeout(CAP)?;
+    let succeeded =
+        || shop.client.batch_info(batch.id()).expect("the server answers").map(|info| info.succeeded);
+    eventually(CAP, || succeeded().filter(|count| *count == 1).ok_or("it is not counted"));
+    runner.stop(CAP)?;
+
+    // As if the script had failed before its last write.
+    assert_eq!(shop.server.command(&["HDEL", RECORDS, "received:b"]).int(), 1);
+    let mut connection = redis::Client::open(shop.server.url())?.get_connection_with_timeout(CAP)?;
+    connection.set_read_timeout(Some(CAP))?;
+    let looks_new: bool = redis::Cmd::new().arg(&delivery).query(&mut connection)?;
+    assert_eq!((looks_new, succeeded()), (true, Some(1)));
     Ok(())
 }
