@@ -11,7 +11,7 @@
 //! | `limit-tasks` | hash | for each task: its lanes and permits, and its entry's id or its fields and neighbours in a line |
 //! | `limit-held` | sorted set | the lanes that have a line, in lexical order |
 //! | `limit-timers` | sorted set | lanes, by when their rate allows the next task |
-//! | `limit-checks` | sorted set | admitted tasks, by when to check that they still exist |
+//! | `limit-checks` | sorted set | admitted tasks, by when to check that they still exist; also strays |
 //!
 //! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
 //!
@@ -26,6 +26,10 @@
 //! keys. It waits in the line of whichever is full, and may have to change lines. So that a backlog does not change lines
 //! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
 //! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
+//!
+//! A *stray* has the record of a held-back task, but is in no line and no count. Only a script that fails halfway leaves one.
+//! `workflow/enqueue.lua` stores a batch's new tasks that way until the limits commit, each with a check, at which `repair.lua`
+//! moves it to the stream. A stray without a check waits for `reset.lua`.
 //!
 //! `hand_over.lua`, `moved.lua` and `coalesce/swap.lua` decode records by position, as the scripts of release 9215a0f do.
 //!
@@ -43,8 +47,7 @@
 //! - The scores of `limit-timers` and `limit-checks` are Unix µs. A timer also says when to delete a lane's record.
 //!
 //! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
-//! from before its last run have ended.
-//! They also stay while their task name has keyless tasks, whose limit is `<tab>1`; see `coalesce.rs`.
+//! from before its last run have ended, and that no keyless task needs them; see `coalesce.rs`.
 
 pub(super) mod admit;
 pub(super) mod dispatch;

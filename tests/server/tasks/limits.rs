@@ -5,6 +5,7 @@ mod inspect;
 mod lines;
 mod pairs;
 mod rates;
+mod strays;
 
 use std::time::Duration;
 

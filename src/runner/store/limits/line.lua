@@ -40,6 +40,14 @@ local function join_line(limits, lane, task, ahead)
   lane.limit.waiting = lane.limit.waiting + 1
 end
 
+-- Whether a task's record says that it is held back, although its line does not have it. A failed script can leave one.
+local function is_stray(limits, task)
+  local held_by = task.fields and task.lanes[task.passed + 1]
+  if not held_by or limits.lane(held_by).first == task.id then return false end
+  local earlier = task.before and limits.task(task.before)
+  return not (earlier and earlier.after == task.id)
+end
+
 local function leave_line(limits, lane, task)
   connect(limits, lane, lane.first ~= task.id and task.before, task.after)
   task.before, task.after, lane.limit.waiting = nil, nil, math.max(lane.limit.waiting - 1, 0)

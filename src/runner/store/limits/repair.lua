@@ -1,13 +1,16 @@
 -- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
 -- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
+-- It also moves the strays that have a check to the stream, where they ask for their permits.
 -- KEYS: those of `queue`; then retries.
 -- ARGV: a seed for ids; then group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now. If Redis has lost some of the records,
 -- it resets the others instead, and returns how many tasks it has moved to the stream.
+--#include "../includes/append.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
+--#include "line.lua"
 --#include "records.lua"
 --#include "reset.lua"
 --#include "rules.lua"
@@ -28,12 +31,17 @@ end
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
 local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}
-local missing, bytes_left = search.missing, 1048576
+local missing, strays, bytes_left = search.missing, {}, 1048576
 
 local function age_of(entry) return math.abs(now - 1000 * string.match(entry, '%d+')) end
 
 local function check_task(id)
   local task = limits.task(id)
+  if task and is_stray(limits, task) then
+    local fields = limits.remove(task)
+    strays[#strays + 1], bytes_left = fields, bytes_left - size_of(fields)
+    return
+  end
   if not task or task.fields then
     limits.checks[id] = false
     return
@@ -114,6 +122,8 @@ for id in pairs(missing) do
     limits.task_ended(id)
   end
 end
+limits.check_access()
+for _, fields in ipairs(strays) do append(queue, next_id(queue), unpack(fields)) end
 limits.commit(true)
 if not next(missing) then return false end
 return passes[search.pass] and cmsgpack.pack(search) or ''

@@ -186,11 +186,13 @@ local function open_limits(queue)
 
   -- Returns the fields of a task that was held back.
   function self.remove(task)
+    local held_by = task.fields and task.lanes[task.passed + 1]
+    if not (held_by and is_stray(self, task)) then
+      if held_by then leave_line(self, self.lane(held_by), task) end
+      count_users(task.lanes, -1)
+    end
     local fields = task.fields and self.take_fields(task)
-    local held_by = fields and task.lanes[task.passed + 1]
-    if held_by then leave_line(self, self.lane(held_by), task) end
     self.rewind(task, 0)
-    count_users(task.lanes, -1)
     self.tasks[task.id], checks[task.id] = false, false
     return fields
   end
@@ -294,12 +296,16 @@ local function open_limits(queue)
     return first and math.max(math.floor(first - now), 0) or false
   end
 
+  -- Returns the lanes whose timer has to be removed.
   local function set_timers(is_quiet)
-    local timers, first = {}, math.huge
+    local timers, cleared, first = {}, {}, math.huge
     for name, lane in pairs(self.lanes) do
       local timer = timer_of(lane)
-      if timer > 0 or lane.timer > 0 then timers[name] = timer > 0 and to_score(timer) end
-      if timer > 0 then first = math.min(first, timer) end
+      if timer > 0 then
+        timers[name], first = to_score(timer), math.min(first, timer)
+      elseif lane.timer > 0 then
+        cleared[#cleared + 1] = name
+      end
       lane.timer = timer
     end
     if first < math.huge and not is_quiet and first - now + 1000 < (self.next_timer() or math.huge) then
@@ -307,6 +313,7 @@ local function open_limits(queue)
       redis.pcall('PUBLISH', 'taskrunner:wake:' .. queue.limits, 'timer')
     end
     self.save_scores(queue.timers, timers)
+    return cleared
   end
 
   function self.check_access()
@@ -335,10 +342,12 @@ local function open_limits(queue)
       -- Unless a later one has replaced it.
       if self.tasks[task.id] then entries[#entries + 1] = make_entry(task) end
     end
-    set_timers(is_quiet)
+    local cleared = set_timers(is_quiet)
     -- First, since saving deletes the only other copy of these tasks.
     for _, entry in ipairs(entries) do append_admitted(queue, unpack(entry)) end
     self.save()
+    -- Last, so that a lane gets another visit if saving fails.
+    call_in_parts('ZREM', queue.timers, cleared)
   end
   return self
 end

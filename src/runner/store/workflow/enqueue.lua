@@ -15,15 +15,21 @@ local function enqueue(queue, task, coalescing, id)
 end
 
 -- A new task with limits is only in memory until they commit, but a batch must not count on one that can still be lost. So
--- this stores each as held back, in no line. The commit overwrites that record. If it fails, limits/reset.lua finds the task.
+-- this stores each as a stray with a check. The commit replaces both. If it fails, limits/repair.lua finds the task.
+-- Committing the limits here instead would delete a cancelled or replaced member before its batch has counted it.
 local function save_enqueued(queue)
   local limits = queue.opened_limits
   if not (limits and limits.enqueued) then return end
-  local records = {}
+  local records, checks = {}, {}
   for _, id in ipairs(limits.enqueued) do
     local task = limits.tasks[id]
-    if task then push_pair(records, id, cmsgpack.pack(false, false, 0, nil, nil, nil, task.fields, unpack(task.lanes))) end
+    if task then
+      push_pair(records, id, cmsgpack.pack(false, false, 0, nil, nil, nil, task.fields, unpack(task.lanes)))
+      push_pair(checks, limits.first_check, id)
+      limits.checks[id] = false
+    end
   end
+  call_in_parts('ZADD', queue.checks, checks)
   call_in_parts('HSET', queue.tasks, records)
   limits.enqueued = nil
 end

@@ -41,7 +41,8 @@ fn task(name: &str) -> Task<String> {
     match name {
         "serial" => task.concurrency(1),
         "paired" => task.concurrency_by(2, key).rate_limit_by(10, Duration::from_secs(1), key),
-        "merged" => task.coalesce_by(key).debounce(Duration::from_secs(1), Duration::from_secs(1)),
+        // It still waits in every sample, so its timer can hold up a reset of the limits.
+        "merged" => task.coalesce_by(key).debounce(BULK_CAP, BULK_CAP),
         "away" => task.queue("second"),
         _ => task,
     }
