@@ -25,8 +25,20 @@ pub(crate) struct Counts {
     /// would let a coalescing task replace a later one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_only_refused: bool,
+    /// Keeps the task's order within its key until an instance can read that key. Older releases ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) first_refusal: Option<Arrival>,
     /// Set once the task has failed permanently and the callback for failed tasks has failed, too.
     pub(crate) given_up: Option<GivenUp>,
+}
+
+/// How a task without a permit has reached a worker, which decides its order within its key.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Arrival {
+    /// The id of its entry.
+    pub(crate) entry: String,
+    /// It had run or was refused before, so it is older than that entry.
+    pub(crate) has_come_back: bool,
 }
 
 /// A task that only waits for the callback for failed tasks.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::counts::{COUNTS_FIELD, Counts};
+use super::counts::{Arrival, COUNTS_FIELD, Counts};
 use super::fields::{Field, Fields};
 use super::lanes::LaneList;
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
@@ -72,6 +72,15 @@ impl Entry {
     pub(crate) fn has_run(&self) -> bool {
         // A task that was only delayed has a `retry` field too, but without a group.
         self.retried().is_some_and(|retried| !retried.group.is_empty()) && !self.stored_counts().can_expire()
+    }
+
+    /// The arrival that gives the task its order: this one, unless an instance could not read its key at an earlier one.
+    pub(crate) fn arrival(&self) -> Arrival {
+        let counts = self.stored_counts();
+        counts.first_refusal.unwrap_or_else(|| Arrival {
+            entry: String::from(&*self.id),
+            has_come_back: self.has_run() || counts.unreadable_ms > 0,
+        })
     }
 
     /// The number of this attempt, from 1.

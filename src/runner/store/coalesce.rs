@@ -29,9 +29,11 @@
 //! # Keyless tasks
 //!
 //! A task that reaches its key through the stream may meet an instance that cannot read its payload. It then leaves the stream
-//! for the retries, with its key still unknown. To keep its order, it gets a record with its first entry, and a permit of
-//! the lane `<tab>1<task name>`. That lane's limit has no numbers, so it holds nothing back and is not listed. While the lane
-//! exists, the keys of that name keep their `newest`. The first worker that reads the key replaces the permit.
+//! for the retries, with its key still unknown. To keep its order, it carries its `first_refusal` in its counts. It must get no
+//! record among the limits, since older releases do not coalesce a task that has one.
+//!
+//! The queue's history notes each such refusal. The keys of that name then keep their `newest` for as long as the queue has
+//! unfinished entries or retries, within the bounds in `keyless.lua`.
 //!
 //! # Waits
 //!
@@ -40,15 +42,19 @@
 
 pub(super) mod refusals;
 
+use super::script::lua_constant;
 use super::settle::command::eval_ending;
 use crate::runner::error::Error;
-use crate::runner::model::Entry;
+use crate::runner::model::UNKNOWN_TASK_WAIT;
 use crate::runner::store::{Script, Session, script};
 
 pub(super) const DISPATCH: Script = script!("coalesce/dispatch");
 pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");
-const KEEP_ORDER: Script = script!("coalesce/keep_order");
 const SEAL: Script = script!("coalesce/seal");
+
+// A key must remember its last run for as long as a keyless task can come back.
+const _: () =
+    assert!(lua_constant!("coalesce/keyless", KEYLESS_WAIT) as u128 == 2 * UNKNOWN_TASK_WAIT.as_millis());
 
 /// How many members one script looks at.
 const MAX_MEMBERS: usize = 100;
@@ -59,19 +65,6 @@ pub(crate) struct CoalescingStore<'a> {
 }
 
 impl CoalescingStore<'_> {
-    /// Records the order of a task whose key this instance cannot read. Call it before the entry leaves the stream.
-    pub(crate) fn keep_order(&mut self, task: &str, entry: &Entry) -> Result<(), Error> {
-        let keys = self.session.keys.limit_keys();
-        let id = entry.task_id();
-        let mut eval = KEEP_ORDER.eval(&keys.each_ref().map(String::as_str));
-        eval.arg(task).arg(id).arg(&*entry.id).arg(entry.has_run());
-
-        let reply = self.session.send(&keys[0], &eval);
-        reply
-            .map(drop)
-            .map_err(|error| Error::call(format!("record the order of task {task:?} ({id})"), error))
-    }
-
     /// Lets these members of a sealed batch replace the older tasks of their keys. While the batch was open, they only
     /// waited behind those.
     pub(crate) fn seal_members(&mut self, batch: &str, ids: &[String]) -> Result<(), Error> {

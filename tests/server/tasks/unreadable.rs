@@ -201,6 +201,36 @@ fn a_refused_task_goes_ahead_of_the_later_ones_that_still_wait_for_its_key() {
     assert_eq!(held_back(&client), [json!("two"), json!(3)]);
 }
 
+#[test]
+fn a_refused_task_keeps_a_bounded_number_of_coalescing_keys() {
+    let bench = Bench::new("refused-bound");
+    let task = Task::new("note").coalesce_by(u32::to_string);
+    let (note, runs) = noting::<u32>();
+    let old = bench.builder().task(&task, note).start().expect("it starts");
+    Task::<String>::new("note").dispatch(old.client(), "unreadable").expect("it is dispatched");
+    wait_until(|| bench.failing() == 1);
+
+    for sent in task.dispatch_many(old.client(), 0..1200_u32) {
+        sent.expect("it is dispatched");
+        runs.recv_timeout(CAP).expect("it runs");
+    }
+    let lanes = format!("{STREAM}:limit-lanes:{}", bench.group);
+    eventually(CAP, || match bench.server.command(&["HLEN", &lanes]).int() {
+        100..=1000 => Ok(()),
+        count => Err(count),
+    });
+}
+
+/// Older releases do not coalesce a task that has such a record.
+#[test]
+fn a_refusal_leaves_no_record_among_the_limits() {
+    let bench = Bench::new("refused-unrecorded");
+    let old = bench.builder().task(coalescing::<u32>(), noting::<u32>().0).start().expect("it starts");
+    Task::<String>::new("note").dispatch(old.client(), "unreadable").expect("it is dispatched");
+    wait_until(|| bench.failing() == 1);
+    assert_eq!(bench.server.command(&["KEYS", "*:limit*"]).list(), []);
+}
+
 /// A task whose payloads all have the same key.
 fn coalescing<P: DeserializeOwned + 'static>() -> Task<P> {
     Task::new("note").coalesce_by(|_| "key".to_owned())

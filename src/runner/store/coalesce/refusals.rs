@@ -26,10 +26,12 @@ impl CoalescingStore<'_> {
     /// Records that this instance has refused a task, if the task coalesces. `is_known` says whether the instance has a
     /// handler for it, in which case the payload was unreadable.
     pub(crate) fn note_refusal(&mut self, task: &str, id: &str, is_known: bool) -> Result<(), Error> {
-        let key = self.session.keys.limits();
+        let keys = self.session.keys;
+        let key = keys.limits();
         let why = if is_known { "unreadable" } else { "unknown" };
         let limit = format!("{task}{LIMIT_SUFFIX}");
-        let mut eval = NOTE_REFUSAL.eval_with(&[&key], &[limit.as_str(), why, id]);
+        let mut eval =
+            NOTE_REFUSAL.eval_with(&[&key, &keys.limit_tasks(), &keys.history()], &[limit.as_str(), why, id]);
         let reply = self.session.send(&key, eval.arg(longest_pause_ms()));
         reply.map(drop).map_err(|error| Error::call(format!("note a refused task in {key:?}"), error))
     }

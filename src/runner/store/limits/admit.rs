@@ -90,19 +90,19 @@ impl LimitStore<'_> {
         let entry = request.entry;
         let mut eval = eval_ending(store, START, &[]);
         eval.arg(&*entry.id).arg(request.consumer).arg(entry.deliveries).arg(entry.task_id());
-        let has_come_back = entry.has_run() || entry.counts().unreadable_ms > 0;
-        eval.arg(has_come_back).arg(request.may_be_uncharged).arg(request.may_be_replaced);
+        let arrival = entry.arrival();
+        eval.arg(arrival.has_come_back).arg(request.may_be_uncharged).arg(request.may_be_replaced);
         eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
 
-        // The remaining arguments matter only if the task is held back. The script then stores the entry's own fields,
-        // followed by two new ones: `counts` (attempts and crashes), and `retry`, which preserves the task's id.
+        // If the task is held back, the script stores the entry's own fields, followed by two new ones: `counts` (attempts
+        // and crashes), and `retry`, which preserves the task's id.
         // This delivery uses no attempt, and `is_unstarted` lets a task that has never run still expire.
         let is_unstarted = request.expires && !entry.has_run();
         let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
         let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
         // A name and a value for each field.
         let values_to_copy = 2 * entry.task_fields().len();
-        eval.arg(values_to_copy);
+        eval.arg(values_to_copy).arg(arrival.entry);
         if let Some(counts) = counts.to_field() {
             eval.arg(COUNTS_FIELD).arg(counts);
         }
@@ -139,7 +139,7 @@ impl LimitStore<'_> {
         let keys = self.session.keys;
         let by_task =
             serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
-        let mut eval = keys.eval_limits(TIMERS, &[]);
+        let mut eval = keys.eval_limits(TIMERS, &[&keys.retries(), &keys.history()]);
         eval.arg(&keys.group).arg(by_task.to_string());
 
         let (due_count, next_micros): (u64, Option<u64>) = self.call(&eval, "admit tasks under")?;

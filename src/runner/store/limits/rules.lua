@@ -1,7 +1,7 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
---#include "../coalesce/keyless.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/lists.lua"
 --#include "entries.lua"
 --#include "line.lua"
 --#include "records.lua"
@@ -78,8 +78,8 @@ local function open_limits(queue)
     return names
   end
 
-  function self.new_task(id, entry)
-    self.tasks[id] = {id = id, entry = entry, first_entry = entry, lanes = {}, passed = 0}
+  function self.new_task(id, entry, first_entry)
+    self.tasks[id] = {id = id, entry = entry, first_entry = first_entry or entry, lanes = {}, passed = 0}
     return self.tasks[id]
   end
 
@@ -203,11 +203,10 @@ local function open_limits(queue)
   end
 
   -- Only a limit of 1 keeps its permit while a task waits for a retry, since only that one promises an order.
-  -- A keyless task is on its way to such a limit.
   function self.task_failed(id, due_ms, entry)
     local task = self.task(id)
     if not task or task.fields then return end
-    if not is_keyless(task) and self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
+    if self.lane(task.lanes[1]).limit.numbers ~= ONE_AT_A_TIME then return self.remove(task) end
     self.rewind(task, 1)
     task.entry, self.lane(task.lanes[1]).place = entry or task.entry, nil
     self.check_after(task, due_ms * 1000)

@@ -1,12 +1,11 @@
 -- Decides whether a fetched task may start. If not, it moves the task out of the stream.
 -- KEYS: those of `queue`.
--- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it has run or was refused
--- (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0), whether a start
--- is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life, then the
--- fields and values that follow those.
+-- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it had run or was refused
+-- before its first entry (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0),
+-- whether a start is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life,
+-- the id of its first entry, then the fields and values that follow the kept ones. Its first entry is this one, unless it is keyless.
 -- Returns the name of an `Admission`, and the µs until the next timer.
 --#include "../coalesce/key.lua"
---#include "../coalesce/keyless.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
 --#include "../includes/access.lua"
@@ -20,7 +19,7 @@ local queue = new_queue(KEYS, ARGV)
 local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8])
 local id, has_come_back, may_be_uncharged, keeps_crashing = ARGV[9], ARGV[10] == '1', ARGV[11] == '1', ARGV[12] == '1'
 local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16])
-local last_fields = slice(ARGV, 17)
+local first_entry, last_fields = string.match(ARGV[17], '^%d+%-%d+$') or entry, slice(ARGV, 18)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
 check_access(stream, 'XACK')
@@ -29,13 +28,8 @@ if not pending or pending[4] ~= deliveries then return {'gone', false} end
 if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
 
 local limits = limits_of(queue)
-local known = limits.task(id)
-local task = known or limits.new_task(id, entry)
-if is_keyless(task) then
-  limits.rewind(task, 0)
-  limits.set_lanes(task, {})
-end
-local rule = not task.lanes[1] and coalescing_rule(lane_list)
+local rule = not limits.task(id) and coalescing_rule(lane_list)
+local task = limits.task(id) or limits.new_task(id, entry, first_entry)
 local function is_open(other)
   return redis.call('XPENDING', stream, group, other, other, 1)[1]
     or deletes and redis.call('XRANGE', stream, '(' .. entry, other, 'COUNT', 1)[1] and redis.call('XRANGE', stream, other, other)[1]
@@ -69,7 +63,7 @@ while is_valid(valid + 1) do valid = valid + 1 end
 limits.rewind(task, valid)
 limits.set_lanes(task, names)
 local endings = rule and open_endings(queue)
-if rule and has_come_back and not known then task.order = fallback_order(id) end
+if rule and has_come_back then task.order = fallback_order(id) end
 -- It is due, or somebody has asked for its retry.
 if valid > 0 then limits.lane(names[1]).postponed_until = nil end
 local may_run

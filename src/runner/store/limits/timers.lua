@@ -12,7 +12,7 @@
 
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
-  seed = ARGV[1],
+  retries = KEYS[8], history = KEYS[9], seed = ARGV[1],
 }
 local group, json = ARGV[2], ARGV[3]
 
@@ -37,10 +37,11 @@ for _, name in ipairs(due) do
   local lane = limits.lane(name)
   -- Set for a lane that has lost its record too, so that its timer is cleared.
   lane.timer = limits.now
-  if lane.newest and not awaits_keyless(limits, lane) then
+  if lane.newest then
     oldest = oldest or redis.call('XRANGE', queue.stream, queue_stream(queue.stream, group).start(), '+', 'COUNT', 1)[1] or {}
-    -- The entries that were in the stream during the key's last run have all ended.
-    if not (oldest[1] and is_before(oldest[1], id_after(lane.ended_at))) then lane.newest = nil end
+    -- An entry that was in the stream during the key's last run has not ended.
+    local awaits_entry = oldest[1] and is_before(oldest[1], id_after(lane.ended_at))
+    if not (awaits_entry or awaits_keyless(limits, lane, oldest[1])) then lane.newest = nil end
   end
 end
 limits.commit(true)

@@ -36,7 +36,6 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     }
 
     if matches!(kind, FailureKind::UnknownTask { .. } | FailureKind::UnreadablePayload) {
-        keep_order(&task);
         note_refusal(&task);
     }
 
@@ -61,22 +60,8 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     }
 }
 
-/// Lets a task keep its order within a key that this instance cannot read. Only its first refusal shows that order.
-fn keep_order(task: &HeldTask<'_>) {
-    let HeldTask { instance, queue, handler, .. } = task;
-    let has_order = handler.is_some_and(|handler| handler.task.limits().orders_by_key());
-    if !has_order || task.entry().counts().unreadable_ms > 0 {
-        return;
-    }
-
-    let connection = &mut instance.worker_connection(queue);
-    if let Err(error) = queue.store.session(connection).coalescing().keep_order(task.name(), task.entry()) {
-        instance.report_unless(&instance.exiting, error);
-    }
-}
-
-/// Records on the server that a coalescing task was refused. A newer task may soon replace it, which would hide the refusal
-/// from `taskrunner problems`. Nothing else reads the record, so an error is only logged.
+/// Leaves a trace of a coalescing task, for `problems` and so that keys remember their last run. The task is kept without it,
+/// and its next refusal tries again, so a failure is only logged.
 fn note_refusal(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, handler, .. } = task;
     // Without a handler, a permit is the only sign that the task has limits.
@@ -114,9 +99,16 @@ fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) 
     if let Transition::Retry(_, counts @ Counts { given_up: None, .. }) = &mut transition {
         match kind {
             // A refusal is no start, so the task can still expire.
-            FailureKind::UnreadablePayload => counts.is_only_refused = task.start_deadline().is_some(),
+            FailureKind::UnreadablePayload => {
+                counts.is_only_refused = task.start_deadline().is_some();
+                let has_order = task.handler.is_some_and(|handler| handler.task.limits().orders_by_key());
+                counts.first_refusal = has_order.then(|| task.entry().arrival());
+            }
             // This instance has read the payload, which ends the wait for one that can.
-            _ => counts.unreadable_ms = 0,
+            _ => {
+                counts.unreadable_ms = 0;
+                counts.first_refusal = None;
+            }
         }
     }
     transition

@@ -23,7 +23,7 @@ local function open_queue(group, name)
     for kind in kinds:gmatch('%S+') do keys[#keys + 1] = queue.key(kind) end
     return scripts[script](server, keys, arguments)
   end
-  function queue.call_limits(script, ...) return call(script, QUEUE_KEYS:match('.*checks') .. ' retries', {SEED, group, ...}) end
+  function queue.call_limits(script, ...) return call(script, QUEUE_KEYS:match('.*checks') .. ' retries history', {SEED, group, ...}) end
   function queue.call(script, own_keys, ...) return call(script, QUEUE_KEYS .. ' ' .. own_keys, {SEED, group, '1', '', '', ...}) end
   redis.pcall('XGROUP', 'CREATE', stream, group, '0', 'MKSTREAM')
   return queue
@@ -33,7 +33,7 @@ end
 local function admit(queue, entry, id, fields, lanes)
   if not lanes:find('\t[24]') then return 'run' end
   local kept = tostring(#fields - 2)
-  return queue.call('limits/start.lua', '', entry, 'worker', '1', id, '0', '0', '0', '1', '', lanes, kept, 'retry', id .. ' 0 ')[1]
+  return queue.call('limits/start.lua', '', entry, 'worker', '1', id, '0', '0', '0', '1', '', lanes, kept, entry, 'retry', id .. ' 0 ')[1]
 end
 
 local function run_entries(queue)
