@@ -84,6 +84,7 @@ fn work(instance: &Instance) {
 fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
     let fetched = match check_delivery(instance, queue, batch, index) {
         DeliveryCheck::Held(fetched) => fetched,
+        // The entry is meant for another group that reads the same stream, so this group only acknowledges it.
         DeliveryCheck::OtherGroup(fetched) => return settle_other_group(instance, queue, fetched),
         DeliveryCheck::HandBack(fetched) => {
             return instance.reassign(queue, fetched, NextInstance::AnyAtOnce);
@@ -99,6 +100,7 @@ fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, ind
         Verdict::Cancelled => return settle_cancelled(task),
         Verdict::Expired => return settle_expired(task),
         Verdict::Fail(failure) => return settle_failure(task, failure),
+        // A check has already dealt with the entry, as by handing it back, or found that it is no longer ours.
         Verdict::Done => return,
     };
 

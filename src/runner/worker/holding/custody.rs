@@ -48,10 +48,12 @@ pub(crate) struct CustodyGuard<'a>(&'a Receiver<()>);
 impl Default for Custody {
     fn default() -> Self {
         Self {
+            // A channel with room for one message serves as the lock, since a mutex has no timeout.
             lock: bounded(1),
             last_recovery: Mutex::new(LastRecovery { interruptions: 0, repeat_at: Instant::NEVER }),
             left_pending: Mutex::default(),
             unread: Mutex::default(),
+            // Deliveries under our name before this time went to an earlier process with the same host.
             since: Instant::now(),
         }
     }

@@ -156,6 +156,7 @@ fn start_suspect(
         }
     }
 
+    // The host's name tells people where the suspect ran. It plays no part in blaming a crash.
     save_host(instance, queue, fetched);
     log::warn!(
         "task {} in queue {:?} starts as a suspect after {} crashes, of which another task may be the cause",

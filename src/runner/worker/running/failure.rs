@@ -31,6 +31,7 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         return end_without_effects(task, Ending::Cancelled);
     }
     if task.fetched.batch.is_lost(task.fetched.index) {
+        // If a unique task has failed for good and the server no longer has it, nobody else would release its lock.
         release_stray_lock(&task, kind, &error);
         return release_lost(&task, error);
     }
@@ -56,6 +57,7 @@ pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
         Transition::Retry(..) | Transition::DeadLetter => move_to_dead_letters(task, &error),
         Transition::Handled => end_handled(task, error),
         Transition::HandBack(to) => hand_back(task, error, to),
+        // The entry stays pending, so an instance takes it over after the reclaim delay.
         Transition::Abandon => abandon(&task, error),
     }
 }
