@@ -1,7 +1,7 @@
 //! One case on a real server.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::{Receiver, bounded, select};
 use taskrunner::runner::{
@@ -48,6 +48,7 @@ impl Runs {
 }
 
 pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case: &Case) -> TaskResult {
+    let began = Instant::now();
     let client = Client::builder(client_url, &case.group).call_limit(CAP).connect()?;
     let (inspector, runs, (let_go, held)) = (client.inspector(), Runs::default(), bounded::<()>(0));
     let mut subjects = Vec::from_iter(case.features.iter().map(|features| Subject::new(case, *features)));
@@ -167,7 +168,8 @@ pub(super) fn run(server: &Server, [runner_url, client_url]: &[String; 2], case:
             runs.wait_for(case, subject.features, "successor");
         }
     }
-    eventually(CAP, || {
+    // A coalescing key remembers its last run while an older entry is unfinished, and then for up to twice as long again.
+    eventually(CAP + 2 * began.elapsed(), || {
         Some(leftovers(server, &case.group))
             .filter(|left| !left.is_empty())
             .map_or(Ok(()), |left| Err((case, left)))
