@@ -19,6 +19,7 @@ local queue = new_queue(KEYS, ARGV)
 local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8])
 local id, has_come_back, may_be_uncharged, keeps_crashing = ARGV[9], ARGV[10] == '1', ARGV[11] == '1', ARGV[12] == '1'
 local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16])
+-- The first entry comes from the task's stored counts, so it may be malformed. This entry then takes its place.
 local first_entry, last_fields = string.match(ARGV[17], '^%d+%-%d+$') or entry, slice(ARGV, 18)
 
 local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes

@@ -103,6 +103,7 @@ fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) 
             // A refusal is no start, so the task can still expire.
             FailureKind::UnreadablePayload => {
                 counts.is_only_refused = task.start_deadline().is_some();
+                // Its retry will be a new entry, which would make it look newer than later tasks with its key.
                 let has_order = task.handler.is_some_and(|handler| handler.task.limits().orders_by_key());
                 counts.first_refusal = has_order.then(|| task.entry().arrival());
             }
