@@ -160,6 +160,16 @@ impl Program {
         Instance { handle, calls, errors }
     }
 
+    /// Starts a second instance, once the first has told the group whether it holds the shard. Until then, the shard looks
+    /// free, and could move back and forth between them.
+    #[track_caller]
+    fn start_beside(&self, first: &Instance) -> Instance {
+        if let Handle::Shards(shards) = &*first.handle {
+            shards.wait_until_ready(CAP).expect("the first instance is ready");
+        }
+        self.start()
+    }
+
     /// The token of the lease in the store.
     fn lease(&self) -> Option<u64> {
         let leader = match self.is_sharded {

@@ -8,7 +8,7 @@ fn the_release_waits_for_on_demote_however_the_term_ends() {
         for_both(&[None, Some(true)], |program| {
             let gate = Gate::new();
             let one = Program { wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
-            let (leadership, two) = (one.promoted(), program.start());
+            let (leadership, two) = (one.promoted(), program.start_beside(&one));
             let waits_for_release =
                 matches!((call, program.is_sharded), ("stop" | "drain", _) | ("step_down", false));
 
@@ -62,7 +62,7 @@ fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings
             let (program, gate) = (Program { ttl: SAFE_TTL, ..program }, Gate::new());
             let one = Program { on_demote: gated(&gate), ..program.clone() }.start();
             one.promoted();
-            let two = program.start();
+            let two = program.start_beside(&one);
             thread::scope(|scope| {
                 scope.spawn(|| ending(&one.handle).expect("it is released"));
                 gate.hold(|| _ = two.promoted());
@@ -92,7 +92,7 @@ fn slow_callbacks_that_may_only_notify_are_logged_and_do_not_reach_on_error() {
                 let gate = Gate::new();
                 let one = change(Program { on_demote: gated(&gate), ..program.clone() }).start();
                 one.leads();
-                let two = program.start();
+                let two = program.start_beside(&one);
                 thread::scope(|scope| {
                     scope.spawn(|| one.handle.drain().expect("it is released"));
                     gate.hold(|| drop(two.promoted()));
@@ -196,7 +196,7 @@ fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns(
             first.step_down();
             assert!(one.next_error(ErrorKind::Overrun).contains(name));
             assert_eq!(one.handle.health(), Err(ErrorKind::Overrun));
-            let two = program.start();
+            let two = program.start_beside(&one);
             two.promoted();
             two.handle.stop().expect("a clean stop");
             thread::sleep(program.wait + 100 * MS);

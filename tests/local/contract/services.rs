@@ -55,7 +55,7 @@ fn the_release_waits_for_the_stop_however_the_term_ends() {
             let one = Program { wait: HOUR, service, ..program.clone() }.start();
             let leadership = one.promoted();
             assert_eq!(steps.recv_timeout(CAP), Ok(Step::Start(leadership.token())));
-            let two = program.start();
+            let two = program.start_beside(&one);
 
             thread::scope(|scope| {
                 scope.spawn(|| ending(&one.handle, &leadership));
@@ -118,7 +118,7 @@ fn a_start_that_fails_or_panics_hands_over_without_a_stop() {
             let (service, steps) = recorded(start, succeeds);
             let one = Program { wait: HOUR, service, ..program.clone() }.start();
             assert!(one.next_error(kind).contains("as planned"));
-            program.start().promoted();
+            program.start_beside(&one).promoted();
             one.handle.stop().expect("a clean stop");
             assert!(matches!(Vec::from_iter(steps.try_iter())[..], [Step::Start(_)]));
         });

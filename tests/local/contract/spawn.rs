@@ -43,7 +43,7 @@ fn the_release_waits_for_a_spawned_job() {
             let gate = Gate::new();
             let passing = gate.clone();
             let one = spawning(program.clone(), place, move |_| passing.pass());
-            let (leadership, two) = (one.leads(), program.start());
+            let (leadership, two) = (one.leads(), program.start_beside(&one));
             thread::scope(|scope| {
                 gate.hold(|| {
                     scope.spawn(|| one.handle.stop().expect("a clean stop"));
@@ -73,7 +73,7 @@ fn an_error_or_a_panic_hands_over() {
                 assert!(one.next_error(kind).contains("as planned"), "{place}");
                 one.next_call();
                 assert!(matches!(one.next_call(), Call::Demote(_, Reason::WorkFailed)), "{place}");
-                program.start().promoted();
+                program.start_beside(&one).promoted();
                 one.handle.stop().expect("a clean stop");
                 assert!(one.errors.is_empty(), "{place}");
             });
