@@ -18,7 +18,8 @@ pub(super) const STOP_SHARDS_IN_PARALLEL: &str =
 pub(super) struct CleanUp {
     pub(super) token: u64,
     reason: Reason,
-    /// When the job was told. After a process pause, that is long after the term's deadline.
+    /// When the machine ended the term, and the release began to wait. After a process pause, that is long after the term's
+    /// deadline.
     began_at: Instant,
     timing: Timing,
     /// Not set if the lease still lasts, or has expired.
@@ -51,8 +52,7 @@ pub(super) enum Cleaner {
 }
 
 impl CleanUp {
-    pub(super) fn begin(token: u64, reason: Reason, timing: Timing) -> Self {
-        let began_at = Instant::now();
+    pub(super) fn begin(token: u64, reason: Reason, began_at: Instant, timing: Timing) -> Self {
         Self {
             token,
             reason,

@@ -364,7 +364,7 @@ impl Election {
             self.shared.set_obstacle(None);
         }
         let inputs: Vec<_> =
-            effects.into_iter().filter_map(|effect| self.apply(effect, &mut orders)).collect();
+            effects.into_iter().filter_map(|effect| self.apply(now.at, effect, &mut orders)).collect();
         for input in inputs {
             orders.extend(self.handle(Moment { at: Instant::now(), ..now }, input));
         }
@@ -452,7 +452,7 @@ impl Election {
     }
 
     /// Carries out one effect. Returns the input that follows from it, if one does.
-    fn apply(&mut self, effect: Effect, orders: &mut Vec<StoreOrder>) -> Option<Input> {
+    fn apply(&mut self, decided_at: Instant, effect: Effect, orders: &mut Vec<StoreOrder>) -> Option<Input> {
         let group = self.handle.group.name();
         match effect {
             Effect::Send { op, action, until } => {
@@ -499,7 +499,7 @@ impl Election {
             Effect::Demoted { token, reason } => {
                 orders.extend(self.record_failure(token, reason));
                 let demotion = self.demoted(token, reason)?;
-                let clean_up = Arc::new(CleanUp::begin(token, reason, self.timing));
+                let clean_up = Arc::new(CleanUp::begin(token, reason, decided_at, self.timing));
                 if reason == Reason::Lost {
                     clean_up.lease_ended(LeaseEnd::Vanished { until: demotion.deadline });
                 }
@@ -709,7 +709,7 @@ impl Drop for Election {
         self.shared.end_elector(Err(Error::crashed()));
         if let Some(token) = self.term {
             let at = Instant::now();
-            let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, self.timing));
+            let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, at, self.timing));
             self.call_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
         }
         if !self.has_stopped {

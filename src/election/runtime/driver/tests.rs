@@ -175,6 +175,35 @@ fn the_handles_may_be_shared_by_threads() {
 }
 
 #[test]
+fn a_clean_up_that_outlasts_its_lease_is_reported_even_if_the_driver_delayed_its_start() {
+    let (promoted, terms) = bounded(1);
+    let (unblock, blocked) = bounded::<()>(0);
+    let (failed, errors) = bounded(1);
+    let mut settings = Settings::new(Ok(Box::new(MemoryStore::new())), "group".into());
+    let safety_margin = Duration::from_secs(1);
+    settings.options =
+        Options { ttl: CAP, wait: 4 * CAP, safety_margin: Some(safety_margin), ..Options::default() };
+    settings.callbacks.on_promote = Some(Box::new(move |_, leadership| _ = promoted.send(leadership)));
+    settings.callbacks.on_demote = Some(Box::new(move |_, _| _ = blocked.recv_timeout(CAP)));
+    settings.report_callbacks.on_error = Some(Box::new(move |_, error| _ = failed.try_send(error.kind())));
+    let started = Runtime::start(settings).expect("good options");
+
+    // The driver stalls for the whole margin, between the end of the term and the call of `on_demote`.
+    let stalling = EventSenders::forwarding(move |event| {
+        if matches!(event, Event::Demoted(_)) {
+            thread::sleep(safety_margin);
+        }
+    });
+    started.runtime.add(started.runtime.group.clone(), "".into(), stalling, |it| it);
+    let leadership = terms.recv_timeout(CAP).expect("it leads");
+    leadership.step_down();
+    wait_until(|| leadership.lease_remaining().is_zero());
+    drop(unblock);
+
+    assert_eq!(errors.recv_timeout(CAP), Ok(ErrorKind::Overrun));
+}
+
+#[test]
 fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
     let store = Rigged::new();
     let (demoted, demotions) = bounded(1);
