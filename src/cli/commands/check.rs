@@ -77,7 +77,11 @@ fn json(group: &str, finding: &Finding) -> String {
 fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
     let mut lines = vec![format!("tried the task queue in scratch group {group}")];
     for finding in found {
-        let verdict = if finding.advice.is_some() { "FAILED" } else { "ok" };
+        let verdict = match finding.advice {
+            None => "ok",
+            Some(_) if finding.text == trial::NOT_TRIED => "-",
+            Some(_) => "FAILED",
+        };
         lines.extend(layout.paragraph(&format!("  {:<11}  {verdict:<6}  ", finding.subject), &finding.text));
     }
 

@@ -204,7 +204,7 @@ fn a_refused_time_fails_the_election() {
     let output = exits(start(&server.url(), &[]), 3);
     assert_failed(&output, "election", "command called from");
     assert_failed(&output, "rights", "refuses TIME inside scripts");
-    assert_failed(&output, "plain", "not tried");
+    assert!(output.contains("plain        -       not tried"), "{output}");
     assert!(output.contains("-> fix the cause"), "{output}");
     assert!(!output.contains("give "), "no permission is missing: {output}");
     assert_eq!(keys(&server), [""; 0]);

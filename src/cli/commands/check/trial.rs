@@ -32,6 +32,9 @@ const WAIT_LIMIT_AFTER_FAULT: Duration = Duration::from_secs(5);
 const WATCH_FOR_REPEATS: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The text of each step that follows a failed election or handover.
+pub(super) const NOT_TRIED: &str = "not tried";
+
 const ACL_ADVICE: &str = "give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group, \
     and the commands that the guide's page on Redis lists for a task runner; ACL LOG names what was refused";
 const SERVER_ADVICE: &str = "fix the cause before you rely on this server for tasks";
@@ -93,7 +96,7 @@ fn collect_results(
 
     let missing = match end.time_left().is_zero() {
         true => format!("no outcome within {WAIT_LIMIT:?}"),
-        false => "not tried".to_owned(),
+        false => NOT_TRIED.to_owned(),
     };
     let subjects = ["election", "handover"].into_iter().chain(STEPS.map(|step| step.subject));
     Ok(subjects.zip(results.into_iter().chain(std::iter::repeat(Err(missing)))).collect())
