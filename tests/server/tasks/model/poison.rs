@@ -20,7 +20,7 @@ use super::clock::Clock;
 use super::for_each_seed;
 use super::process::host;
 use crate::support::fleet::{child_arguments, child_command};
-use crate::support::{CAP, Process, Server, eventually};
+use crate::support::{CAP, Process, Server, eventually, wait_until};
 use crate::tasks::clients::connect;
 
 const TEST: &str =
@@ -34,7 +34,7 @@ enum Work {
     Short,
     /// It runs until its instance's input ends.
     Long,
-    /// It kills its process after this many ms.
+    /// It kills its process after at least this many ms.
     Poison(u64),
 }
 
@@ -43,7 +43,25 @@ fn task() -> Task<Work> {
     Task::new("work").retries(0).timeout(HOUR)
 }
 
+/// Waits until this host holds no short task. One that dies before it is acknowledged earns the poison further attempts, so the
+/// number of crashes would depend on the machine's speed.
+fn wait_for_short_tasks(url: &str, host: &str) -> TaskResult {
+    let holds_one = "for _, pending in ipairs(redis.call('XPENDING', KEYS[1], 'shop', '-', '+', 99)) do
+            local id, consumer = unpack(pending)
+            local entry = cjson.encode(redis.call('XRANGE', KEYS[1], id, id))
+            if consumer:find(ARGV[1], 1, true) and entry:find('Short') then return 1 end
+        end
+        return 0";
+    let mut connection = redis::Client::open(url)?.get_connection_with_timeout(CAP)?;
+    connection.set_read_timeout(Some(CAP))?;
+    let mut command = redis::cmd("EVAL");
+    command.arg((holds_one, 1, "shop:queue", host));
+    wait_until(|| !command.query::<bool>(&mut connection).expect("it answers"));
+    Ok(())
+}
+
 fn serve(url: String, host: String) -> TaskResult {
+    let builder = TaskRunner::builder(url.clone(), "shop").queue(queue("queue")).host(&host).call_limit(CAP);
     let (input_open, input_closed) = bounded::<()>(0);
     let run = move |context: &Context, work: Work| -> TaskResult {
         writeln!(io::stdout(), "started {}", context.id())?;
@@ -52,13 +70,13 @@ fn serve(url: String, host: String) -> TaskResult {
             Work::Long => _ = input_closed.recv(),
             Work::Poison(ms) => {
                 context.sleep(Duration::from_millis(ms))?;
+                wait_for_short_tasks(&url, &host)?;
                 kill_process(getpid(), Signal::KILL)?;
             }
         }
         writeln!(io::stdout(), "finished {}", context.id())?;
         Ok(())
     };
-    let builder = TaskRunner::builder(url, "shop").queue(queue("queue")).host(host).call_limit(CAP);
     let runner = builder.workers(WORKERS).task(task(), run).start()?;
     io::read_to_string(io::stdin())?;
     drop(input_open);
@@ -135,4 +153,6 @@ fn outlive_poison(all: &[Work], instances: usize) {
     }
     assert!(healthy.iter().all(|id| output.contains(&format!("finished {id}"))), "a task is lost: {output}");
     assert_eq!(dead(), ids_of(|work| matches!(work, Work::Poison(_))));
+    let poison = client.dead_letters(&DeadLetterFilter::all(), 1).expect("a list").remove(0);
+    assert!(poison.error.as_ref().is_some_and(|it| it.contains("ended without a result")), "{poison:?}");
 }
