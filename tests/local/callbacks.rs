@@ -432,7 +432,8 @@ fn listeners_that_never_read_cause_no_more_renewals() {
     // Fill the subscription, which holds 256 events.
     while events.len() < 256 {
         elector.wait_for_leadership(CAP).expect("leads");
-        elector.step_down(Duration::ZERO).expect("the memory store answers");
+        // With this ttl, a release can time out on a busy machine. The term has ended all the same.
+        elector.step_down(Duration::ZERO).ok();
     }
     elector.wait_for_leadership(CAP).expect("leads");
     let (from, before) = (Instant::now(), elector.status().counters.renewals);

@@ -2,10 +2,13 @@
 
 use super::*;
 
+/// For tests that count terms. A round of the balancer that outlasted a pause would end the next term, and so add one.
+const LONG_PAUSE: Duration = Duration::from_millis(800);
+
 #[test]
 fn quick_callbacks_see_even_the_shortest_term() {
     for_both(&WAITS, |program| {
-        let (instance, mut expected) = (program.start(), Vec::new());
+        let (instance, mut expected) = (Program { wait: LONG_PAUSE, ..program }.start(), Vec::new());
         for reason in [Reason::SteppedDown; 5].into_iter().chain([Reason::Stopped]) {
             let leadership = instance.leads();
             match reason {
@@ -23,7 +26,7 @@ fn quick_callbacks_see_even_the_shortest_term() {
 fn a_term_that_was_released_during_a_backlog_reaches_only_callbacks_that_merely_notify() {
     for_both(&[None, Some(false)], |program| {
         let (unblock, on_demote) = blocking();
-        let instance = Program { ttl: SAFE_TTL, on_demote, ..program.clone() }.start();
+        let instance = Program { ttl: SAFE_TTL, wait: LONG_PAUSE, on_demote, ..program.clone() }.start();
         let first = instance.promoted();
         first.step_down();
         let missed = instance.leads();
