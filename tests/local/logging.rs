@@ -238,7 +238,7 @@ fn a_stop_from_an_awaited_callback_waits_for_the_last_log_lines() {
             let has_waited = outcome.recv_timeout(100 * MS).is_err();
             drop(blocked);
 
-            // Let the logger catch up. Otherwise the next try could block it again first, and it would still count as stuck.
+            // Let the logger catch up. Otherwise the next try could block the logger while it still counts as stuck.
             let demotion = format!("demoted, token {}", leadership.token());
             wait_until(|| KEPT.0.lock().expect("no panic").iter().any(|(_, text)| text.contains(&demotion)));
             has_waited && outcome.recv_timeout(CAP).expect("stop() returns").is_ok()
@@ -303,7 +303,7 @@ fn a_promotion_says_if_the_last_lease_had_expired() {
         let first = steady(&cut_off).ttl(SAFE_TTL).name("first").start().expect("it starts");
         assert!(!promotion(leads(&first)).contains("expired"));
 
-        // It tries only once the lease has expired. An earlier attempt could arrive late and win, without knowing why.
+        // It does not retry until the lease has expired. An earlier attempt could arrive late and win, without knowing why.
         let second = steady(&store).ttl(LONG).wait(LONG).start().expect("it starts");
         follows(&second);
         switch.cut();

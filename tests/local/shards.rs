@@ -112,7 +112,10 @@ fn a_shard_runs_only_where_its_name_is_known() {
 fn with_one_shard_per_instance_the_others_stand_by() {
     let store = MemoryStore::new();
     let running = [(); 2].map(|()| start(feeds(&store, 2).max_per_instance(1)));
-    running.iter().for_each(|it| holds(it, 1));
+    for instance in &running {
+        holds(instance, 1);
+        instance.wait_until_ready(CAP).expect("it publishes its win");
+    }
 
     let standby = start(feeds(&store, 2).max_per_instance(1));
     reports(&standby, "shard_members", 3);
@@ -426,6 +429,7 @@ fn a_shard_is_rebalanced_only_once_its_service_has_started() {
     };
     let first = instance();
     wait_until(|| first.held().len() == 4);
+    first.wait_until_ready(CAP).expect("it publishes its wins");
     let terms = first.held();
 
     // The second is owed its share one ttl after it has joined.

@@ -18,8 +18,8 @@ pub(super) const STOP_SHARDS_IN_PARALLEL: &str =
 pub(super) struct CleanUp {
     pub(super) token: u64,
     reason: Reason,
-    /// When the machine ended the term, and the release began to wait. After a process pause, that is long after the term's
-    /// deadline.
+    /// When the state machine ended the term. After a process pause, that is long after the term's deadline. A release counts
+    /// its wait from here, too.
     began_at: Instant,
     timing: Timing,
     /// Not set if the lease still lasts, or has expired.

@@ -122,9 +122,10 @@ impl Case {
         let heartbeat = if self.failure == Failure::Hang { HEARTBEAT } else { 4 * CAP };
         let broken = self.instance(&url, heartbeat, Arc::new(broken_job));
         assert_eq!(starts.recv_timeout(CAP), Ok("broken"), "{self:?}");
-        let error = broken.errors.recv_timeout(CAP).expect("on_error is called");
-
-        // Not sooner: a shard that has only just been won looks free, and could move before its job has failed.
+        // Until its holder has published the win, a shard looks free, and could move before its job has failed.
+        if let Handle::Shards(shards) = &broken.handle {
+            shards.wait_until_ready(CAP).expect("it is ready");
+        }
         let _healthy = self.instance(&url, 4 * CAP, Arc::new(move |_| Ok(started.send("healthy")?)));
         assert_eq!(starts.recv_timeout(CAP), Ok("healthy"), "{self:?}");
 
@@ -133,6 +134,7 @@ impl Case {
             Failure::Panic => (Reason::WorkFailed, ErrorKind::Panicked, "panicked", "failed"),
             Failure::Hang => (Reason::Silent, ErrorKind::Failed, "alive()", "hung"),
         };
+        let error = broken.errors.recv_timeout(CAP).expect("on_error is called");
         assert!(error.kind() == kind && error.to_string().contains(words), "{self:?}: {error}");
         drop(unblock);
         assert_eq!(broken.demotions.recv_timeout(CAP), Ok(reason), "{self:?}");

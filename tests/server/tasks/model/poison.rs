@@ -43,8 +43,8 @@ fn task() -> Task<Work> {
     Task::new("work").retries(0).timeout(HOUR)
 }
 
-/// Waits until this host holds no short task. One that dies before it is acknowledged earns the poison further attempts, so the
-/// number of crashes would depend on the machine's speed.
+/// Waits until this host holds no short task, so that the crash hits only long ones. A short task that is killed before it is
+/// acknowledged earns the poison further attempts, and the number of crashes would then depend on the machine's speed.
 fn wait_for_short_tasks(url: &str, host: &str) -> TaskResult {
     let holds_one = "for _, pending in ipairs(redis.call('XPENDING', KEYS[1], 'shop', '-', '+', 99)) do
             local id, consumer = unpack(pending)
