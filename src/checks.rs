@@ -11,7 +11,8 @@ use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, shortene
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
-const SUPPORT_ADVICE: &str = "no ACL rule has refused it, so check what your server or proxy supports";
+const SUPPORT_ADVICE: &str =
+    "the refusal does not come from an ACL, so check what your server or proxy supports";
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///

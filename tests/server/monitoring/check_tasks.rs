@@ -206,7 +206,7 @@ fn a_refused_time_fails_the_election() {
     assert_failed(&output, "rights", "refuses TIME inside scripts");
     assert!(output.contains("plain        -       not tried"), "{output}");
     assert!(output.contains("-> fix the cause"), "{output}");
-    assert!(!output.contains("give "), "no permission is missing: {output}");
+    assert!(!output.contains("give ") && !output.contains("ACL LOG"), "no permission is missing: {output}");
     assert_eq!(keys(&server), [""; 0]);
 }
 
@@ -259,7 +259,7 @@ fn an_acl_that_forbids_the_scratch_keys_gets_their_patterns() {
         ["resetkeys", "~taskrunner:leader:*", "~{taskrunner:leader:*", "~taskrunner:shop:*", "~shop:*"];
     let output = exits(start(&runner_login(&server, &own_keys), &[]), 3);
     assert_failed(&output, "plain", "NOPERM");
-    assert!(output.contains("-> give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* "), "{output}");
+    assert!(output.contains("~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group"), "{output}");
     assert!(output.contains("clean_up     ok"), "{output}");
     assert_eq!(keys(&server), [""; 0]);
 }

@@ -35,8 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The text of each step that follows a failed election or handover.
 pub(super) const NOT_TRIED: &str = "not tried";
 
-const ACL_ADVICE: &str = "give this user ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group, \
-    and the commands that the guide's page on Redis lists for a task runner; ACL LOG names what was refused";
+const ACL_ADVICE: &str = "run ACL LOG to see what was refused; this user needs the commands that the guide's page on Redis \
+    lists for a task runner, and ~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group";
 const SERVER_ADVICE: &str = "fix the cause before you rely on this server for tasks";
 const SLOW_ADVICE: &str = "the check ran out of time, so the server may only be slow or far away; \
     run it again from a machine near the server";
