@@ -247,26 +247,25 @@ mod tests {
 
     #[test]
     fn the_worker_keeps_its_released_targets() {
+        // When code moves, only the first column changes.
         let released = [
-            "fetch",
-            "queue",
-            "heartbeat",
-            "returns",
-            "admission",
-            "crashes",
-            "expiry",
-            "handler",
-            "process::failure",
-            "process::settle",
-            "settler::operation",
-            "keeper",
-            "leader_check",
-            "poll",
+            ("intake::fetch", "fetch"),
+            ("intake::state", "queue"),
+            ("holding::heartbeat", "heartbeat"),
+            ("holding::returns", "returns"),
+            ("running::admission", "admission"),
+            ("running::crashes", "crashes"),
+            ("running::expiry", "expiry"),
+            ("running::handler", "handler"),
+            ("running::failure", "process::failure"),
+            ("running::settle", "process::settle"),
+            ("settling::operation", "settler::operation"),
+            ("upkeep", "keeper"),
+            ("upkeep::leader_check", "leader_check"),
+            ("upkeep::poll", "poll"),
         ];
-        let targets = WORKER_TARGETS.iter().map(|(path, _)| target_of(format!("{WORKER}::{path}").leak()));
-        let targets = Vec::from_iter(targets);
-        for name in released {
-            assert!(targets.contains(&&*format!("{WORKER}::{name}")), "{name}");
+        for (module, target) in released {
+            assert_eq!(target_of(format!("{WORKER}::{module}").leak()), format!("{WORKER}::{target}"));
         }
     }
 

@@ -93,5 +93,9 @@ mod tests {
         gate.set_pause(true);
         assert!(!gate.set_pause_if_unread(false));
         assert!(gate.is(ClosedBy::Pause) && !gate.is(ClosedBy::UnreadPause));
+
+        gate.set_pause(false);
+        assert!(!gate.set_pause_if_unread(true));
+        assert!(!gate.is(ClosedBy::Pause));
     }
 }
