@@ -334,10 +334,12 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
         let bench = Bench::new("callbacks");
         let runner = Arc::new(OnceLock::<TaskRunner>::new());
         let (stopped, of_stopped) = unbounded();
+        // An error can reach its hook before the worker has finished with the task.
+        let grace = if let From::Error = place { 2 * CAP } else { Duration::ZERO };
         let stop = {
             let runner = Arc::clone(&runner);
             move || {
-                let outcome = runner.wait().stop(Duration::ZERO).map_err(|error| error.to_string());
+                let outcome = runner.wait().stop(grace).map_err(|error| error.to_string());
                 stopped.send(outcome).ok();
             }
         };

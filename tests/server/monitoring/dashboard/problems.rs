@@ -209,14 +209,35 @@ fn a_queue_is_a_problem_when_paused_growing_unserved_or_losing_tasks() {
     dashboard.shows("/", &["200 OK", "Queue shop / bulk cannot be read", "has new dead letters"]);
 }
 
-#[test]
-fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
-    let (server, dashboard) = safe_server();
-    // Their ids make these tasks decades old.
-    for (id, task) in (1..).zip(["sync"; 10].into_iter().chain(["hang"; 2])) {
-        let message = format!(r#"{{"task_name":"{task}","payload":null}}"#);
+/// Their ids make these tasks decades old.
+fn add_old_tasks(server: &Server, names: &[&str]) {
+    for (id, name) in (1..).zip(names) {
+        let message = format!(r#"{{"task_name":"{name}","payload":null}}"#);
         server.command(&["XADD", "shop:queue", &format!("{id}-0"), "payload", &message]);
     }
+}
+
+#[test]
+fn a_served_queue_is_a_problem_when_backed_up() {
+    let (server, dashboard) = safe_server();
+    add_old_tasks(&server, &["slow"; 2]);
+    // A run within its timeout is no stall, which would replace the backlog on the page.
+    let slow = Task::new("slow").timeout(10 * CAP);
+    let _runner = TaskRunner::builder(server.url(), "shop")
+        .workers(1)
+        .batch(1)
+        .task(slow, |context: &Context, (): ()| context.sleep(10 * CAP))
+        .interrupt_after(Duration::from_millis(1))
+        .start()
+        .expect("it starts");
+    dashboard.shows("/", &["is backed up", "See queues"]);
+    dashboard.shows("/election?group=shop", &["./queue?group=shop"]);
+}
+
+#[test]
+fn a_served_queue_is_a_problem_when_failing_or_stalled() {
+    let (server, dashboard) = safe_server();
+    add_old_tasks(&server, &[&["sync"; 10][..], &["hang"; 2]].concat());
     let _runner = TaskRunner::builder(server.url(), "shop")
         .workers(1)
         .batch(1)
@@ -229,8 +250,6 @@ fn a_served_queue_is_a_problem_when_backed_up_failing_or_stalled() {
         .interrupt_after(Duration::from_millis(1))
         .start()
         .expect("it starts");
-    dashboard.shows("/", &["is backed up", "See queues"]);
-    dashboard.shows("/election?group=shop", &["./queue?group=shop"]);
     dashboard.shows("/", &["10 of 10 runs failed", "<code>no route</code>", "Queue shop / queue is stalled"]);
 }
 
