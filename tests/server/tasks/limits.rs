@@ -70,7 +70,8 @@ impl LimitFixture {
         let work = move |context: &Context, payload| -> TaskResult {
             let (end, ended) = bounded(1);
             runs.send(Run { payload, id: context.id().to_owned(), attempt: context.attempt(), end })?;
-            crossbeam_channel::select! {
+            // If the test ends a run and then stops the runner, the first of the two must count.
+            crossbeam_channel::select_biased! {
                 recv(ended) -> error => error.map_or(Ok(()), |error| Err(error.into())),
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
             }
