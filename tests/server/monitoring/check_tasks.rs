@@ -259,6 +259,7 @@ fn an_acl_that_forbids_the_scratch_keys_gets_their_patterns() {
         ["resetkeys", "~taskrunner:leader:*", "~{taskrunner:leader:*", "~taskrunner:shop:*", "~shop:*"];
     let output = exits(start(&runner_login(&server, &own_keys), &[]), 3);
     assert_failed(&output, "plain", "NOPERM");
+    assert!(output.contains("-> run ACL LOG"), "{output}");
     assert!(output.contains("~taskrunner:* ~{taskrunner:* &taskrunner:* for the scratch group"), "{output}");
     assert!(output.contains("clean_up     ok"), "{output}");
     assert_eq!(keys(&server), [""; 0]);

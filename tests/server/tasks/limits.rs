@@ -70,7 +70,7 @@ impl LimitFixture {
         let work = move |context: &Context, payload| -> TaskResult {
             let (end, ended) = bounded(1);
             runs.send(Run { payload, id: context.id().to_owned(), attempt: context.attempt(), end })?;
-            // If the test ends a run and then stops the runner, the first of the two must count.
+            // If both are ready, the result that the test has chosen wins over a stop.
             crossbeam_channel::select_biased! {
                 recv(ended) -> error => error.map_or(Ok(()), |error| Err(error.into())),
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
