@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crossbeam_channel::bounded;
+use crossbeam_channel::{bounded, unbounded};
 
 use super::*;
 use crate::base::{Instant, locked};
-use crate::election::leadership::Event;
+use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{Group, Options};
 use crate::election::runtime::{ElectionHandle, EventReceivers, EventSenders, Runtime, Settings, Started};
 use crate::election::store::sealed::Open;
@@ -167,25 +167,26 @@ fn expiring(store: impl LeaseStore) -> Builder {
 fn the_handles_may_be_shared_by_threads() {
     fn shared<T: Send + Sync + 'static>() {}
     shared::<Elector>();
-    shared::<crate::election::Leadership>();
+    shared::<Leadership>();
     shared::<Error>();
     shared::<Event>();
     shared::<RedisStore>();
     shared::<MemoryStore>();
 }
 
-#[test]
-fn a_clean_up_that_outlasts_its_lease_is_reported_even_if_the_driver_delayed_its_start() {
+/// Ends a term while the driver stalls, and returns the reported errors. `on_demote` returns after `during_clean_up`.
+fn errors_after_a_stall(wait: CallbackWait, during_clean_up: impl FnOnce(&Leadership)) -> Vec<ErrorKind> {
     let (promoted, terms) = bounded(1);
     let (unblock, blocked) = bounded::<()>(0);
-    let (failed, errors) = bounded(1);
+    let (failed, errors) = unbounded();
     let mut settings = Settings::new(Ok(Box::new(MemoryStore::new())), "group".into());
     let safety_margin = Duration::from_secs(1);
     settings.options =
         Options { ttl: CAP, wait: 4 * CAP, safety_margin: Some(safety_margin), ..Options::default() };
+    settings.callbacks.wait = wait;
     settings.callbacks.on_promote = Some(Box::new(move |_, leadership| _ = promoted.send(leadership)));
     settings.callbacks.on_demote = Some(Box::new(move |_, _| _ = blocked.recv_timeout(CAP)));
-    settings.report_callbacks.on_error = Some(Box::new(move |_, error| _ = failed.try_send(error.kind())));
+    settings.report_callbacks.on_error = Some(Box::new(move |_, error| _ = failed.send(error.kind())));
     let started = Runtime::start(settings).expect("good options");
 
     // The driver stalls for the whole margin, between the end of the term and the call of `on_demote`.
@@ -197,10 +198,23 @@ fn a_clean_up_that_outlasts_its_lease_is_reported_even_if_the_driver_delayed_its
     started.runtime.add(started.runtime.group.clone(), "".into(), stalling, |it| it);
     let leadership = terms.recv_timeout(CAP).expect("it leads");
     leadership.step_down();
-    wait_until(|| leadership.lease_remaining().is_zero());
+    during_clean_up(&leadership);
     drop(unblock);
 
-    assert_eq!(errors.recv_timeout(CAP), Ok(ErrorKind::Overrun));
+    wait_until(|| leadership.lease_remaining().is_zero());
+    started.stopper.stop().expect("a clean stop");
+    errors.try_iter().collect()
+}
+
+#[test]
+fn a_clean_up_that_outlasts_its_lease_is_reported_even_if_the_driver_delayed_its_start() {
+    let outlast_lease = |leadership: &Leadership| wait_until(|| leadership.lease_remaining().is_zero());
+    assert_eq!(errors_after_a_stall(CallbackWait::SafetyMargin, outlast_lease), [ErrorKind::Overrun]);
+}
+
+#[test]
+fn a_clean_up_within_its_lease_is_not_reported_even_if_the_driver_delayed_its_start() {
+    assert_eq!(errors_after_a_stall(CallbackWait::GracePeriod, |_| {}), []);
 }
 
 #[test]
