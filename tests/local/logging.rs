@@ -303,7 +303,7 @@ fn a_promotion_says_if_the_last_lease_had_expired() {
         let first = steady(&cut_off).ttl(SAFE_TTL).name("first").start().expect("it starts");
         assert!(!promotion(leads(&first)).contains("expired"));
 
-        // It does not retry until the lease has expired. An earlier attempt could arrive late and win, without knowing why.
+        // The log mentions the expiry only if the winning attempt was sent after it, so this instance must not retry sooner.
         let second = steady(&store).ttl(LONG).wait(LONG).start().expect("it starts");
         follows(&second);
         switch.cut();

@@ -2,13 +2,15 @@
 
 use super::*;
 
-/// For tests that count terms. A round of the balancer that outlasted a pause would end the next term, and so add one.
+/// The pause after a step-down, for tests that count terms. The balancer withdraws from a shard that pauses. If it did so only
+/// after the pause, it would end the next term early.
 const LONG_PAUSE: Duration = Duration::from_millis(800);
 
 #[test]
 fn quick_callbacks_see_even_the_shortest_term() {
     for_both(&WAITS, |program| {
-        let (instance, mut expected) = (Program { wait: LONG_PAUSE, ..program }.start(), Vec::new());
+        let instance = Program { wait: LONG_PAUSE, ..program }.start();
+        let mut expected = Vec::new();
         for reason in [Reason::SteppedDown; 5].into_iter().chain([Reason::Stopped]) {
             let leadership = instance.leads();
             match reason {

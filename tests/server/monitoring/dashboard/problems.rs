@@ -221,7 +221,7 @@ fn add_old_tasks(server: &Server, names: &[&str]) {
 fn a_served_queue_is_a_problem_when_backed_up() {
     let (server, dashboard) = safe_server();
     add_old_tasks(&server, &["slow"; 2]);
-    // A run within its timeout is no stall, which would replace the backlog on the page.
+    // Without a timeout, the queue would soon count as stalled, and the page would show that instead.
     let slow = Task::new("slow").timeout(10 * CAP);
     let _runner = TaskRunner::builder(server.url(), "shop")
         .workers(1)
