@@ -12,6 +12,7 @@ case ${1:?usage: tests/released/commit.sh RELEASE} in
 0.1.1) commit=7c8002b9 ;;
 0.1.2) commit=2bcfea3c ;;
 0.1.3) commit=89a05bc3 ;;
+0.1.4) commit=27406d33 ;;
 *) commit=$1 ;;
 esac
 
