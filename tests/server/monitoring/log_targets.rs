@@ -9,7 +9,7 @@ use taskrunner::runner::{Context, Task};
 use crate::support::command_line::taskrunner;
 use crate::support::electors::{LONG, leads};
 use crate::support::{CAP, Process, Server, eventually, in_own_process};
-use crate::tasks::Bench;
+use crate::tasks::QueueFixture;
 
 const ELECTION: &str = "taskrunner::election";
 const RUNNER: &str = "taskrunner::runner";
@@ -47,10 +47,10 @@ fn each_message_has_the_target_of_its_public_module() {
     in_own_process(|| {
         log::set_logger(&MESSAGES).expect("the process has no other logger");
         log::set_max_level(LevelFilter::Trace);
-        let mut bench = Bench::new("targets");
+        let mut fixture = QueueFixture::new("targets");
 
         let elector =
-            Elector::builder(bench.server.url(), "invoices").ttl(LONG).start().expect("good options");
+            Elector::builder(fixture.server.url(), "invoices").ttl(LONG).start().expect("good options");
         leads(&elector).fail("no table of invoices");
         expect("promoted, token", ELECTION);
         expect("no table of invoices", ELECTION);
@@ -58,7 +58,7 @@ fn each_message_has_the_target_of_its_public_module() {
 
         let mail = || Task::<u32>::new("mail").retries(0);
         let builder =
-            bench.builder().task(mail(), |_: &Context, _| Err(std::io::Error::other("no mail server")));
+            fixture.builder().task(mail(), |_: &Context, _| Err(std::io::Error::other("no mail server")));
         let runner = builder.on_error(|_| panic!("as planned")).start().expect("good options");
         runner.dispatch("mail", &1).expect("it is dispatched");
         expect("no mail server", RUNNER);
@@ -66,8 +66,8 @@ fn each_message_has_the_target_of_its_public_module() {
         expect("a callback of the task runner panicked", RUNNER);
         runner.stop(CAP).expect("a clean stop");
 
-        let _follower = Elector::builder(bench.server.url(), "reports").start().expect("good options");
-        bench.server.kill();
+        let _follower = Elector::builder(fixture.server.url(), "reports").start().expect("good options");
+        fixture.server.kill();
         expect("could not connect to the store of group \"reports\"", ELECTION);
 
         for (target, text) in MESSAGES.0.lock().expect("no panic").iter() {

@@ -70,19 +70,19 @@ fn queue() -> Queue {
     Queue::new("example_tasks", "default").reclaim_delay(Duration::from_millis(100))
 }
 
-/// A user with these rights, and what was told to that user's callback for errors.
+/// A user with these rights, and the errors that were reported to it.
 struct Limited<'a> {
     server: &'a Server,
     user: String,
     group: String,
-    told: Arc<Mutex<Vec<Error>>>,
+    reported: Arc<Mutex<Vec<Error>>>,
 }
 
 impl<'a> Limited<'a> {
     fn new(server: &'a Server, name: &str, rights: &[&str]) -> Self {
         let user: String = name.chars().map(|c| if c.is_alphanumeric() { c } else { 'x' }).collect();
         set_user(server, &user, rights);
-        Self { server, user, group: unique_group(name.trim_start_matches('+')), told: Arc::default() }
+        Self { server, user, group: unique_group(name.trim_start_matches('+')), reported: Arc::default() }
     }
 
     fn url(&self) -> String {
@@ -90,7 +90,7 @@ impl<'a> Limited<'a> {
     }
 
     fn start(&self) -> TaskRunner {
-        let told = Arc::clone(&self.told);
+        let reported = Arc::clone(&self.reported);
         TaskRunner::builder(self.url(), self.group.as_str())
             .call_limit(CAP)
             .queue(queue())
@@ -99,7 +99,7 @@ impl<'a> Limited<'a> {
             .capacity(|load| 1 + u32::try_from(load.length % 3).unwrap_or(1))
             .workers(2)
             .max_workers(5)
-            .on_error(move |error| told.lock().expect("no test panics with it").push(error.clone()))
+            .on_error(move |error| reported.lock().expect("no test panics with it").push(error.clone()))
             .task("note", |_: &Context, _: u32| Ok::<(), io::Error>(()))
             .periodic("note", &9, Schedule::every(Duration::from_millis(500)))
             .task(Task::new("one").unique(Duration::from_secs(60)), |_: &Context, (): ()| {
@@ -139,7 +139,7 @@ impl<'a> Limited<'a> {
 
     /// Waits until all that was dispatched is done, and what failed is a dead letter.
     #[track_caller]
-    fn is_done(&self) {
+    fn wait_until_done(&self) {
         let delayed = format!("taskrunner:{}:delayed_tasks", self.group);
         let failing = format!("example_tasks:default:retries:{}", self.group);
         eventually(CAP, || {
@@ -149,13 +149,13 @@ impl<'a> Limited<'a> {
                 self.server.command(&["EVAL", count, "3", "example_tasks:default", &failing, &delayed]);
             match &left {
                 Reply::Int(0) => Ok(()),
-                _ => Err(format!("{left:?}, {:?}", self.told())),
+                _ => Err(format!("{left:?}, {:?}", self.reported())),
             }
         });
     }
 
-    fn told(&self) -> Vec<Error> {
-        self.told.lock().expect("no test panics with it").clone()
+    fn reported(&self) -> Vec<Error> {
+        self.reported.lock().expect("no test panics with it").clone()
     }
 }
 
@@ -181,7 +181,7 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
     let runner = limited.start();
     let refused = limited.dispatch();
     assert!(refused.is_empty(), "{refused:?}");
-    limited.is_done();
+    limited.wait_until_done();
     let client = Client::builder(limited.url(), limited.group.as_str()).call_limit(CAP).queue(queue());
     let client = client.connect().expect("a good description");
     eventually(CAP, || {
@@ -189,7 +189,7 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
         schedules.first().and_then(|schedule| schedule.last).ok_or(format!("{schedules:?}"))
     });
     client.pause_schedule("note").expect("it may do that");
-    limited.is_done();
+    limited.wait_until_done();
     let found = client.stats().expect("it may look");
     assert_eq!((found.length, found.dead_letters), (0, 1), "{found:?}");
     client.delayed(10).expect("it may look");
@@ -201,7 +201,7 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
     let all = DeadLetterFilter::all();
     assert_eq!(client.dead_letters(&all, 10).expect("it may look").len(), 1);
     assert_eq!(client.requeue(&all).expect("it may do that").tasks, 1);
-    limited.is_done();
+    limited.wait_until_done();
     assert_eq!(client.delete_dead_letters(&all).expect("it may do that"), 1);
     // The timings of a second, and their taking.
     eventually(CAP, || {
@@ -209,9 +209,9 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
         (server.command(&["EXISTS", &key]) == Reply::Int(1)).then_some(()).ok_or("no timings were taken")
     });
     runner.stop(CAP).expect("it stops");
-    let told: Vec<_> =
-        limited.told().iter().filter(|error| is_of_rights(error)).map(ToString::to_string).collect();
-    assert!(told.is_empty(), "{told:?}");
+    let reported: Vec<_> =
+        limited.reported().iter().filter(|error| is_of_rights(error)).map(ToString::to_string).collect();
+    assert!(reported.is_empty(), "{reported:?}");
 }
 
 #[test]
@@ -221,13 +221,13 @@ fn each_right_that_is_missing_is_told_and_nothing_is_lost_until_it_is_given() {
     for some in all.chunks(6) {
         thread::scope(|scope| {
             for right in some {
-                scope.spawn(move || is_told_and_made_good(right));
+                scope.spawn(move || assert_reported_and_recovers(right));
             }
         });
     }
 }
 
-fn is_told_and_made_good(right: &str) {
+fn assert_reported_and_recovers(right: &str) {
     let server = Server::start();
     let limited = Limited::new(&server, right, &without(right));
     // Something to be reclaimed, from the beginning.
@@ -252,12 +252,12 @@ fn is_told_and_made_good(right: &str) {
     let refused = limited.dispatch();
     // They are for what the instance says in the end, or for who asks.
     let is_of_looks = matches!(right, "+xinfo" | "+xlen" | "+xrange");
-    let told = eventually(CAP, || {
+    let reported = eventually(CAP, || {
         let stats = is_of_looks.then(|| runner.stats().err()).flatten();
-        let told = limited.told().into_iter().chain(refused.iter().cloned()).chain(stats);
-        told.into_iter().find(is_of_rights).ok_or(right)
+        let reported = limited.reported().into_iter().chain(refused.iter().cloned()).chain(stats);
+        reported.into_iter().find(is_of_rights).ok_or(right)
     });
-    let chain = told.to_string();
+    let chain = reported.to_string();
     let name = right.trim_start_matches(['+', '~']).trim_end_matches('*');
     let is_named = chain.to_lowercase().contains(name)
         || chain.contains("the guide's page on Redis names")
@@ -269,7 +269,7 @@ fn is_told_and_made_good(right: &str) {
     let refused = limited.dispatch();
     let refused = refused.iter().filter(|error| error.kind() != ErrorKind::Duplicate);
     assert_eq!(refused.map(ToString::to_string).collect::<Vec<_>>(), [""; 0], "{right} is given");
-    limited.is_done();
+    limited.wait_until_done();
     runner.stop(CAP).expect("it stops");
 }
 
@@ -281,7 +281,7 @@ fn a_user_who_lacks_a_right_of_the_election_loses_no_failed_task() {
     let runner = limited.start();
     limited.dispatch();
     let dead = || server.command(&["XLEN", "example_tasks:default:dead"]).int();
-    eventually(CAP, || (dead() == 1).then_some(()).ok_or_else(|| format!("{:?}", limited.told())));
+    eventually(CAP, || (dead() == 1).then_some(()).ok_or_else(|| format!("{:?}", limited.reported())));
     runner.stop(CAP).expect("it stops");
 }
 
@@ -293,7 +293,7 @@ fn without_wakes_all_is_done() {
         let runner = limited.start();
         let refused = limited.dispatch();
         assert!(refused.is_empty(), "{right}: {refused:?}");
-        limited.is_done();
+        limited.wait_until_done();
         runner.stop(CAP).expect("it stops");
     }
 }
@@ -343,9 +343,9 @@ fn costs_nothing_else(withheld: &str) {
                 },
             )
     };
-    let told = Arc::clone(&limited.told);
-    let told = move |error: &Error| told.lock().expect("no test panics with it").push(error.clone());
-    let runner = builder(limited.url()).on_error(told).start().expect("good options");
+    let reported = Arc::clone(&limited.reported);
+    let reported = move |error: &Error| reported.lock().expect("no test panics with it").push(error.clone());
+    let runner = builder(limited.url()).on_error(reported).start().expect("good options");
     runner.dispatch("long", &()).expect("it is dispatched");
     assert_eq!(of_tried.recv_timeout(CAP), Ok(1));
 
@@ -369,11 +369,11 @@ fn costs_nothing_else(withheld: &str) {
         other => Err((withheld.to_owned(), other)),
     });
     assert_eq!(count, if withheld == "metrics" { "0" } else { "1" });
-    let chains = || limited.told().iter().map(ToString::to_string).collect::<Vec<_>>();
+    let chains = || limited.reported().iter().map(ToString::to_string).collect::<Vec<_>>();
     eventually(CAP, || {
-        let told = chains();
-        let named = told.iter().any(|chain| is_said_of(withheld, chain));
-        named.then_some(()).ok_or((withheld.to_owned(), told))
+        let reported = chains();
+        let named = reported.iter().any(|chain| is_said_of(withheld, chain));
+        named.then_some(()).ok_or((withheld.to_owned(), reported))
     });
     // One at a time, and not in a loop.
     assert!(chains().len() < 100, "{:?}", chains());

@@ -8,13 +8,13 @@ use rand::RngExt;
 use taskrunner::runner::{Client, ErrorKind, Task};
 
 use super::hosted::nodes;
-use super::{Bench, CALL_LIMIT, STREAM, noting};
+use super::{CALL_LIMIT, QueueFixture, STREAM, noting};
 use crate::support::{CAP, Proxy, Server, rounds, unique_group, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn client(url: String, bench: &Bench) -> Client {
-    let client = Client::builder(url, bench.group.as_str()).queue(bench.queue()).task("note");
+fn client(url: String, fixture: &QueueFixture) -> Client {
+    let client = Client::builder(url, fixture.group.as_str()).queue(fixture.queue()).task("note");
     client.connect().expect("good options")
 }
 
@@ -31,26 +31,26 @@ fn in_stream(server: &Server) -> BTreeMap<String, u32> {
 
 #[test]
 fn each_of_many_tasks_is_in_the_queue_in_its_order_and_runs() {
-    let bench = Bench::new("bulk");
-    let client = client(bench.server.url(), &bench);
+    let fixture = QueueFixture::new("bulk");
+    let client = client(fixture.server.url(), &fixture);
     assert!(client.dispatch_many("note", [0; 0]).is_empty());
     let results = client.dispatch_many("note", 0..2500);
     let ids: Vec<_> = results.into_iter().map(|id| id.expect("it is dispatched")).collect();
     let expected = ids.iter().cloned().zip(0..2500).collect();
-    assert_eq!((ids.len(), in_stream(&bench.server)), (2500, expected));
+    assert_eq!((ids.len(), in_stream(&fixture.server)), (2500, expected));
 
     let (work, runs) = noting::<u32>();
-    let runner = bench.builder().task("note", work).start().expect("it starts");
+    let runner = fixture.builder().task("note", work).start().expect("it starts");
     let numbers: HashSet<_> = (0..2500).map(|_| runs.recv_timeout(CAP).expect("it runs").0).collect();
     assert_eq!(numbers, (0..2500).collect());
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert!(runner.client().dispatch_many("note", [7, 8]).iter().all(Result::is_ok));
 }
 
 #[test]
 fn payloads_that_take_longer_than_the_call_limit_to_come_cost_nothing() {
-    let bench = Bench::new("bulk-slow");
-    let client = bench.client().task("note");
+    let fixture = QueueFixture::new("bulk-slow");
+    let client = fixture.client().task("note");
 
     let client = client.call_limit(CALL_LIMIT).connect().expect("good options");
     let payloads = (0..3000).inspect(|number| {
@@ -62,13 +62,13 @@ fn payloads_that_take_longer_than_the_call_limit_to_come_cost_nothing() {
     for result in client.dispatch_many("note", payloads) {
         result.expect("it is dispatched");
     }
-    assert_eq!(bench.left().0, 3000);
+    assert_eq!(fixture.remaining().entries, 3000);
 }
 
 #[test]
 fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
-    let bench = Bench::new("bulk-some");
-    let client = client(bench.server.url(), &bench);
+    let fixture = QueueFixture::new("bulk-some");
+    let client = client(fixture.server.url(), &fixture);
     // JSON has no keys of this kind.
     let unwritable = BTreeMap::from([(vec![1], 1)]);
     let kinds = |results: Vec<Result<String, _>>| -> Vec<_> {
@@ -84,10 +84,10 @@ fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
 
     let one = Task::<u32>::new("one").unique_by(MINUTE, u32::to_string);
     let results = one.dispatch_many(&client, [1, 2, 1, 3]);
-    let told = results[2].as_ref().expect_err("another has the lock").to_string();
-    assert!(told.contains("\"one:1\" has not ended"), "{told}");
+    let reported = results[2].as_ref().expect_err("another has the lock").to_string();
+    assert!(reported.contains("\"one:1\" has not ended"), "{reported}");
     assert_eq!(kinds(results), [Ok(()), Ok(()), Err(ErrorKind::Duplicate), Ok(())]);
-    assert_eq!(bench.left().0, 5);
+    assert_eq!(fixture.remaining().entries, 5);
 }
 
 /// An id means that the task is in the queue. Of the others, at most those whose outcome is unknown are.
@@ -95,9 +95,9 @@ fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
 fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is_in_the_queue() {
     let tasks = rounds(20_000, 6000);
     for round in 0..rounds(10, 3) {
-        let bench = Bench::new("bulk-broken");
-        let proxy = Proxy::to(&bench.server);
-        let client = client(proxy.url(), &bench);
+        let fixture = QueueFixture::new("bulk-broken");
+        let proxy = Proxy::to(&fixture.server);
+        let client = client(proxy.url(), &fixture);
         let breaks_at = rand::rng().random_range(1000..tasks * 3 / 4);
         // In some rounds no more replies arrive; in the others the connection is reset.
         let is_held = round % 5 == 0;
@@ -114,8 +114,8 @@ fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is
         assert_eq!(results.len(), tasks as usize);
         // The server executes all that it has read before it closes a connection.
         drop((client, proxy));
-        wait_until(|| bench.server.command(&["INFO", "clients"]).text().contains("connected_clients:1\r"));
-        let mut found: HashSet<u32> = in_stream(&bench.server).into_values().collect();
+        wait_until(|| fixture.server.command(&["INFO", "clients"]).text().contains("connected_clients:1\r"));
+        let mut found: HashSet<u32> = in_stream(&fixture.server).into_values().collect();
         let mut unknown = 0;
         for (number, result) in (0..tasks).zip(&results) {
             match result {
@@ -136,17 +136,17 @@ fn if_the_connection_breaks_in_the_middle_it_is_known_of_each_task_whether_it_is
 
 #[test]
 fn a_server_without_memory_refuses_the_rest_and_the_error_says_so() {
-    let bench = Bench::new("bulk-full");
-    let client = client(bench.server.url(), &bench);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let fixture = QueueFixture::new("bulk-full");
+    let client = client(fixture.server.url(), &fixture);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let results = client.dispatch_many("note", 0..3000);
     assert_eq!(results.len(), 3000);
     for result in results {
         let error = result.expect_err("no memory");
         assert!(error.kind() == ErrorKind::Transient && error.to_string().contains("OOM"), "{error}");
     }
-    assert_eq!(bench.left().0, 0);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    assert_eq!(fixture.remaining().entries, 0);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
     assert!(client.dispatch_many("note", 0..3000).iter().all(Result::is_ok));
 }
 
@@ -172,8 +172,8 @@ fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
 
 #[test]
 fn many_delayed_tasks_keep_their_order_and_a_repeat_adds_only_the_missing_ones() {
-    let bench = Bench::new("bulk-delayed");
-    let client = client(bench.server.url(), &bench);
+    let fixture = QueueFixture::new("bulk-delayed");
+    let client = client(fixture.server.url(), &fixture);
     let send = |numbers: Vec<u32>| -> Vec<String> {
         let sent = client.prepare("note").delay(MINUTE).idempotency_key("import", MINUTE).send_many(numbers);
         sent.into_iter().map(|sent| sent.expect("it is dispatched").id().to_owned()).collect()

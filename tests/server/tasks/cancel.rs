@@ -6,7 +6,9 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
 
-use super::{Bench, STREAM, client_at, leave_all, noting, on_server_and_cluster, runner_at};
+use super::{
+    QueueFixture, Remaining, STREAM, abandon_all_entries, client_at, noting, on_server_and_cluster, runner_at,
+};
 use crate::support::{CAP, Reply, eventually, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -16,17 +18,17 @@ fn unique(name: &str) -> Task<u32> {
     Task::new(name).unique(MINUTE).backoff(|_| MINUTE)
 }
 
-fn client(bench: &Bench, task: impl Into<AnyTask>) -> Client {
-    let client = bench.client().task(task);
+fn client(fixture: &QueueFixture, task: impl Into<AnyTask>) -> Client {
+    let client = fixture.client().task(task);
     client.connect().expect("good options")
 }
 
-impl Bench {
+impl QueueFixture {
     /// Waits until nothing is left of any task, and no cancelled one is remembered.
     #[track_caller]
-    fn forgets_all(&self) {
-        self.is_emptied();
-        assert!(self.dead().is_empty(), "{:?}", self.dead());
+    fn wait_until_forgotten(&self) {
+        self.wait_until_empty();
+        assert!(self.dead_letters().is_empty(), "{:?}", self.dead_letters());
         let cancelled = format!("{STREAM}:cancelled:{}", self.group);
         eventually(CAP, || match self.server.command(&["ZRANGE", &cancelled, "0", "-1"]) {
             Reply::List(left) if left.is_empty() => Ok(()),
@@ -37,8 +39,8 @@ impl Bench {
 
 #[test]
 fn a_task_that_is_cancelled_in_the_queue_or_while_it_is_delayed_never_starts_and_frees_its_lock() {
-    let bench = Bench::new("cancel-waiting");
-    let client = client(&bench, unique("note"));
+    let fixture = QueueFixture::new("cancel-waiting");
+    let client = client(&fixture, unique("note"));
     let first = client.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(client.dispatch("note", &2).expect_err("the lock is held").kind(), ErrorKind::Duplicate);
     assert_eq!(client.cancel(&first).expect("an answer"), Cancellation::Removed);
@@ -48,50 +50,50 @@ fn a_task_that_is_cancelled_in_the_queue_or_while_it_is_delayed_never_starts_and
     assert_eq!(client.cancel(delayed.id()).expect("an answer"), Cancellation::Removed);
 
     let (work, runs) = noting::<u32>();
-    let _runner = bench.builder().task(unique("note"), work).start().expect("it starts");
+    let _runner = fixture.builder().task(unique("note"), work).start().expect("it starts");
     assert_eq!(runs.recv_timeout(CAP), Ok((3, 1)));
-    bench.forgets_all();
+    fixture.wait_until_forgotten();
     assert_eq!((runs.len(), client.stats().expect("an answer").delayed), (0, 0));
 }
 
 #[test]
 fn a_failed_task_that_is_cancelled_is_not_tried_again_whether_it_waits_or_is_back_in_the_queue() {
-    let bench = Bench::new("cancel-failed");
+    let fixture = QueueFixture::new("cancel-failed");
     let (run, runs) = unbounded();
     let fails = move |context: &Context, (): ()| {
         run.send(context.id().to_owned()).ok();
         Err("no luck")
     };
     let task = || Task::new("fails").unique(MINUTE).backoff(|_| MINUTE);
-    let client = client(&bench, task());
-    let start = || bench.builder().task(task(), fails.clone()).start().expect("it starts");
+    let client = client(&fixture, task());
+    let start = || fixture.builder().task(task(), fails.clone()).start().expect("it starts");
     let fail_one = || {
         let id = client.dispatch("fails", &()).expect("the lock is free");
         assert_eq!(runs.recv_timeout(CAP).as_ref(), Ok(&id));
-        wait_until(|| bench.failing() == 1);
+        wait_until(|| fixture.retry_count() == 1);
         id
     };
     let runner = start();
     assert_eq!(client.cancel(&fail_one()).expect("an answer"), Cancellation::Removed);
-    assert_eq!(bench.failing(), 0);
+    assert_eq!(fixture.retry_count(), 0);
 
     let is_back = fail_one();
     runner.stop(CAP).expect("it stops");
     // This leader moves the task back, but fetches only from another queue.
     let leader =
-        bench.builder().queue(bench.queue().weight(0)).add_queue("other").start().expect("it starts");
+        fixture.builder().queue(fixture.queue().weight(0)).add_queue("other").start().expect("it starts");
     assert_eq!(client.retry_now(None).expect("an answer"), 1);
-    wait_until(|| (bench.failing(), bench.left()) == (0, (1, 0)));
+    wait_until(|| (fixture.retry_count(), fixture.remaining()) == (0, Remaining { entries: 1, pending: 0 }));
     assert_eq!(client.cancel(&is_back).expect("an answer"), Cancellation::Removed);
     leader.stop(CAP).expect("it stops");
-    bench.forgets_all();
+    fixture.wait_until_forgotten();
     let _runner = start();
     fail_one();
 }
 
 #[test]
 fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_dead_letter() {
-    let bench = Bench::new("cancel-running");
+    let fixture = QueueFixture::new("cancel-running");
     let (run, runs) = unbounded();
     let work = move |context: &Context, fails: bool| {
         if fails && context.attempt() == 1 {
@@ -101,8 +103,8 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(context.sleep(CAP)?)
     };
     let task = || Task::new("waits").retries(1).unique(MINUTE).backoff(|_| MS(20));
-    let _runner = bench.builder().task(task(), work).start().expect("it starts");
-    let client = client(&bench, task());
+    let _runner = fixture.builder().task(task(), work).start().expect("it starts");
+    let client = client(&fixture, task());
     // At its first attempt, at its second one, and after a delay.
     for (attempt, fails, delay) in [(1, false, None), (2, true, None), (1, false, Some(MS(20)))] {
         let id = match delay {
@@ -112,7 +114,7 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
         let id = id.expect("the lock is free");
         assert_eq!(runs.recv_timeout(CAP), Ok((id.clone(), attempt)));
         assert_eq!(client.cancel(&id).expect("an answer"), Cancellation::Requested);
-        bench.forgets_all();
+        fixture.wait_until_forgotten();
         assert_eq!(client.cancel(&id).expect("an answer"), Cancellation::NotFound);
     }
     assert!(runs.is_empty());
@@ -120,15 +122,15 @@ fn a_running_task_that_is_cancelled_ends_early_and_is_neither_tried_again_nor_a_
 
 #[test]
 fn a_task_that_is_cancelled_after_its_process_has_died_is_not_run_by_another() {
-    let bench = Bench::new("cancel-orphan");
-    let client = client(&bench, unique("note"));
+    let fixture = QueueFixture::new("cancel-orphan");
+    let client = client(&fixture, unique("note"));
     let id = client.dispatch("note", &1).expect("it is dispatched");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    leave_all(&bench);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    abandon_all_entries(&fixture);
     assert_eq!(client.cancel(&id).expect("an answer"), Cancellation::Requested);
     let (work, runs) = noting::<u32>();
-    let _runner = bench.builder().task(unique("note"), work).start().expect("it starts");
-    bench.forgets_all();
+    let _runner = fixture.builder().task(unique("note"), work).start().expect("it starts");
+    fixture.wait_until_forgotten();
     client.dispatch("note", &2).expect("the lock is free");
     assert_eq!(runs.recv_timeout(CAP), Ok((2, 1)));
 }
@@ -137,7 +139,7 @@ fn a_task_that_is_cancelled_after_its_process_has_died_is_not_run_by_another() {
 #[test]
 fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has_not_heard_of_it() {
     for retries in [0, 1] {
-        let bench = Bench::new("cancel-unheard");
+        let fixture = QueueFixture::new("cancel-unheard");
         let ((run, runs), (go, of_go)) = (unbounded(), bounded::<()>(0));
         let work = move |_: &Context, (): ()| {
             run.send(()).ok();
@@ -145,14 +147,14 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
             Err(io::Error::other("no luck"))
         };
         let task = Task::new("fails").retries(retries).unique(MINUTE).backoff(|_| MS(20));
-        let runner = bench.builder().task(task, work).start().expect("it starts");
+        let runner = fixture.builder().task(task, work).start().expect("it starts");
         let id = runner.dispatch("fails", &()).expect("it is dispatched");
         runs.recv_timeout(CAP).expect("it runs");
         // What `cancel` does, without the message.
-        let cancelled = format!("{STREAM}:cancelled:{}", bench.group);
-        bench.server.command(&["ZADD", &cancelled, "1", &id]);
+        let cancelled = format!("{STREAM}:cancelled:{}", fixture.group);
+        fixture.server.command(&["ZADD", &cancelled, "1", &id]);
         drop(go);
-        bench.forgets_all();
+        fixture.wait_until_forgotten();
         assert!(runs.is_empty(), "with {retries} retries");
         eventually(CAP, || runner.dispatch("fails", &()));
     }
@@ -160,12 +162,12 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
 
 #[test]
 fn what_has_ended_is_a_dead_letter_or_never_was_is_not_found() {
-    let bench = Bench::new("cancel-nothing");
+    let fixture = QueueFixture::new("cancel-nothing");
     let work = |_: &Context, fails: bool| if fails { Err(Retry::never("no luck")) } else { Ok(()) };
-    let runner = bench.builder().task("ends", work).start().expect("it starts");
+    let runner = fixture.builder().task("ends", work).start().expect("it starts");
     let ids = [false, true].map(|fails| runner.dispatch("ends", &fails).expect("it is dispatched"));
-    bench.is_emptied();
-    eventually(CAP, || if bench.dead().len() == 1 { Ok(()) } else { Err("no dead letter") });
+    fixture.wait_until_empty();
+    eventually(CAP, || if fixture.dead_letters().len() == 1 { Ok(()) } else { Err("no dead letter") });
     let others = ["", "0-0", "17", "no id", "*", "8c9d7a36-4f5b-4a0e-9d5e-0d7c2f9e1a11"].map(str::to_owned);
     for id in ids.iter().chain(&others) {
         assert_eq!(runner.cancel(id).expect("an answer"), Cancellation::NotFound, "{id:?}");
@@ -173,7 +175,7 @@ fn what_has_ended_is_a_dead_letter_or_never_was_is_not_found() {
     // A requeued one keeps its id, and runs.
     let all = DeadLetterFilter::all();
     assert_eq!(runner.client().requeue(&all).expect("an answer").tasks, 1);
-    eventually(CAP, || match bench.dead().pop() {
+    eventually(CAP, || match fixture.dead_letters().pop() {
         Some(fields) if fields.iter().any(|(name, value)| name == "id" && *value == ids[1]) => Ok(()),
         other => Err(other),
     });
@@ -182,22 +184,22 @@ fn what_has_ended_is_a_dead_letter_or_never_was_is_not_found() {
 #[test]
 fn a_task_is_found_behind_thousands_of_others() {
     const OTHERS: u32 = 3000;
-    let bench = Bench::new("cancel-behind");
-    let client = client(&bench, "note");
+    let fixture = QueueFixture::new("cancel-behind");
+    let client = client(&fixture, "note");
     let delayed = [(); 2].map(|()| client.dispatch_after("note", &0, MINUTE).expect("it is dispatched"));
-    bench.pour(OTHERS);
+    fixture.fill(OTHERS);
     // As the leader moves a delayed task, and as an instance keeps a failed one.
     let script = "redis.call('ZADD', KEYS[1], 1e15, cmsgpack.pack(ARGV[1], {'payload', '{}', 'retry', ARGV[1] .. ' 1 g'})) \
                   for i = 1, 3000 do redis.call('ZADD', KEYS[1], 1e15, cmsgpack.pack(i .. '-0', {'payload', '{}'})) end \
                   return redis.call('XADD', KEYS[2], '*', 'payload', '{}', 'retry', ARGV[2] .. ' 0 ')";
-    let retries = bench.retries();
-    bench.server.command(&["EVAL", script, "2", &retries, STREAM, "99999-0", "some-id"]);
-    bench.pour(OTHERS);
+    let retries = fixture.retries_key();
+    fixture.server.command(&["EVAL", script, "2", &retries, STREAM, "99999-0", "some-id"]);
+    fixture.fill(OTHERS);
     for id in ["99999-0", "some-id", delayed[0].id()] {
         assert_eq!(client.cancel(id).expect("an answer"), Cancellation::Removed, "{id}");
         assert_eq!(client.cancel(id).expect("an answer"), Cancellation::NotFound, "{id}");
     }
-    assert_eq!((bench.left().0, bench.failing()), (i64::from(2 * OTHERS), 3000));
+    assert_eq!((fixture.remaining().entries, fixture.retry_count()), (i64::from(2 * OTHERS), 3000));
     assert!(client.cancel_delayed(&delayed[1]).expect("an answer"));
 }
 

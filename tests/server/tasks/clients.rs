@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Cancellation, Client, Context, DeadLetterFilter, Queue, Task, TaskRunner};
 
-use super::{Bench, RECLAIM};
+use super::{QueueFixture, RECLAIM, Remaining};
 use crate::support::cluster::join;
 use crate::support::command_line::queue;
 use crate::support::warnings::warnings;
@@ -94,11 +94,12 @@ fn a_payload_arrives_and_is_shown_unchanged_in_every_state() {
 fn control_characters_in_an_error_are_escaped_in_the_log_and_kept_in_the_dead_letter() {
     in_own_process(|| {
         const ERROR: &str = "one\nWARN \u{1b}[2J\u{9b}two";
-        let (warnings, bench) = (warnings(), Bench::new("controls"));
+        let (warnings, fixture) = (warnings(), QueueFixture::new("controls"));
         let task = Task::new("t").retries(1).backoff(|_| Duration::ZERO);
-        let runner = bench.builder().task(task, |_: &Context, (): ()| Err(ERROR)).start().expect("it starts");
+        let runner =
+            fixture.builder().task(task, |_: &Context, (): ()| Err(ERROR)).start().expect("it starts");
         runner.dispatch("t", &()).expect("it is dispatched");
-        let dead = eventually(CAP, || bench.dead().pop().ok_or("no dead letter"));
+        let dead = eventually(CAP, || fixture.dead_letters().pop().ok_or("no dead letter"));
         runner.stop(CAP).expect("it stops");
         assert!(super::field(&dead, "error").ends_with(ERROR));
         let lines = warnings.lock().expect("no panic");
@@ -160,9 +161,9 @@ fn a_task_that_was_cancelled_in_the_legacy_queue_loses_its_lock_in_the_migration
 
 #[test]
 fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_of_it() {
-    let bench = Bench::new("unheard");
-    let key = format!("{}:cancelled:{}", super::STREAM, bench.group);
-    let (admin, cancelled) = (Mutex::new(bench.server.admin()), key.clone());
+    let fixture = QueueFixture::new("unheard");
+    let key = format!("{}:cancelled:{}", super::STREAM, fixture.group);
+    let (admin, cancelled) = (Mutex::new(fixture.server.admin()), key.clone());
     let (started, starts) = crossbeam_channel::unbounded();
     let waits = move |context: &Context, (): ()| {
         started.send(()).ok();
@@ -170,18 +171,18 @@ fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_o
         // As `cancel` does, without the notification.
         admin.lock().expect("no panic").try_command(&["ZADD", &cancelled, "1", context.id()]).map(drop)
     };
-    let runner = bench.builder().task("t", waits).start().expect("it starts");
+    let runner = fixture.builder().task("t", waits).start().expect("it starts");
     runner.dispatch("t", &()).expect("it is dispatched");
     starts.recv_timeout(CAP).expect("it starts");
     runner.stop(CAP).expect("it stops");
-    assert_eq!((bench.left(), bench.server.command(&["EXISTS", &key]).int()), ((0, 0), 0));
+    assert_eq!((fixture.remaining(), fixture.server.command(&["EXISTS", &key]).int()), (Remaining::NONE, 0));
 }
 
 #[test]
 fn the_error_for_a_limit_on_connections_names_the_option_that_was_set() {
-    let bench = Bench::new("connections");
-    let of_runner = bench.builder().max_client_connections(0).start().expect_err("none is too few");
+    let fixture = QueueFixture::new("connections");
+    let of_runner = fixture.builder().max_client_connections(0).start().expect_err("none is too few");
     assert_eq!(of_runner.to_string(), "max_client_connections (0) must be from 1 to 10000");
-    let of_client = bench.client().max_connections(0).connect().expect_err("none is too few");
+    let of_client = fixture.client().max_connections(0).connect().expect_err("none is too few");
     assert_eq!(of_client.to_string(), "max_connections (0) must be from 1 to 10000");
 }

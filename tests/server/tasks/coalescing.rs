@@ -35,7 +35,7 @@ fn start<W: Fn(&Context, u32) -> TaskResult + Send + Sync + 'static>(
 
 /// Waits until nothing is stored about any task.
 #[track_caller]
-fn is_emptied(server: &Server, client: &Client) {
+fn wait_until_empty(server: &Server, client: &Client) {
     eventually(CAP, || {
         let (stats, keys) = (client.stats().expect("a reply"), server.command(&["KEYS", "*:limit*"]));
         let indexes = server.command(&["KEYS", "*index:g"]);
@@ -55,7 +55,7 @@ fn only_the_latest_of_the_tasks_that_wait_in_the_queue_runs() {
         assert_eq!(client.stats()?.limited, 0);
         let (_runner, next) = start(runner_at(url).workers(1), &sync(), |_, _| Ok(()))?;
         assert_eq!([next(), next(), next()], [3, 103, 202]);
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
         Ok(())
     });
 }
@@ -126,7 +126,7 @@ fn small_follow_ups_replace_4_mib_of_tasks_and_wait_behind_the_others() -> TaskR
     let mut later = next(8);
     later.sort_by_key(|(key, _)| *key);
     assert_eq!(later, [(0, 0), (1, 0), (2, 0), (3, 0), (4, 1_100_000), (4, 0), (5, 1_100_000), (5, 0)]);
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     Ok(())
 }
 
@@ -172,7 +172,7 @@ fn a_dispatch_during_a_run_starts_another_after_it() {
             assert_eq!(payloads(&client, TaskState::Limited), ["4"]);
         });
         assert_eq!(next(), 4);
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
         Ok(())
     });
 }
@@ -196,7 +196,7 @@ fn a_failed_task_makes_way_for_a_later_one() {
         send(&sync(), &client, [2])?;
         assert_eq!([next(), next(), next()], [1, 2, 3]);
         wait_until(|| errors.try_iter().any(|error| error.contains("unless a later task replaces it")));
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
         Ok(())
     });
 }
@@ -225,7 +225,7 @@ fn a_task_keeps_the_place_of_the_one_that_it_replaces_under_another_limit() -> T
     send(&task, &client, [1, 101, 201, 301, 102, 202, 2, 302, 103])?;
     let (_runner, next) = start(runner_at(&server.url()), &task, |_, _| Ok(()))?;
     assert_eq!([next(), next(), next(), next()], [2, 103, 202, 302]);
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     Ok(())
 }
 
@@ -273,7 +273,7 @@ fn follow_ups_and_delayed_tasks_and_those_of_other_producers_coalesce_too() {
             becomes("99");
         });
         assert_eq!([next(), next()], [1, 99]);
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
         Ok(())
     });
 }
@@ -311,7 +311,7 @@ fn a_debounced_task_waits_for_its_quiet_time() {
         let is_in_time = payloads(&client, TaskState::Limited) == ["2"];
         while next() != 2 {}
         assert!(!is_in_time || before.elapsed() >= quiet, "{:?}", before.elapsed());
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
 
         let id = sync().debounce(HOUR, 2 * HOUR).queue("other").dispatch(&client, &1)?;
         let limit =
@@ -386,6 +386,6 @@ fn a_requeued_task_gives_way_to_a_later_one_that_is_running() -> TaskResult {
         wait_until(|| client.stats().is_ok_and(|stats| stats.length == 1));
         assert_eq!(payloads(&client, TaskState::Limited), [""; 0]);
     });
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     Ok(())
 }

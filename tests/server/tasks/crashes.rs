@@ -11,26 +11,29 @@ use crate::support::fleet::{child_arguments, child_command, this_test};
 use crate::support::{Gate, Process, Proxy};
 
 /// The number of deliveries of each pending entry.
-fn deliveries(bench: &Bench) -> Vec<i64> {
-    let rows = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "9999"]);
+fn deliveries(fixture: &QueueFixture) -> Vec<i64> {
+    let rows = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "9999"]);
     rows.list().iter().map(|row| row.list()[3].int()).collect()
 }
 
 /// Makes all pending entries look as if the reclaim delay had passed, perhaps after this many deliveries.
-fn abandon(bench: &Bench, deliveries: &str) {
+fn abandon(fixture: &QueueFixture, deliveries: &str) {
     let script = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], ARGV[1], '-', '+', 9999)) do \
         redis.call('XCLAIM', KEYS[1], ARGV[1], 'gone', 0, row[1], 'IDLE', 60000, 'RETRYCOUNT', tonumber(ARGV[2]) or row[4], 'JUSTID') end \
         for _, key in ipairs(redis.call('KEYS', '*:reclaim*')) do redis.call('DEL', key) end";
-    assert_eq!(bench.server.command(&["EVAL", script, "1", STREAM, &bench.group, deliveries]), Reply::Nil);
+    assert_eq!(
+        fixture.server.command(&["EVAL", script, "1", STREAM, &fixture.group, deliveries]),
+        Reply::Nil
+    );
 }
 
-fn with_fetched(count: u32, deliveries: &str) -> Bench {
-    let bench = Bench::new("crashes");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    bench.pour(count);
-    leave_all(&bench);
-    abandon(&bench, deliveries);
-    bench
+fn with_fetched(count: u32, deliveries: &str) -> QueueFixture {
+    let fixture = QueueFixture::new("crashes");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    fixture.fill(count);
+    abandon_all_entries(&fixture);
+    abandon(&fixture, deliveries);
+    fixture
 }
 
 #[test]
@@ -49,14 +52,14 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
         wait_until(|| runner.client().stats().is_ok_and(|stats| stats.length == 0));
         return Ok(runner.stop(CAP)?);
     }
-    let bench = with_fetched(30, "0");
-    let mut worker = child_command(&this_test(), (bench.server.url(), &bench.group));
+    let fixture = with_fetched(30, "0");
+    let mut worker = child_command(&this_test(), (fixture.server.url(), &fixture.group));
     // 137 is the exit status after SIGKILL. A task without retries may crash `failed_task_tries` times, five by default.
     let crashes = (0..10)
         .take_while(|_| Process::capture(&mut worker).exit_code() == 137)
-        .inspect(|_| abandon(&bench, ""));
-    assert_eq!((crashes.count(), bench.left()), (5, (0, 0)));
-    let dead = bench.dead();
+        .inspect(|_| abandon(&fixture, ""));
+    assert_eq!((crashes.count(), fixture.remaining()), (5, Remaining::NONE));
+    let dead = fixture.dead_letters();
     assert_eq!(
         Vec::from_iter(dead.iter().map(|it| field(it, "payload"))),
         [r#"{"task_name":"note","payload":4}"#]
@@ -66,22 +69,22 @@ fn only_the_task_that_kills_its_process_becomes_a_dead_letter() -> TaskResult {
 
 /// The runs of a coalescing key whose task 1 has crashed this often, after these further dispatches.
 fn runs_after_crashes(crashes: &str, later: &[u32]) -> Result<Vec<u32>, Error> {
-    let bench = Bench::new("crashes");
-    let client = bench.client().connect()?;
+    let fixture = QueueFixture::new("crashes");
+    let client = fixture.client().connect()?;
     let task = Task::new("sync").coalesce_by(|_: &u32| "key".to_owned());
     task.dispatch(&client, &1)?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["XREADGROUP", "GROUP", &fixture.group, "gone", "STREAMS", STREAM, ">"]);
     for payload in later {
         task.dispatch(&client, payload)?;
     }
-    abandon(&bench, crashes);
+    abandon(&fixture, crashes);
 
     let (note, runs) = noting::<u32>();
-    let _runner = bench.builder().task(&task, note).start()?;
-    bench.is_emptied();
+    let _runner = fixture.builder().task(&task, note).start()?;
+    fixture.wait_until_empty();
     for pattern in ["*:limit*", "*records*", "*:dead"] {
-        wait_until(|| bench.server.command(&["KEYS", pattern]).list().is_empty());
+        wait_until(|| fixture.server.command(&["KEYS", pattern]).list().is_empty());
     }
     Ok(runs.try_iter().map(|(payload, _)| payload).collect())
 }
@@ -102,17 +105,17 @@ fn a_coalescing_task_runs_again_if_it_is_the_latest_or_has_had_few_crashes() -> 
 #[test]
 fn a_coalescing_task_that_has_crashed_too_often_becomes_a_dead_letter_although_a_later_one_waits()
 -> TaskResult {
-    let bench = Bench::new("crashes");
-    let client = bench.client().connect()?;
+    let fixture = QueueFixture::new("crashes");
+    let client = fixture.client().connect()?;
     let task = Task::new("sync").retries(0).coalesce_by(|_: &u32| "key".to_owned());
     task.dispatch(&client, &1)?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["XREADGROUP", "GROUP", &fixture.group, "gone", "STREAMS", STREAM, ">"]);
     task.dispatch(&client, &2)?;
-    abandon(&bench, "5");
+    abandon(&fixture, "5");
 
     let (note, runs) = noting::<u32>();
-    let _runner = bench.builder().task(&task, note).start()?;
+    let _runner = fixture.builder().task(&task, note).start()?;
     assert_eq!(runs.recv_timeout(CAP)?.0, 2);
     wait_until(|| client.stats().is_ok_and(|stats| stats.dead_letters == 1));
     Ok(())
@@ -120,48 +123,48 @@ fn a_coalescing_task_that_has_crashed_too_often_becomes_a_dead_letter_although_a
 
 #[test]
 fn a_crashing_task_does_not_give_way_to_a_member_of_an_open_batch() -> TaskResult {
-    let bench = Bench::new("crashes");
-    let client = bench.client().connect()?;
+    let fixture = QueueFixture::new("crashes");
+    let client = fixture.client().connect()?;
     let task = Task::new("sync").coalesce_by(|_: &u32| "key".to_owned());
     task.dispatch(&client, &1)?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["XREADGROUP", "GROUP", &bench.group, "gone", "STREAMS", STREAM, ">"]);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["XREADGROUP", "GROUP", &fixture.group, "gone", "STREAMS", STREAM, ">"]);
     let mut batch = client.batch(Task::<()>::new("final"), &())?;
     batch.add(&task, &2)?;
-    abandon(&bench, "4");
+    abandon(&fixture, "4");
 
     let (note, runs) = noting::<u32>();
-    let _runner = bench.builder().task(&task, note).start()?;
+    let _runner = fixture.builder().task(&task, note).start()?;
     assert_eq!(runs.recv_timeout(CAP)?, (1, 5));
     Ok(())
 }
 
 #[test]
 fn a_reclaimed_task_is_charged_when_it_starts() -> TaskResult {
-    let (bench, gate) = (Bench::new("crashes"), Gate::new());
-    let (held, queue) = (gate.clone(), bench.queue().reclaim_delay(10 * RECLAIM));
-    bench.pour(2);
-    let _runner = bench
+    let (fixture, gate) = (QueueFixture::new("crashes"), Gate::new());
+    let (held, queue) = (gate.clone(), fixture.queue().reclaim_delay(10 * RECLAIM));
+    fixture.fill(2);
+    let _runner = fixture
         .builder()
         .queue(queue)
         .workers(1)
         .task("note", move |_: &Context, _: u32| held.pass())
         .start()?;
     gate.hold(|| {
-        let mut commands = bench.server.monitor(CAP);
-        leave_all(&bench);
+        let mut commands = fixture.server.monitor(CAP);
+        abandon_all_entries(&fixture);
         let claim = commands
             .find(|line| line.contains(r#""RETRYCOUNT""#) && line.contains(" lua]"))
             .expect("it is reclaimed");
         assert!(claim.contains(r#""RETRYCOUNT" "1""#), "{claim}");
     });
-    gate.hold(|| assert_eq!(deliveries(&bench).last(), Some(&2)));
+    gate.hold(|| assert_eq!(deliveries(&fixture).last(), Some(&2)));
     Ok(())
 }
 
 #[test]
 fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
-    let (bench, (ran, runs), (go, held)) = (with_fetched(2, "3"), unbounded(), unbounded::<()>());
+    let (fixture, (ran, runs), (go, held)) = (with_fetched(2, "3"), unbounded(), unbounded::<()>());
     let work = move |context: &Context, number: u32| {
         ran.send((number, context.attempt()))?;
         if number != 0 {
@@ -169,7 +172,7 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
         }
         TaskResult::Ok(())
     };
-    let runner = bench.builder().workers(2).task("note", work).start()?;
+    let runner = fixture.builder().workers(2).task("note", work).start()?;
     let (first, _) = runs.recv_timeout(CAP)?;
     runner.dispatch("note", &0)?;
     assert_eq!(runs.recv_timeout(CAP)?, (0, 1));
@@ -180,29 +183,29 @@ fn a_suspect_that_runs_long_holds_up_only_other_suspects() -> TaskResult {
 
 #[test]
 fn suspects_do_not_wait_for_the_end_of_a_long_one() -> TaskResult {
-    let (bench, (started, starts)) = (with_fetched(9, "3"), unbounded());
+    let (fixture, (started, starts)) = (with_fetched(9, "3"), unbounded());
     let work = move |context: &Context, number: u32| {
         started.send(number)?;
         TaskResult::Ok(context.sleep(if number % 3 == 1 { 9 * CAP } else { Duration::ZERO })?)
     };
     // The more workers, the shorter the gap between two suspects.
-    let runner = bench.builder().workers(200).task(Task::new("note").timeout(99 * CAP), work).start()?;
+    let runner = fixture.builder().workers(200).task(Task::new("note").timeout(99 * CAP), work).start()?;
     let started: Result<BTreeSet<u32>, _> = (0..9).map(|_| starts.recv_timeout(CAP)).collect();
     assert_eq!(started?, BTreeSet::from_iter(1..=9));
-    wait_until(|| bench.left() == (3, 3));
+    wait_until(|| fixture.remaining() == Remaining { entries: 3, pending: 3 });
     for task in runner.client().inspector().list(STREAM, &TaskQuery::new(TaskState::Running))?.tasks {
         runner.cancel(&task.id)?;
     }
-    bench.is_emptied();
-    assert_eq!(bench.server.command(&["KEYS", "*records*"]).list(), []);
+    fixture.wait_until_empty();
+    assert_eq!(fixture.server.command(&["KEYS", "*records*"]).list(), []);
     Ok(())
 }
 
 #[test]
 fn a_suspect_that_waits_for_its_turn_is_listed_cancelled_and_purged_as_waiting() -> TaskResult {
-    let bench = with_fetched(4, "3");
-    let (client, proxy) = (bench.client().connect()?, Proxy::to(&bench.server));
-    let builder = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue());
+    let fixture = with_fetched(4, "3");
+    let (client, proxy) = (fixture.client().connect()?, Proxy::to(&fixture.server));
+    let builder = TaskRunner::builder(proxy.url(), &*fixture.group).queue(fixture.queue());
     let _runner = builder.task("note", |context: &Context, _: u32| context.sleep(9 * CAP)).start()?;
     let waiting =
         || client.inspector().list(STREAM, &TaskQuery::new(TaskState::Waiting)).expect("a page").tasks;
@@ -219,8 +222,9 @@ fn a_suspect_that_waits_for_its_turn_is_listed_cancelled_and_purged_as_waiting()
 
 #[test]
 fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> TaskResult {
-    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
-    let (client, proxy) = (bench.client().connect()?, Arc::new(Proxy::to(&bench.server)));
+    let (fixture, (note, ran), task) =
+        (QueueFixture::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let (client, proxy) = (fixture.client().connect()?, Arc::new(Proxy::to(&fixture.server)));
     let deadline = SystemTime::now() + Duration::from_secs(8);
     assert!(task.prepare(&client).expires_at(deadline).send_many(1..20).iter().all(Result::is_ok));
     let (gate, network) = (Gate::new(), Arc::clone(&proxy));
@@ -230,35 +234,35 @@ fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> Task
         network.reset_all();
         held.pass()
     };
-    let crashing = TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).workers(1);
+    let crashing = TaskRunner::builder(proxy.url(), &*fixture.group).queue(fixture.queue()).workers(1);
     let _crashing = crashing.task(&task, crash_at_once).start()?;
     gate.hold(|| {
         wait_until(|| SystemTime::now() > deadline + Duration::from_millis(2));
-        abandon(&bench, "");
-        let _runner = bench.builder().task(&task, note).start().expect("it starts");
-        bench.is_emptied();
+        abandon(&fixture, "");
+        let _runner = fixture.builder().task(&task, note).start().expect("it starts");
+        fixture.wait_until_empty();
         proxy.refuse(false);
     });
     assert_eq!(Vec::from_iter(ran.try_iter()), [(1, 2)]);
-    assert_eq!(bench.server.command(&["KEYS", "*records*"]).list(), []);
+    assert_eq!(fixture.server.command(&["KEYS", "*records*"]).list(), []);
     Ok(())
 }
 
 #[test]
 fn a_fetch_or_claim_of_an_expiring_task_is_uncounted_until_its_start() -> TaskResult {
     for is_claimed in [false, true] {
-        let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<u32>::new("note"));
-        task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&1)?;
+        let (fixture, gate, task) = (QueueFixture::new("crashes"), Gate::new(), Task::<u32>::new("note"));
+        task.prepare(&fixture.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&1)?;
         if is_claimed {
-            bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-            leave_all(&bench);
-            abandon(&bench, "0");
+            fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+            abandon_all_entries(&fixture);
+            abandon(&fixture, "0");
         }
-        let (held, commands) = (gate.clone(), bench.server.monitor(CAP));
-        let _runner = bench.builder().task(&task, move |_: &Context, _| held.pass()).start()?;
+        let (held, commands) = (gate.clone(), fixture.server.monitor(CAP));
+        let _runner = fixture.builder().task(&task, move |_: &Context, _| held.pass()).start()?;
         gate.hold(|| {
-            assert_eq!(deliveries(&bench), [1]);
-            bench.server.command(&["ECHO", "it has started"]);
+            assert_eq!(deliveries(&fixture), [1]);
+            fixture.server.command(&["ECHO", "it has started"]);
             let mut before = commands.take_while(|line| !line.contains("it has started"));
             assert!(before.any(|line| line.contains(r#""RETRYCOUNT" "0""#)));
         });
@@ -268,59 +272,70 @@ fn a_fetch_or_claim_of_an_expiring_task_is_uncounted_until_its_start() -> TaskRe
 
 #[test]
 fn a_running_task_counts_its_start_again_after_a_failover_has_lost_it() -> TaskResult {
-    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
-    let (held, proxy, (started, starts)) = (gate.clone(), Proxy::to(&bench.server), unbounded());
+    let (fixture, gate, task) = (QueueFixture::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    let (held, proxy, (started, starts)) = (gate.clone(), Proxy::to(&fixture.server), unbounded());
     let work = move |_: &Context, ()| {
         started.send(())?;
         held.pass()
     };
     let runner =
-        TaskRunner::builder(proxy.url(), &*bench.group).queue(bench.queue()).task(&task, work).start()?;
+        TaskRunner::builder(proxy.url(), &*fixture.group).queue(fixture.queue()).task(&task, work).start()?;
     let sent = task.prepare(runner.client()).expires_at(SystemTime::now() + 9 * CAP).send(&())?;
     gate.hold(|| {
-        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1"]);
         let consumer = pending.list()[0].list()[1].text();
-        bench.server.command(&["XCLAIM", STREAM, &bench.group, consumer, "0", sent.id(), "RETRYCOUNT", "0"]);
+        fixture.server.command(&[
+            "XCLAIM",
+            STREAM,
+            &fixture.group,
+            consumer,
+            "0",
+            sent.id(),
+            "RETRYCOUNT",
+            "0",
+        ]);
         proxy.reset_all();
-        wait_until(|| deliveries(&bench) == [1]);
+        wait_until(|| deliveries(&fixture) == [1]);
     });
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert_eq!(starts.len(), 1);
     Ok(())
 }
 
 #[test]
 fn a_late_task_waits_while_the_record_of_its_start_cannot_be_read() -> TaskResult {
-    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
-    let sent = task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() - CAP).send(&1)?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    leave_all(&bench);
-    let records = format!("{STREAM}:records:{}", bench.group);
-    bench.server.command(&["SET", &records, "not a hash"]);
-    let _runner = bench.reclaiming().task(&task, note).start()?;
-    bench.tells(ErrorKind::Permanent, sent.id());
-    bench.server.command(&["HSET", "repaired", &format!("run:{}", sent.id()), "\n"]);
-    bench.server.command(&["RENAME", "repaired", &records]);
+    let (fixture, (note, ran), task) =
+        (QueueFixture::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let sent = task.prepare(&fixture.client().connect()?).expires_at(SystemTime::now() - CAP).send(&1)?;
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    abandon_all_entries(&fixture);
+    let records = format!("{STREAM}:records:{}", fixture.group);
+    fixture.server.command(&["SET", &records, "not a hash"]);
+    let _runner = fixture.reclaiming_builder().task(&task, note).start()?;
+    fixture.wait_for_error(ErrorKind::Permanent, sent.id());
+    fixture.server.command(&["HSET", "repaired", &format!("run:{}", sent.id()), "\n"]);
+    fixture.server.command(&["RENAME", "repaired", &records]);
     assert_eq!(ran.recv_timeout(CAP)?.0, 1);
     Ok(())
 }
 
 #[test]
 fn a_late_task_becomes_a_dead_letter_only_if_its_delivery_was_counted() -> TaskResult {
-    let (bench, (note, ran), task) = (Bench::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
-    let client = bench.client().connect()?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    let (fixture, (note, ran), task) =
+        (QueueFixture::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));
+    let client = fixture.client().connect()?;
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
     let send = |number| task.prepare(&client).expires_at(SystemTime::now() - CAP).send(&number);
     send(0)?;
-    leave_all(&bench);
+    abandon_all_entries(&fixture);
     // As this release leaves a task that it has only fetched.
-    abandon(&bench, "0");
+    abandon(&fixture, "0");
     send(1)?;
-    leave_all(&bench);
+    abandon_all_entries(&fixture);
     send(2)?;
-    let _runner = bench.builder().task(&task, note).start()?;
-    bench.is_emptied();
-    let dead = bench.dead();
+    let _runner = fixture.builder().task(&task, note).start()?;
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     assert_eq!((dead.len(), ran.len()), (1, 0));
     assert!(field(&dead[0], "error").contains("may have started"), "{dead:?}");
     client.requeue(&DeadLetterFilter::all())?;
@@ -330,27 +345,27 @@ fn a_late_task_becomes_a_dead_letter_only_if_its_delivery_was_counted() -> TaskR
 
 #[test]
 fn the_record_of_a_start_ends_with_its_task() -> TaskResult {
-    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    let (fixture, gate, task) = (QueueFixture::new("crashes"), Gate::new(), Task::<()>::new("note"));
     let (held, has_record) =
-        (gate.clone(), || !bench.server.command(&["KEYS", "*records*"]).list().is_empty());
-    let runner = bench.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
+        (gate.clone(), || !fixture.server.command(&["KEYS", "*records*"]).list().is_empty());
+    let runner = fixture.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
     task.prepare(runner.client()).expires_at(SystemTime::now() + CAP).send(&())?;
     gate.hold(|| assert!(has_record()));
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert!(!has_record());
     Ok(())
 }
 
 #[test]
 fn only_the_first_stop_that_an_expiring_task_outlives_counts_as_a_crash() -> TaskResult {
-    let (bench, gate, task) = (Bench::new("crashes"), Gate::new(), Task::<()>::new("note"));
-    task.prepare(&bench.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&())?;
+    let (fixture, gate, task) = (QueueFixture::new("crashes"), Gate::new(), Task::<()>::new("note"));
+    task.prepare(&fixture.client().connect()?).expires_at(SystemTime::now() + 9 * CAP).send(&())?;
     for _ in 0..3 {
         let held = gate.clone();
-        let runner = bench.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
+        let runner = fixture.builder().task(&task, move |_: &Context, ()| held.pass()).start()?;
         gate.hold(|| _ = runner.stop(Duration::ZERO));
-        assert_eq!(deliveries(&bench), [1]);
-        abandon(&bench, "");
+        assert_eq!(deliveries(&fixture), [1]);
+        abandon(&fixture, "");
     }
     Ok(())
 }

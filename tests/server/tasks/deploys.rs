@@ -6,7 +6,7 @@ use std::{io, thread};
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, STREAM, field, leave_all, noting};
+use super::{QueueFixture, Remaining, STREAM, abandon_all_entries, field, noting};
 use crate::support::own_process::in_own_process;
 use crate::support::warnings::warnings;
 use crate::support::{BULK_CAP, CAP, eventually};
@@ -14,8 +14,8 @@ use crate::support::{BULK_CAP, CAP, eventually};
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// An instance that reclaims nothing because of its age.
-fn patient(bench: &Bench) -> Builder {
-    bench.builder()
+fn patient(fixture: &QueueFixture) -> Builder {
+    fixture.builder()
 }
 
 /// An instance whose task `note` has no retries, reports its attempt, and sleeps until it is interrupted.
@@ -30,31 +30,31 @@ fn sleeping(builder: Builder) -> (TaskRunner, Receiver<u32>) {
 
 #[test]
 fn a_task_without_retries_survives_any_number_of_stops() {
-    let bench = Bench::new("stops");
-    bench.pour(5);
-    let (mut runner, mut attempts) = sleeping(patient(&bench));
+    let fixture = QueueFixture::new("stops");
+    fixture.fill(5);
+    let (mut runner, mut attempts) = sleeping(patient(&fixture));
     // If a stop counted as a crash, five would make the tasks dead letters.
     for _ in 0..8 {
         assert_eq!([(); 5].map(|()| attempts.recv_timeout(CAP)), [Ok(1); 5]);
-        let next = sleeping(patient(&bench));
+        let next = sleeping(patient(&fixture));
         runner.stop(CAP).expect("it stops");
         assert_eq!(runner.activity().failed, 0);
         (runner, attempts) = next;
     }
-    assert_eq!((bench.dead(), bench.told(ErrorKind::Failed)), (vec![], vec![]));
+    assert_eq!((fixture.dead_letters(), fixture.errors(ErrorKind::Failed)), (vec![], vec![]));
 }
 
 #[test]
 fn tasks_can_use_the_grace_period_and_are_interrupted_before_it_ends() {
-    let bench = Bench::new("undisturbed");
+    let fixture = QueueFixture::new("undisturbed");
     let ((go, gone), (finished, was_cancelled)) = (bounded::<()>(0), unbounded());
     let builder =
-        patient(&bench).interrupt_after(Duration::MAX).task("short", move |context: &Context, (): ()| {
+        patient(&fixture).interrupt_after(Duration::MAX).task("short", move |context: &Context, (): ()| {
             gone.iter().count();
             finished.send(context.is_cancelled())
         });
     let (runner, attempts) = sleeping(builder);
-    bench.pour(1);
+    fixture.fill(1);
     runner.dispatch("short", &()).expect("it is dispatched");
     go.send_timeout((), CAP).expect("it begins");
     assert_eq!(attempts.recv_timeout(CAP), Ok(1));
@@ -67,18 +67,18 @@ fn tasks_can_use_the_grace_period_and_are_interrupted_before_it_ends() {
         runner.stop(Duration::from_secs(2)).expect("the sleeping task has returned in time");
     });
     // Only the interrupted task is left, still pending.
-    assert_eq!((bench.left(), bench.dead()), ((1, 1), vec![]));
+    assert_eq!((fixture.remaining(), fixture.dead_letters()), (Remaining { entries: 1, pending: 1 }, vec![]));
 }
 
 #[test]
 fn the_tasks_of_a_crashed_instance_do_not_wait_for_the_backlog() {
-    let bench = Bench::new("backlog");
-    bench.pour(50);
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    leave_all(&bench);
-    bench.pour(1000);
+    let fixture = QueueFixture::new("backlog");
+    fixture.fill(50);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    abandon_all_entries(&fixture);
+    fixture.fill(1000);
     let (ran, attempts) = unbounded();
-    let builder = bench.builder().workers(1).task("note", move |context: &Context, _: u32| {
+    let builder = fixture.builder().workers(1).task("note", move |context: &Context, _: u32| {
         ran.send(context.attempt()).ok();
         context.sleep(Duration::from_millis(2))
     });
@@ -89,18 +89,18 @@ fn the_tasks_of_a_crashed_instance_do_not_wait_for_the_backlog() {
 
 #[test]
 fn a_crash_uses_no_retry() {
-    let bench = Bench::new("crash");
-    bench.pour(1);
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    leave_all(&bench);
+    let fixture = QueueFixture::new("crash");
+    fixture.fill(1);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    abandon_all_entries(&fixture);
     let (ran, attempts) = unbounded();
     let task = Task::new("note").retries(2).backoff(|_| Duration::ZERO);
-    let builder = bench.builder().task(task, move |context: &Context, _: u32| {
+    let builder = fixture.builder().task(task, move |context: &Context, _: u32| {
         ran.send(context.attempt()).ok();
         Err(io::Error::other("no luck"))
     });
     let _runner = builder.start().expect("it starts");
-    bench.tells(ErrorKind::Lost, "dead letter");
+    fixture.wait_for_error(ErrorKind::Lost, "dead letter");
     // Attempt 1 was the crash. The task still gets a first try and both retries.
     assert_eq!(Vec::from_iter(attempts.try_iter()), [2, 3, 4]);
 }
@@ -116,9 +116,9 @@ fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
     const MAX_ATTEMPTS: u32 = RETRIES + FAILED_TASK_TRIES;
 
     for go_runs in 1..=RETRIES + 1 {
-        let bench = Bench::new("go-runs");
-        bench.pour(1);
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
+        let fixture = QueueFixture::new("go-runs");
+        fixture.fill(1);
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
         // Moves a waiting retry into the stream. Then leaves the entry as Go would after ARGV[2] failed runs: pending,
         // with that many deliveries, and idle for long enough to be reclaimed.
         let go_fails = "for _, task in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do \
@@ -126,19 +126,19 @@ fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
             local id = redis.call('XREADGROUP', 'GROUP', ARGV[1], 'go', 'STREAMS', KEYS[1], '>')[1][2][1][1] \
             redis.call('XCLAIM', KEYS[1], ARGV[1], 'go', 0, id, 'IDLE', 9999999, 'RETRYCOUNT', ARGV[2])";
         let ((ran, rust_runs), mut runs) = (unbounded(), 0);
-        while bench.dead().is_empty() {
-            bench.server.command(&[
+        while fixture.dead_letters().is_empty() {
+            fixture.server.command(&[
                 "EVAL",
                 go_fails,
                 "2",
                 STREAM,
-                &bench.retries(),
-                &bench.group,
+                &fixture.retries_key(),
+                &fixture.group,
                 &go_runs.to_string(),
             ]);
             let (task, ran) = (Task::new("note").retries(RETRIES).backoff(|_| HOUR), ran.clone());
             let fails = move |_: &Context, _: u32| Err(io::Error::other(format!("{:?}", ran.send(()))));
-            let runner = patient(&bench).task(task, fails).start().expect("it starts");
+            let runner = patient(&fixture).task(task, fails).start().expect("it starts");
             eventually(CAP, || (runner.activity().failed == 1).then_some(()).ok_or("it has not failed"));
             runner.stop(CAP).expect("it stops");
             runs += go_runs + rust_runs.try_iter().count() as u32;
@@ -149,32 +149,38 @@ fn beside_go_a_task_runs_no_more_often_than_the_guide_says() {
 
 #[test]
 fn a_payload_that_one_instance_cannot_read_waits_for_one_that_can() {
-    let bench = Bench::new("variant");
-    let old =
-        patient(&bench).task(Task::new("note").retries(0), noting::<String>().0).start().expect("it starts");
-    bench.pour(40);
-    bench.tells(ErrorKind::Payload, "waits up to an hour");
+    let fixture = QueueFixture::new("variant");
+    let old = patient(&fixture)
+        .task(Task::new("note").retries(0), noting::<String>().0)
+        .start()
+        .expect("it starts");
+    fixture.fill(40);
+    fixture.wait_for_error(ErrorKind::Payload, "waits up to an hour");
     let (note, noted) = noting::<u32>();
-    let _new = patient(&bench).task(Task::new("note").retries(0), note).start().expect("it starts");
+    let _new = patient(&fixture).task(Task::new("note").retries(0), note).start().expect("it starts");
     assert_eq!([(); 40].map(|()| noted.recv_timeout(CAP).map(|(_, attempt)| attempt)), [Ok(1); 40]);
-    assert_eq!((bench.dead(), old.activity().failed), (vec![], 0));
+    assert_eq!((fixture.dead_letters(), old.activity().failed), (vec![], 0));
 }
 
 #[test]
 fn a_payload_that_nobody_could_read_for_an_hour_becomes_a_dead_letter() {
-    let bench = Bench::new("unreadable");
+    let fixture = QueueFixture::new("unreadable");
     let (message, counts) = (r#"{"task_name":"note","payload":"text"}"#, r#"{"unreadable_ms":3600000}"#);
-    bench.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
-    let _runner = patient(&bench).task("note", noting::<u32>().0).start().expect("it starts");
-    bench.tells(ErrorKind::Lost, "dead letter");
-    assert!(field(&bench.dead()[0], "error").contains("expected u32"), "{:?}", bench.dead());
+    fixture.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
+    let _runner = patient(&fixture).task("note", noting::<u32>().0).start().expect("it starts");
+    fixture.wait_for_error(ErrorKind::Lost, "dead letter");
+    assert!(
+        field(&fixture.dead_letters()[0], "error").contains("expected u32"),
+        "{:?}",
+        fixture.dead_letters()
+    );
 }
 
 /// One worker that has prefetched at full speed, and is then held at the task numbered `SLOW`.
-fn stalled(bench: &Bench) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Sender<()>) {
+fn stalled(fixture: &QueueFixture) -> (TaskRunner, Receiver<u32>, crossbeam_channel::Sender<()>) {
     let ((hold, held), (ran, numbers)) = (bounded::<()>(0), unbounded());
-    bench.pour(SLOW + BEHIND);
-    let builder = patient(bench).workers(1).task("note", move |context: &Context, number: u32| {
+    fixture.fill(SLOW + BEHIND);
+    let builder = patient(fixture).workers(1).task("note", move |context: &Context, number: u32| {
         assert_eq!(context.attempt(), 1);
         if number == SLOW {
             held.iter().count();
@@ -193,22 +199,25 @@ const BEHIND: u32 = 2000;
 
 #[test]
 fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle() {
-    let bench = Bench::new("prefetched");
-    let _stalled = stalled(&bench);
+    let fixture = QueueFixture::new("prefetched");
+    let _stalled = stalled(&fixture);
     let (note, noted) = noting::<u32>();
-    let _idle = patient(&bench).task("note", note).start().expect("it starts");
+    let _idle = patient(&fixture).task("note", note).start().expect("it starts");
     assert!((0..BEHIND).all(|_| noted.recv_timeout(CAP).is_ok_and(|(_, attempt)| attempt == 1)));
 }
 
 #[test]
 fn tasks_that_were_handed_back_run_before_newer_ones() {
-    let bench = Bench::new("handed-back");
-    let (_runner, numbers, hold) = stalled(&bench);
-    let returned = ["XPENDING", STREAM, &bench.group, "-", "+", "9999", &format!("{}:returned", bench.group)];
+    let fixture = QueueFixture::new("handed-back");
+    let (_runner, numbers, hold) = stalled(&fixture);
+    let returned =
+        ["XPENDING", STREAM, &fixture.group, "-", "+", "9999", &format!("{}:returned", fixture.group)];
     // Wait until every pending entry except the slow task has been handed back.
-    eventually(CAP, || match (bench.left().1, bench.server.command(&returned).list().len() as i64) {
-        (pending, returned) if pending == returned + 1 => Ok(()),
-        counts => Err(counts),
+    eventually(CAP, || {
+        match (fixture.remaining().pending, fixture.server.command(&returned).list().len() as i64) {
+            (pending, returned) if pending == returned + 1 => Ok(()),
+            counts => Err(counts),
+        }
     });
     drop(hold);
     (1..=SLOW + BEHIND).for_each(|number| assert_eq!(numbers.recv_timeout(CAP), Ok(number)));
@@ -217,11 +226,11 @@ fn tasks_that_were_handed_back_run_before_newer_ones() {
 #[test]
 fn groups_that_delete_each_others_tasks_both_warn() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("shared"));
+        let (warnings, fixture) = (warnings(), QueueFixture::new("shared"));
         let start = |group| {
-            TaskRunner::builder(bench.server.url(), group)
+            TaskRunner::builder(fixture.server.url(), group)
                 .call_limit(CAP)
-                .queue(bench.queue())
+                .queue(fixture.queue())
                 .start()
                 .expect("it starts")
         };
@@ -240,12 +249,12 @@ fn groups_that_delete_each_others_tasks_both_warn() {
 #[test]
 fn only_the_last_instance_warns_that_go_cannot_see_the_retries() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("stranded"));
+        let (warnings, fixture) = (warnings(), QueueFixture::new("stranded"));
         let runners = [(); 2].map(|()| {
             let fails = |_: &Context, _: u32| Err(io::Error::other("no luck"));
-            patient(&bench).task(Task::new("note").backoff(|_| HOUR), fails).start().expect("it starts")
+            patient(&fixture).task(Task::new("note").backoff(|_| HOUR), fails).start().expect("it starts")
         });
-        bench.pour(25);
+        fixture.fill(25);
         eventually(CAP, || match runners[0].stats() {
             Ok(stats) if (stats.failing, stats.instances) == (25, 2) => Ok(()),
             other => Err(format!("{other:?}")),

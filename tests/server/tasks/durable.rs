@@ -63,8 +63,8 @@ fn a_user_who_may_not_wait_learns_that() {
 
 #[test]
 fn a_runner_dispatches_durably_and_an_unconfirmed_task_still_runs() {
-    let (bench, (note, ran)) = (Bench::new("durable"), noting::<u32>());
-    let runner = bench
+    let (fixture, (note, ran)) = (QueueFixture::new("durable"), noting::<u32>());
+    let runner = fixture
         .builder()
         .call_limit(CALL_LIMIT)
         .wait_for_replicas(1)

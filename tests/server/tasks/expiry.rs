@@ -15,8 +15,8 @@ fn wait_until_past(time: SystemTime) {
 
 #[test]
 fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
-    let (bench, (note, ran)) = (Bench::new("expiry"), noting::<u32>());
-    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
+    let (fixture, (note, ran)) = (QueueFixture::new("expiry"), noting::<u32>());
+    let (client, task) = (fixture.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
     let expired = || task.prepare(&client).expires_at(UNIX_EPOCH + HOUR);
     let ids = [expired().send(&1)?, expired().at(UNIX_EPOCH).send(&2)?];
     for sent in &ids {
@@ -24,15 +24,15 @@ fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
         assert_eq!(shown.expires_at, Some(UNIX_EPOCH + HOUR));
     }
     task.prepare(&client).expires_at(SystemTime::now() + HOUR).send(&3)?;
-    let runner = bench.builder().task(&task, note).start()?;
+    let runner = fixture.builder().task(&task, note).start()?;
     for sent in &ids {
         assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
-        bench.tells(
+        fixture.wait_for_error(
             ErrorKind::Cancelled,
             &format!("task \"code\" ({} in queue \"tests:queue\") has expired", sent.id()),
         );
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert_eq!(Vec::from_iter(ran.try_iter()), [(3, 1)]);
     assert!(
         runner.metrics().lines().any(|line| line.contains("outcome=\"expired\"") && line.ends_with(" 2"))
@@ -48,12 +48,12 @@ fn an_expired_task_is_cancelled_and_reported() -> TaskResult {
 
 #[test]
 fn a_task_gets_its_result_if_it_expires_on_an_instance_that_only_declares_it() -> TaskResult {
-    let bench = Bench::new("expiry");
-    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
+    let fixture = QueueFixture::new("expiry");
+    let (client, task) = (fixture.client().connect()?, Task::<u32>::new("code").returning::<()>(HOUR));
     // Its producer does not know that it has a result.
     let sent = Task::<u32>::new("code").prepare(&client).expires_at(UNIX_EPOCH + HOUR).send(&1)?;
 
-    let _runner = bench.builder().declare(&task).task("note", noting::<u32>().0).start()?;
+    let _runner = fixture.builder().declare(&task).task("note", noting::<u32>().0).start()?;
 
     assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
     Ok(())
@@ -61,42 +61,44 @@ fn a_task_gets_its_result_if_it_expires_on_an_instance_that_only_declares_it() -
 
 #[test]
 fn an_instance_that_only_declares_a_task_keeps_its_result_for_as_long_as_the_producer_asks() -> TaskResult {
-    let bench = Bench::new("expiry");
-    let (client, task) = (bench.client().connect()?, Task::<u32>::new("code").returning::<()>(24 * HOUR));
+    let fixture = QueueFixture::new("expiry");
+    let (client, task) = (fixture.client().connect()?, Task::<u32>::new("code").returning::<()>(24 * HOUR));
     let sent = task.prepare(&client).expires_at(UNIX_EPOCH + HOUR).send(&1)?;
 
     let declared = Task::<u32>::new("code").returning::<()>(HOUR);
-    let _runner = bench.builder().declare(&declared).task("note", noting::<u32>().0).start()?;
+    let _runner = fixture.builder().declare(&declared).task("note", noting::<u32>().0).start()?;
 
     assert_eq!(task.wait(&client, sent.id(), CAP)?, Some(Completion::Cancelled));
     // The records expire with the last of them.
-    let records = bench.server.command(&["KEYS", "*:records:*"]);
-    let lasts = bench.server.command(&["TTL", records.list()[0].text()]).int();
+    let records = fixture.server.command(&["KEYS", "*:records:*"]);
+    let lasts = fixture.server.command(&["TTL", records.list()[0].text()]).int();
     assert!(lasts > 23 * 3600, "{lasts} s");
     Ok(())
 }
 
 #[test]
 fn a_task_that_a_worker_has_held_back_still_expires() -> TaskResult {
-    let (bench, gate) = (Bench::new("expiry"), Gate::new());
-    let (client, held) = (bench.client().connect()?, gate.clone());
-    let _runner =
-        bench.builder().task(Task::new("code").concurrency(1), move |_: &Context, ()| held.pass()).start()?;
+    let (fixture, gate) = (QueueFixture::new("expiry"), Gate::new());
+    let (client, held) = (fixture.client().connect()?, gate.clone());
+    let _runner = fixture
+        .builder()
+        .task(Task::new("code").concurrency(1), move |_: &Context, ()| held.pass())
+        .start()?;
     Task::<()>::new("code").dispatch(&client, &())?;
     gate.hold(|| {
         let deadline = SystemTime::now() + Duration::from_millis(500);
         Task::<()>::new("code").prepare(&client).expires_at(deadline).send(&()).expect("it is added");
         wait_until_past(deadline);
     });
-    bench.tells(ErrorKind::Cancelled, "has expired");
+    fixture.wait_for_error(ErrorKind::Cancelled, "has expired");
     Ok(())
 }
 
 #[test]
 fn a_task_that_has_started_goes_on_after_a_stop_a_failure_and_a_requeue() -> TaskResult {
-    let (bench, (sender, runs)) = (Bench::new("expiry"), unbounded());
+    let (fixture, (sender, runs)) = (QueueFixture::new("expiry"), unbounded());
     let (client, task) =
-        (bench.client().connect()?, Task::<()>::new("code").retries(1).backoff(|_| Duration::ZERO));
+        (fixture.client().connect()?, Task::<()>::new("code").retries(1).backoff(|_| Duration::ZERO));
     let start = |waits: bool| {
         let sender = sender.clone();
         let work = move |context: &Context, ()| -> TaskResult {
@@ -104,7 +106,7 @@ fn a_task_that_has_started_goes_on_after_a_stop_a_failure_and_a_requeue() -> Tas
             context.sleep(if waits { HOUR } else { Duration::ZERO })?;
             Err(Retry::after(Duration::ZERO, "down").into())
         };
-        bench.builder().task(&task, work).start()
+        fixture.builder().task(&task, work).start()
     };
     let runner = start(true)?;
     let deadline = eventually(CAP, || {
@@ -123,10 +125,11 @@ fn a_task_that_has_started_goes_on_after_a_stop_a_failure_and_a_requeue() -> Tas
 
 #[test]
 fn a_task_that_has_outlived_the_grace_period_does_not_expire() -> TaskResult {
-    let (bench, (started, starts), (end, ended)) = (Bench::new("expiry"), unbounded(), unbounded::<()>());
+    let (fixture, (started, starts), (end, ended)) =
+        (QueueFixture::new("expiry"), unbounded(), unbounded::<()>());
     let (client, task, (note, ran)) =
-        (bench.client().connect()?, Task::<u32>::new("code").retries(1), noting::<u32>());
-    let builder = || bench.builder().queue(bench.queue().reclaim_delay(RECLAIM));
+        (fixture.client().connect()?, Task::<u32>::new("code").retries(1), noting::<u32>());
+    let builder = || fixture.builder().queue(fixture.queue().reclaim_delay(RECLAIM));
     let stubborn = move |_: &Context, _: u32| -> TaskResult {
         started.send(())?;
         Ok(ended.recv_timeout(CAP)?)

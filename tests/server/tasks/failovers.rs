@@ -57,7 +57,7 @@ impl Failover {
 }
 
 #[track_caller]
-fn reaches(server: &Server, command: &[&str], expected: i64) {
+fn wait_for_count(server: &Server, command: &[&str], expected: i64) {
     eventually(CAP, || match server.command(command).int() {
         count if count == expected => Ok(()),
         count => Err((command, count)),

@@ -8,15 +8,15 @@ use std::time::{Duration, SystemTime};
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, DEAD, NO_RECLAIM, RECLAIM, STREAM, field, noting};
+use super::{DEAD, NO_RECLAIM, QueueFixture, RECLAIM, Remaining, STREAM, field, noting};
 use crate::support::go::go_reclaims;
 use crate::support::{BULK_CAP, CAP, eventually, wait_until};
 
 #[test]
 fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
-    let bench = Bench::new("panics");
+    let fixture = QueueFixture::new("panics");
     let (note, noted) = noting::<u32>();
-    let runner = bench
+    let runner = fixture
         .builder()
         .workers(1)
         .task(Task::new("panics").retries(0), |_: &Context, text: String| -> Result<(), io::Error> {
@@ -30,9 +30,9 @@ fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
     }
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)), "the one worker goes on");
-    bench.is_emptied();
-    assert!(bench.tells(ErrorKind::Panicked, "panicked: oh dear").contains("\"panics\""));
-    let dead = bench.dead();
+    fixture.wait_until_empty();
+    assert!(fixture.wait_for_error(ErrorKind::Panicked, "panicked: oh dear").contains("\"panics\""));
+    let dead = fixture.dead_letters();
     assert_eq!(dead.len(), 3);
     assert!(field(&dead[0], "error").contains("oh dear"));
     assert_eq!(field(&dead[0], "attempts"), "1");
@@ -42,9 +42,9 @@ fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {
 #[test]
 fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entry_goes_to_the_dead() {
     for panics in [false, true] {
-        let bench = Bench::new("callback");
+        let fixture = QueueFixture::new("callback");
         let (call, calls) = unbounded();
-        let runner = bench
+        let runner = fixture
             .builder()
             .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
             .failed_task_tries(3)
@@ -66,29 +66,29 @@ fn a_hook_for_failed_tasks_that_fails_or_panics_is_tried_again_and_then_the_entr
             runner.client().retry_now(None).expect("an answer");
             wait_until(|| calls.len() > tries);
         }
-        bench.is_emptied();
+        fixture.wait_until_empty();
         assert_eq!(calls.len(), 3);
-        let [letter] = &bench.dead()[..] else { panic!("{:?}", bench.dead()) };
+        let [letter] = &fixture.dead_letters()[..] else { panic!("{:?}", fixture.dead_letters()) };
         assert!(field(letter, "error").ends_with("attempt 1) failed: no luck"), "{letter:?}");
         assert_eq!((field(letter, "attempts"), letter.len(), runner.activity().failed), ("1", 5, 1));
-        bench.tells(ErrorKind::Lost, "dead letter");
+        fixture.wait_for_error(ErrorKind::Lost, "dead letter");
     }
 }
 
 #[test]
 fn an_entry_that_cannot_be_read_goes_to_the_dead_as_it_is_and_holds_nothing_up() {
-    let bench = Bench::new("poison");
+    let fixture = QueueFixture::new("poison");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().workers(1).task("note", note).start().expect("it starts");
+    let runner = fixture.builder().workers(1).task("note", note).start().expect("it starts");
     let poison = ["", "{", "[]", "null", "7", r#"{"task_name":7}"#];
     for payload in poison {
-        bench.add("payload", payload);
+        fixture.add_entry("payload", payload);
     }
-    bench.add("other", "field");
+    fixture.add_entry("other", "field");
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
-    bench.is_emptied();
-    let dead = bench.dead();
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     let mut payloads: Vec<_> = dead[..]
         .iter()
         .filter(|fields| fields[0].0 == "payload")
@@ -103,50 +103,50 @@ fn an_entry_that_cannot_be_read_goes_to_the_dead_as_it_is_and_holds_nothing_up()
     assert!(field(other, "error").contains("no field payload"));
     // After the stop everything has been reported.
     runner.stop(CAP).expect("it stops");
-    let told = bench.told(ErrorKind::Lost);
-    assert_eq!(told.len(), 7, "{told:#?}");
+    let reported = fixture.errors(ErrorKind::Lost);
+    assert_eq!(reported.len(), 7, "{reported:#?}");
     assert!(noted.try_recv().is_err());
 }
 
 #[test]
 fn bytes_that_are_no_text_reach_the_dead_byte_by_byte() {
-    let bench = Bench::new("bytes");
+    let fixture = QueueFixture::new("bytes");
     let script = r"return redis.call('XADD', KEYS[1], '*', 'payload', '\255\254{}\0')";
-    bench.server.command(&["EVAL", script, "1", STREAM]);
-    let _runner = bench.builder().start().expect("it starts");
-    bench.is_emptied();
+    fixture.server.command(&["EVAL", script, "1", STREAM]);
+    let _runner = fixture.builder().start().expect("it starts");
+    fixture.wait_until_empty();
     let same =
         r"local e = redis.call('XRANGE', KEYS[1], '-', '+')[1][2]; return e[2] == '\255\254{}\0' and 1 or 0";
-    assert_eq!(bench.server.command(&["EVAL", same, "1", DEAD]).int(), 1);
-    bench.tells(ErrorKind::Payload, "not UTF-8");
+    assert_eq!(fixture.server.command(&["EVAL", same, "1", DEAD]).int(), 1);
+    fixture.wait_for_error(ErrorKind::Payload, "not UTF-8");
 }
 
 #[test]
 fn a_task_that_nobody_here_knows_waits_for_an_instance_that_does() {
-    let bench = Bench::new("unknown");
-    let first = bench.builder().start().expect("it starts");
-    bench.add("payload", r#"{"task_name":"new","payload":1}"#);
-    bench.tells(ErrorKind::UnknownTask, "\"new\"");
+    let fixture = QueueFixture::new("unknown");
+    let first = fixture.builder().start().expect("it starts");
+    fixture.add_entry("payload", r#"{"task_name":"new","payload":1}"#);
+    fixture.wait_for_error(ErrorKind::UnknownTask, "\"new\"");
     drop(first);
     let (note, noted) = noting::<u32>();
-    let _second = bench.builder().task("new", note).start().expect("it starts");
+    let _second = fixture.builder().task("new", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, 1);
-    bench.is_emptied();
-    assert!(bench.dead().is_empty());
+    fixture.wait_until_empty();
+    assert!(fixture.dead_letters().is_empty());
 }
 
 /// A task that nobody knows, and that has waited for more than an hour since.
-fn let_an_hour_pass(bench: &Bench) {
-    bench.tells(ErrorKind::UnknownTask, "\"new\"");
+fn let_an_hour_pass(fixture: &QueueFixture) {
+    fixture.wait_for_error(ErrorKind::UnknownTask, "\"new\"");
     eventually(CAP, || {
-        let consumer = &format!("{}:unknown:new", bench.group);
-        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1", consumer]);
+        let consumer = &format!("{}:unknown:new", fixture.group);
+        let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1", consumer]);
         let Some(entry) = pending.list().first() else { return Err("not returned") };
         let id = entry.list()[0].text();
         let claim = [
             "XCLAIM",
             STREAM,
-            &bench.group,
+            &fixture.group,
             consumer,
             "0",
             id,
@@ -156,36 +156,36 @@ fn let_an_hour_pass(bench: &Bench) {
             "0",
             "JUSTID",
         ];
-        bench.server.command(&claim);
+        fixture.server.command(&claim);
         Ok(())
     });
 }
 
 #[test]
 fn a_task_that_nobody_knows_goes_to_the_dead_letters_after_an_hour_and_not_before() {
-    let bench = Bench::new("nobody");
-    let _runner = bench.reclaiming().failed_task_tries(2).start().expect("it starts");
-    bench.add("payload", r#"{"task_name":"new","payload":1}"#);
-    bench.tells(ErrorKind::UnknownTask, "\"new\"");
+    let fixture = QueueFixture::new("nobody");
+    let _runner = fixture.reclaiming_builder().failed_task_tries(2).start().expect("it starts");
+    fixture.add_entry("payload", r#"{"task_name":"new","payload":1}"#);
+    fixture.wait_for_error(ErrorKind::UnknownTask, "\"new\"");
     // Several searches for idle entries.
-    bench.server.executes("xpending", 8);
-    assert_eq!(bench.left(), (1, 1));
-    assert_eq!(bench.told(ErrorKind::UnknownTask).len(), 1, "it is left to others");
-    let_an_hour_pass(&bench);
-    bench.is_emptied();
-    assert!(field(&bench.dead()[0], "error").contains("\"new\""));
+    fixture.server.executes("xpending", 8);
+    assert_eq!(fixture.remaining(), Remaining { entries: 1, pending: 1 });
+    assert_eq!(fixture.errors(ErrorKind::UnknownTask).len(), 1, "it is left to others");
+    let_an_hour_pass(&fixture);
+    fixture.wait_until_empty();
+    assert!(field(&fixture.dead_letters()[0], "error").contains("\"new\""));
 }
 
 #[test]
 fn a_task_that_only_go_workers_know_can_be_claimed_by_them_at_once_and_as_if_new() {
     // Go workers claim what has been idle for as long as this.
     const DELAY: Duration = Duration::from_secs(60);
-    let bench = Bench::new("go-only");
-    let runner = bench.builder().queue(bench.queue().reclaim_delay(DELAY)).start().expect("it starts");
-    let mut go = bench.server.admin();
-    let id = bench.add("payload", r#"{"task_name":"new","payload":1}"#);
-    bench.tells(ErrorKind::UnknownTask, "\"new\"");
-    let claimed = eventually(CAP, || match go_reclaims(&mut go, STREAM, &bench.group, DELAY) {
+    let fixture = QueueFixture::new("go-only");
+    let runner = fixture.builder().queue(fixture.queue().reclaim_delay(DELAY)).start().expect("it starts");
+    let mut go = fixture.server.admin();
+    let id = fixture.add_entry("payload", r#"{"task_name":"new","payload":1}"#);
+    fixture.wait_for_error(ErrorKind::UnknownTask, "\"new\"");
+    let claimed = eventually(CAP, || match go_reclaims(&mut go, STREAM, &fixture.group, DELAY) {
         claimed if claimed.is_empty() => Err("nothing to claim"),
         claimed => Ok(claimed),
     });
@@ -196,55 +196,56 @@ fn a_task_that_only_go_workers_know_can_be_claimed_by_them_at_once_and_as_if_new
 #[test]
 fn however_many_tasks_are_unknown_each_is_given_back() {
     const TASKS: u32 = 5000;
-    let bench = Bench::new("many-unknown");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let runner = bench.builder().queue(bench.queue().reclaim_delay(4 * BULK_CAP)).start().expect("it starts");
-    bench.pour(TASKS);
+    let fixture = QueueFixture::new("many-unknown");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let runner =
+        fixture.builder().queue(fixture.queue().reclaim_delay(4 * BULK_CAP)).start().expect("it starts");
+    fixture.fill(TASKS);
     let all = TASKS.to_string();
     // Only a task that was given back looks idle for the reclaim delay.
     let idle = (4 * BULK_CAP).as_millis().to_string();
     eventually(BULK_CAP, || {
         let given_back =
-            bench.server.command(&["XPENDING", STREAM, &bench.group, "IDLE", &idle, "-", "+", &all]);
+            fixture.server.command(&["XPENDING", STREAM, &fixture.group, "IDLE", &idle, "-", "+", &all]);
         match given_back.list().len() {
             count if count == TASKS as usize => Ok(()),
             count => Err(count),
         }
     });
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.told(ErrorKind::Transient), [""; 0]);
+    assert_eq!(fixture.errors(ErrorKind::Transient), [""; 0]);
 }
 
 #[test]
 fn what_go_workers_have_given_up_and_claim_again_and_again_ends_all_the_same() {
-    let bench = Bench::new("go-given-up");
+    let fixture = QueueFixture::new("go-given-up");
     let (note, noted) = noting::<u32>();
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let id = bench.add("payload", r#"{"task_name":"note","payload":1}"#);
-    let read = ["XREADGROUP", "GROUP", &bench.group, "go_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
-    bench.server.command(&read);
-    let claim = ["XCLAIM", STREAM, &bench.group, "go_host_1", "0", &id, "RETRYCOUNT", "20", "JUSTID"];
-    bench.server.command(&claim);
-    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
-    let mut go = bench.server.admin();
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let id = fixture.add_entry("payload", r#"{"task_name":"note","payload":1}"#);
+    let read = ["XREADGROUP", "GROUP", &fixture.group, "go_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
+    fixture.server.command(&read);
+    let claim = ["XCLAIM", STREAM, &fixture.group, "go_host_1", "0", &id, "RETRYCOUNT", "20", "JUSTID"];
+    fixture.server.command(&claim);
+    let _runner = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
+    let mut go = fixture.server.admin();
     eventually(CAP, || {
-        if bench.left() == (0, 0) {
+        if fixture.remaining() == Remaining::NONE {
             return Ok(());
         }
         // A Go worker looks once every reclaim delay, and between two tasks.
         std::thread::sleep(RECLAIM + RECLAIM / 2);
-        Err(go_reclaims(&mut go, STREAM, &bench.group, RECLAIM))
+        Err(go_reclaims(&mut go, STREAM, &fixture.group, RECLAIM))
     });
     assert!(noted.try_recv().is_err(), "it has had its tries");
-    assert_eq!(bench.dead().len(), 1);
+    assert_eq!(fixture.dead_letters().len(), 1);
 }
 
 #[test]
 fn the_hook_for_failed_tasks_gets_what_is_unknown_or_cannot_be_read() {
-    let bench = Bench::new("hooked");
+    let fixture = QueueFixture::new("hooked");
     let (given_up, of_given_up) = unbounded();
-    let _runner = bench
-        .reclaiming()
+    let _runner = fixture
+        .reclaiming_builder()
         .on_failed_task(move |failed| {
             let (name, message) = (failed.name().map(str::to_owned), failed.message().map(<[u8]>::to_vec));
             given_up.send((name, failed.payload().map(str::to_owned), message)).ok();
@@ -253,10 +254,10 @@ fn the_hook_for_failed_tasks_gets_what_is_unknown_or_cannot_be_read() {
         .start()
         .expect("it starts");
     let unknown = r#"{"task_name":"new","payload":[1]}"#;
-    bench.add("payload", unknown);
-    let_an_hour_pass(&bench);
-    bench.add("payload", "{");
-    bench.add("other", "field");
+    fixture.add_entry("payload", unknown);
+    let_an_hour_pass(&fixture);
+    fixture.add_entry("payload", "{");
+    fixture.add_entry("other", "field");
     let mut given_up: Vec<_> = [(); 3].map(|()| of_given_up.recv_timeout(CAP).expect("given up")).into();
     given_up.sort();
     let text = |text: &str| Some(text.to_owned());
@@ -265,17 +266,17 @@ fn the_hook_for_failed_tasks_gets_what_is_unknown_or_cannot_be_read() {
         given_up,
         [(None, None, None), (None, None, bytes("{")), (text("new"), text("[1]"), bytes(unknown))],
     );
-    bench.is_emptied();
-    assert!(bench.dead().is_empty());
+    fixture.wait_until_empty();
+    assert!(fixture.dead_letters().is_empty());
 }
 
 #[test]
 fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
-    let bench = Bench::new("blocks");
+    let fixture = QueueFixture::new("blocks");
     let calls = Arc::new(AtomicU32::new(0));
     let (release, of_release) = crossbeam_channel::bounded::<()>(0);
     let of_hook = Arc::clone(&calls);
-    let runner = bench
+    let runner = fixture
         .builder()
         .task(Task::new("fails").retries(0), |_: &Context, (): ()| Err(io::Error::other("no luck")))
         .on_error(move |_| {
@@ -288,12 +289,12 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
     for _ in 0..1000 {
         runner.dispatch("fails", &()).expect("it is dispatched");
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     eventually(CAP, || match runner.activity() {
         activity if activity.failed >= 1000 && activity.missed > 0 => Ok(()),
         activity => Err(activity),
     });
-    assert_eq!(bench.dead().len(), 1000);
+    assert_eq!(fixture.dead_letters().len(), 1000);
     drop(release);
     eventually(CAP, || {
         if calls.load(Ordering::SeqCst) > 200 { Ok(()) } else { Err(calls.load(Ordering::SeqCst)) }
@@ -304,31 +305,31 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
 /// More of them than are settled at once.
 #[test]
 fn what_the_dead_do_not_take_stays_pending_and_holds_nothing_up() {
-    let bench = Bench::new("no-dead");
+    let fixture = QueueFixture::new("no-dead");
     let (note, noted) = noting::<u32>();
-    let runner = bench
+    let runner = fixture
         .builder()
-        .queue(bench.queue().reclaim_delay(2 * RECLAIM))
+        .queue(fixture.queue().reclaim_delay(2 * RECLAIM))
         .task("note", note)
         .start()
         .expect("it starts");
-    bench.server.command(&["SET", DEAD, "no stream"]);
+    fixture.server.command(&["SET", DEAD, "no stream"]);
     let script = "for _ = 1, 1500 do redis.call('XADD', KEYS[1], '*', 'payload', '{') end";
-    bench.server.command(&["EVAL", script, "1", STREAM]);
-    bench.tells(ErrorKind::Permanent, "WRONGTYPE");
+    fixture.server.command(&["EVAL", script, "1", STREAM]);
+    fixture.wait_for_error(ErrorKind::Permanent, "WRONGTYPE");
     for number in 0..50 {
         runner.dispatch("note", &number).expect("it is dispatched");
     }
     for _ in 0..50 {
         noted.recv_timeout(BULK_CAP).expect("it is done");
     }
-    eventually(CAP, || match bench.left() {
-        (1500, _) => Ok(()),
+    eventually(CAP, || match fixture.remaining() {
+        Remaining { entries: 1500, .. } => Ok(()),
         left => Err(left),
     });
-    bench.server.command(&["DEL", DEAD]);
-    bench.is_emptied();
-    assert_eq!(bench.dead().len(), 1500);
+    fixture.server.command(&["DEL", DEAD]);
+    fixture.wait_until_empty();
+    assert_eq!(fixture.dead_letters().len(), 1500);
 }
 
 /// An error whose text, and whose end, is code that panics.
@@ -353,10 +354,10 @@ impl Drop for Explosive {
 
 #[test]
 fn errors_and_panics_that_panic_themselves_cost_no_worker() {
-    let bench = Bench::new("explosive");
+    let fixture = QueueFixture::new("explosive");
     let (note, noted) = noting::<u32>();
     let of_hook = AtomicU32::new(0);
-    let runner = bench
+    let runner = fixture
         .builder()
         .workers(1)
         .task(Task::new("text").retries(0), |_: &Context, (): ()| Err(Explosive))
@@ -375,69 +376,69 @@ fn errors_and_panics_that_panic_themselves_cost_no_worker() {
     runner.dispatch("carried", &()).expect("it is dispatched");
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)), "the one worker goes on");
-    bench.is_emptied();
-    assert_eq!(bench.dead().len(), 2);
-    bench.tells(ErrorKind::Panicked, "no text");
-    assert_eq!(bench.told(ErrorKind::System), [""; 0]);
+    fixture.wait_until_empty();
+    assert_eq!(fixture.dead_letters().len(), 2);
+    fixture.wait_for_error(ErrorKind::Panicked, "no text");
+    assert_eq!(fixture.errors(ErrorKind::System), [""; 0]);
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn while_there_is_no_memory_for_the_dead_what_has_ended_is_acknowledged_and_nothing_is_done_twice() {
-    let bench = Bench::new("oom");
+    let fixture = QueueFixture::new("oom");
     // What is too long for a script is moved by a command, which the server refuses while it has no memory.
     let script = "local fields = {} for i = 1, 7000 do fields[i] = '{' end \
                   return redis.call('XADD', KEYS[1], '*', unpack(fields))";
-    let poison = bench.server.command(&["EVAL", script, "1", STREAM]).text().to_owned();
-    bench.pour(3000);
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let poison = fixture.server.command(&["EVAL", script, "1", STREAM]).text().to_owned();
+    fixture.fill(3000);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let (note, noted) = noting::<u32>();
 
-    let queue = bench.queue().reclaim_delay(Duration::from_secs(3));
-    let runner = bench.builder().queue(queue).task("note", note).start().expect("it starts");
-    bench.tells(ErrorKind::Transient, &format!("move the entry {poison}"));
+    let queue = fixture.queue().reclaim_delay(Duration::from_secs(3));
+    let runner = fixture.builder().queue(queue).task("note", note).start().expect("it starts");
+    fixture.wait_for_error(ErrorKind::Transient, &format!("move the entry {poison}"));
     for _ in 0..3000 {
         assert_eq!(noted.recv_timeout(CAP).expect("it is done").1, 1);
     }
-    eventually(CAP, || match bench.left() {
-        (1, 1) => Ok(()),
+    eventually(CAP, || match fixture.remaining() {
+        Remaining { entries: 1, pending: 1 } => Ok(()),
         left => Err(left),
     });
     // For longer than the reclaim delay it is tried, and kept here.
-    bench.server.executes("xclaim", 4);
+    fixture.server.executes("xclaim", 4);
     assert_eq!(runner.activity().failed, 1);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
-    bench.is_emptied();
-    assert_eq!(field(&bench.dead()[0], "attempts"), "1");
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    fixture.wait_until_empty();
+    assert_eq!(field(&fixture.dead_letters()[0], "attempts"), "1");
     assert!(noted.try_recv().is_err());
 }
 
 /// Its tasks have filled it, and only who does them makes room.
 #[test]
 fn workers_empty_a_server_that_has_no_memory_left_for_their_group() {
-    let bench = Bench::new("full");
-    bench.pour(100);
-    let client = bench.client();
+    let fixture = QueueFixture::new("full");
+    fixture.fill(100);
+    let client = fixture.client();
     let client = client.task("note").connect().expect("a good description");
     client.dispatch_after("note", &101, Duration::ZERO).expect("it is dispatched");
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
+    let _runner = fixture.builder().task("note", note).start().expect("it starts");
     let mut done: Vec<_> = (0..101).map(|_| noted.recv_timeout(CAP).expect("it is done").0).collect();
     done.sort_unstable();
     assert!(done.into_iter().eq(1..=101));
-    bench.is_emptied();
+    fixture.wait_until_empty();
 }
 
 /// It is then that a queue is long, and more workers would help.
 #[test]
 fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
     const EVERY: Duration = Duration::from_millis(50);
-    let bench = Bench::new("full-measured");
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let fixture = QueueFixture::new("full-measured");
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let ((note, _noted), (measured, of_measured)) = (noting::<u32>(), unbounded());
-    let runner = bench
+    let runner = fixture
         .builder()
         .task("note", note)
         .workers(1)
@@ -450,40 +451,40 @@ fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
         .expect("it starts");
     eventually(CAP, || match runner.activity().workers {
         3 => Ok(()),
-        workers => Err((workers, bench.told(ErrorKind::Transient))),
+        workers => Err((workers, fixture.errors(ErrorKind::Transient))),
     });
     // What is there already can be done.
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
-    bench.pour(10);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    fixture.fill(10);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     eventually(CAP, || match of_measured.recv_timeout(CAP) {
         Ok((1, true)) => Ok(()),
         found => Err(found),
     });
-    bench.assert_only_memory_was_short();
+    fixture.assert_only_memory_was_short();
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn an_entry_with_very_many_fields_goes_to_the_dead_like_any() {
-    let bench = Bench::new("fields");
+    let fixture = QueueFixture::new("fields");
     let script = "local fields = {} for i = 1, 7000 do fields[i] = tostring(i) end \
                   redis.call('XADD', KEYS[1], '*', unpack(fields))";
-    bench.server.command(&["EVAL", script, "1", STREAM]);
+    fixture.server.command(&["EVAL", script, "1", STREAM]);
     // And one that no script can pass on.
     let fields: Vec<_> = (0..40_000).map(|number| number.to_string()).collect();
     let add: Vec<_> = ["XADD", STREAM, "*"].into_iter().chain(fields.iter().map(String::as_str)).collect();
-    bench.server.command(&add);
+    fixture.server.command(&add);
     let (note, _noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
-    bench.is_emptied();
-    let dead = bench.dead();
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     assert_eq!(dead.iter().map(Vec::len).collect::<Vec<_>>(), [3504, 20_004]);
     assert_eq!((field(&dead[1], "38"), field(&dead[1], "attempts")), ("39", "1"));
     // And comes back like any.
     let client = runner.client().clone();
     assert_eq!(client.requeue(&DeadLetterFilter::all()).expect("it is answered").tasks, 2);
-    let again = eventually(CAP, || match bench.dead() {
+    let again = eventually(CAP, || match fixture.dead_letters() {
         again if again.len() == 2 => Ok(again),
         again => Err(again.len()),
     });
@@ -497,15 +498,15 @@ fn an_entry_with_very_many_fields_goes_to_the_dead_like_any() {
 fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() {
     const TASKS: u32 = 12_000;
 
-    let bench = Bench::new("no-xdel");
-    bench.server.command(&["ACL", "SETUSER", "keeps", "on", ">pass", "~*", "&*", "+@all", "-xdel"]);
-    bench.pour(TASKS);
+    let fixture = QueueFixture::new("no-xdel");
+    fixture.server.command(&["ACL", "SETUSER", "keeps", "on", ">pass", "~*", "&*", "+@all", "-xdel"]);
+    fixture.fill(TASKS);
     let (note, noted) = noting::<u32>();
     let errors = Arc::new(Mutex::new(Vec::new()));
     let of_hook = Arc::clone(&errors);
-    let url = bench.server.url().replace("redis://", "redis://keeps:pass@");
-    let runner = TaskRunner::builder(url, bench.group.as_str())
-        .queue(bench.queue())
+    let url = fixture.server.url().replace("redis://", "redis://keeps:pass@");
+    let runner = TaskRunner::builder(url, fixture.group.as_str())
+        .queue(fixture.queue())
         .call_limit(CAP)
         .task("note", note)
         .on_error(move |error| of_hook.lock().expect("no panic with it").push(error.to_string()))
@@ -515,7 +516,7 @@ fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() 
         noted.recv_timeout(CAP).expect("it is done");
     }
     runner.stop(CAP).expect("all that is done is acknowledged");
-    assert_eq!(bench.left(), (TASKS.into(), 0));
+    assert_eq!(fixture.remaining(), Remaining { entries: TASKS.into(), pending: 0 });
     let errors = errors.lock().expect("no panic with it");
     assert!(errors.iter().any(|text| text.contains("delete") && text.contains("xdel")), "{errors:?}");
     assert!(errors.iter().any(|text| text.contains("trim it")), "{errors:?}");

@@ -10,19 +10,22 @@ use crate::support::warnings::warnings;
 #[test]
 fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
     for are_left in [false, true] {
-        let bench = Bench::new("bounded");
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-        bench.pour(1100);
-        add_large(&bench, 600, 30_000);
+        let fixture = QueueFixture::new("bounded");
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+        fixture.fill(1100);
+        add_large(&fixture, 600, 30_000);
         if are_left {
-            leave_all(&bench);
+            abandon_all_entries(&fixture);
         }
-        limit_replies(&bench, "5mb");
+        limit_replies(&fixture, "5mb");
         // So many workers make large fetches at any speed.
         let runner =
-            bench.builder().workers(300).batch(1000).task("note", noting::<IgnoredAny>().0).start()?;
-        bench.is_emptied();
-        assert!(!bench.server.log().contains("output buffer limits"), "left by another instance: {are_left}");
+            fixture.builder().workers(300).batch(1000).task("note", noting::<IgnoredAny>().0).start()?;
+        fixture.wait_until_empty();
+        assert!(
+            !fixture.server.log().contains("output buffer limits"),
+            "left by another instance: {are_left}"
+        );
         assert_eq!(runner.activity().done, 1700);
     }
     Ok(())
@@ -30,10 +33,10 @@ fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
 
 #[test]
 fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
-    let bench = Bench::new("bounded");
-    let mut commands = bench.server.monitor(CAP);
-    bench.pour(200);
-    let _runner = bench.builder().workers(320).batch(1000).task("note", noting::<u32>().0).start()?;
+    let fixture = QueueFixture::new("bounded");
+    let mut commands = fixture.server.monitor(CAP);
+    fixture.fill(200);
+    let _runner = fixture.builder().workers(320).batch(1000).task("note", noting::<u32>().0).start()?;
     let fetch = commands.find(|line| line.contains("BLOCK")).expect("it waits");
     assert!(fetch.contains(r#""COUNT" "100""#), "{fetch}");
     Ok(())
@@ -42,12 +45,13 @@ fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
 #[test]
 fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskResult {
     for weight in [1, 6] {
-        let (bench, (ran, runs), (go, held)) = (Bench::new("emptied"), unbounded(), unbounded::<()>());
+        let (fixture, (ran, runs), (go, held)) =
+            (QueueFixture::new("emptied"), unbounded(), unbounded::<()>());
         let [tiny, urgent] =
             ["tiny", "note"].map(|name| taskrunner::runner::Task::<u32>::new(name).queue("urgent"));
-        let client = bench.client().connect()?;
+        let client = fixture.client().connect()?;
         assert!(tiny.dispatch_many(&client, 0..2000).iter().all(Result::is_ok));
-        let runner = bench
+        let runner = fixture
             .builder()
             .add_queue(Queue::named("urgent").weight(weight))
             .workers(1)
@@ -62,7 +66,7 @@ fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskRe
         eventually(BULK_CAP, || (runner.activity().done == 2000).then_some(()).ok_or(runner.activity()));
         // The instance forgets its speed.
         std::thread::sleep(Duration::from_millis(500));
-        bench.pour(1000);
+        fixture.fill(1000);
         wait_until(|| client.stats().is_ok_and(|it| it.running <= 2 && it.length < 998));
         urgent.dispatch(&client, &0)?;
         runs.try_iter().count();
@@ -75,16 +79,16 @@ fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskRe
 #[test]
 fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_reports_the_rest() -> TaskResult
 {
-    let (bench, warnings) = (Bench::new("purge"), warnings());
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let (client, prefetched) = (bench.client().connect()?, bench.add("payload", "{}"));
-    bench.pour(37);
-    leave_all(&bench);
-    bench.pour(5);
+    let (fixture, warnings) = (QueueFixture::new("purge"), warnings());
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let (client, prefetched) = (fixture.client().connect()?, fixture.add_entry("payload", "{}"));
+    fixture.fill(37);
+    abandon_all_entries(&fixture);
+    fixture.fill(5);
     client.inspector().pause(STREAM)?;
-    let returned = format!("{}:returned", bench.group);
+    let returned = format!("{}:returned", fixture.group);
     let hand_back =
-        |_| _ = bench.server.command(&["XCLAIM", STREAM, &bench.group, &returned, "0", &prefetched]);
+        |_| _ = fixture.server.command(&["XCLAIM", STREAM, &fixture.group, &returned, "0", &prefetched]);
     assert_eq!(client.inspector().purge(STREAM, TaskState::QUEUED, hand_back)?, 6);
     assert!(warnings.lock().expect("no panic").iter().any(|line| line.contains("has left 37 tasks")));
     Ok(())
@@ -92,13 +96,13 @@ fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_rep
 
 #[test]
 fn the_tasks_of_a_dead_instance_can_be_purged_while_the_queue_is_paused() -> TaskResult {
-    let (bench, (note, ran)) = (Bench::new("purge"), noting::<u32>());
-    let client = bench.client().connect()?;
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    bench.pour(20);
-    leave_all(&bench);
+    let (fixture, (note, ran)) = (QueueFixture::new("purge"), noting::<u32>());
+    let client = fixture.client().connect()?;
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    fixture.fill(20);
+    abandon_all_entries(&fixture);
     client.inspector().pause(STREAM)?;
-    let _runner = bench.builder().task("note", note).start()?;
+    let _runner = fixture.builder().task("note", note).start()?;
     wait_until(|| client.stats().is_ok_and(|stats| stats.waiting == 20));
     assert_eq!((client.inspector().purge(STREAM, TaskState::QUEUED, drop)?, ran.len()), (20, 0));
     Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
-use super::{Bench, STREAM, noting};
+use super::{QueueFixture, Remaining, STREAM, noting};
 use crate::support::{BULK_CAP, CAP, Server, cluster, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -65,13 +65,13 @@ fn a_sharded_proxy_works_through_the_url_that_its_error_names() {
 #[test]
 fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
     let logs_all = ["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"];
-    let bench = Bench::on(Server::with(&logs_all), "arguments");
-    bench.pour(4000);
+    let fixture = QueueFixture::on(Server::with(&logs_all), "arguments");
+    fixture.fill(4000);
     let fails = |_: &Context, _: u32| Err("no luck");
     let builder = (0..3100)
-        .fold(bench.builder(), |builder, number| builder.task(Task::new(format!("t{number}")), fails));
+        .fold(fixture.builder(), |builder, number| builder.task(Task::new(format!("t{number}")), fails));
     let together = Barrier::new(1000);
-    let builder = builder.queue(bench.queue().reclaim_delay(HOUR)).task(
+    let builder = builder.queue(fixture.queue().reclaim_delay(HOUR)).task(
         Task::new("note").backoff(|_| HOUR),
         move |context, number| {
             together.wait();
@@ -79,9 +79,9 @@ fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
         },
     );
     let _runner = builder.workers(1000).batch(1000).start().expect("it starts");
-    eventually(BULK_CAP, || (bench.failing() == 4000).then_some(()).ok_or(bench.failing()));
+    eventually(BULK_CAP, || (fixture.retry_count() == 4000).then_some(()).ok_or(fixture.retry_count()));
     // The log has 31 arguments, and then "... (N more arguments)".
-    let log = bench.server.command(&["SLOWLOG", "GET", "100000"]);
+    let log = fixture.server.command(&["SLOWLOG", "GET", "100000"]);
     let more = log.list().iter().filter_map(|entry| {
         entry.list()[3].list().get(31)?.text().strip_prefix("... (")?.split(' ').next()?.parse::<u32>().ok()
     });
@@ -125,11 +125,11 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
 
 #[test]
 fn three_busy_runners_fit_into_20_connections() {
-    let bench = Bench::on(Server::with(&["--maxclients", "20"]), "maxclients");
-    let mut admin = bench.server.admin();
-    bench.pour(3000);
+    let fixture = QueueFixture::on(Server::with(&["--maxclients", "20"]), "maxclients");
+    let mut admin = fixture.server.admin();
+    fixture.fill(3000);
     let runners = [(); 3].map(|()| {
-        let builder = bench.builder().task("note", noting::<u32>().0);
+        let builder = fixture.builder().task("note", noting::<u32>().0);
         builder.periodic("note", &0, Schedule::every(Duration::from_millis(50))).start().expect("it starts")
     });
     eventually(CAP, || match runners.iter().map(|runner| runner.activity().done).sum::<u64>() {
@@ -143,16 +143,16 @@ fn three_busy_runners_fit_into_20_connections() {
 
 #[test]
 fn an_instance_that_cannot_acknowledge_does_not_fetch() {
-    let bench = Bench::new("no-xack");
-    bench.pour(1);
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["ACL", "SETUSER", "default", "-xack"]);
+    let fixture = QueueFixture::new("no-xack");
+    fixture.fill(1);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["ACL", "SETUSER", "default", "-xack"]);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
-    bench.tells(ErrorKind::Permanent, "xack");
-    bench.tells_again(ErrorKind::Permanent, 2);
-    assert_eq!(bench.left(), (1, 0));
-    bench.server.command(&["ACL", "SETUSER", "default", "+xack"]);
+    let _runner = fixture.builder().task("note", note).start().expect("it starts");
+    fixture.wait_for_error(ErrorKind::Permanent, "xack");
+    fixture.wait_for_more_errors(ErrorKind::Permanent, 2);
+    assert_eq!(fixture.remaining(), Remaining { entries: 1, pending: 0 });
+    fixture.server.command(&["ACL", "SETUSER", "default", "+xack"]);
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
 }
 
@@ -217,12 +217,12 @@ fn proxy_without_nogroup(server: &Server) -> String {
 #[test]
 fn a_server_that_fetches_from_a_missing_group_is_reported_until_the_group_exists() {
     for waiting in [0, 1] {
-        let bench = Bench::new("no-nogroup");
-        bench.pour(waiting);
+        let fixture = QueueFixture::new("no-nogroup");
+        fixture.fill(waiting);
         let (note, runs) = noting::<u32>();
         let (sender, errors) = unbounded();
-        let builder = TaskRunner::builder(proxy_without_nogroup(&bench.server), &*bench.group);
-        let builder = builder.queue(bench.queue()).on_error(move |error| _ = sender.send(error.clone()));
+        let builder = TaskRunner::builder(proxy_without_nogroup(&fixture.server), &*fixture.group);
+        let builder = builder.queue(fixture.queue()).on_error(move |error| _ = sender.send(error.clone()));
         let _runner = builder.call_limit(CAP).task("note", note).start().expect("it starts");
 
         let error = eventually(CAP, || {
@@ -233,8 +233,8 @@ fn a_server_that_fetches_from_a_missing_group_is_reported_until_the_group_exists
         });
         assert_eq!(error.kind(), ErrorKind::Permanent);
 
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-        bench.pour(1);
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+        fixture.fill(1);
         assert_eq!(runs.recv_timeout(CAP).expect("it runs"), (1, 1));
     }
 }

@@ -5,92 +5,92 @@ use std::time::{Duration, Instant};
 
 use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
-use super::{Bench, CALL_LIMIT, RECLAIM, STREAM, field, leave_all, noting};
+use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, STREAM, abandon_all_entries, field, noting};
 use crate::support::{BULK_CAP, CAP, Gate, Proxy, eventually, rounds};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
-    let bench = Bench::new("type");
-    bench.server.command(&["SET", STREAM, "no stream"]);
+    let fixture = QueueFixture::new("type");
+    fixture.server.command(&["SET", STREAM, "no stream"]);
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
-    let told = bench.tells(ErrorKind::Permanent, "WRONGTYPE");
-    assert!(told.contains(STREAM), "{told}");
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
+    let reported = fixture.wait_for_error(ErrorKind::Permanent, "WRONGTYPE");
+    assert!(reported.contains(STREAM), "{reported}");
     let from = Instant::now();
-    bench.tells_again(ErrorKind::Permanent, 10);
+    fixture.wait_for_more_errors(ErrorKind::Permanent, 10);
     // A loop without pauses needs a few milliseconds for that.
     assert!(from.elapsed() > Duration::from_millis(100), "{:?}", from.elapsed());
     assert_eq!(runner.dispatch("note", &1).expect_err("no stream").kind(), ErrorKind::Permanent);
-    bench.server.command(&["DEL", STREAM]);
+    fixture.server.command(&["DEL", STREAM]);
     runner.dispatch("note", &2).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((2, 1)));
 }
 
 #[test]
 fn a_group_or_a_stream_that_is_deleted_is_made_again() {
-    let bench = Bench::new("deleted");
+    let fixture = QueueFixture::new("deleted");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
-    bench.is_emptied();
-    bench.server.command(&["XGROUP", "DESTROY", STREAM, &bench.group]);
+    fixture.wait_until_empty();
+    fixture.server.command(&["XGROUP", "DESTROY", STREAM, &fixture.group]);
     runner.dispatch("note", &2).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((2, 1)));
-    bench.is_emptied();
-    bench.server.command(&["DEL", STREAM]);
+    fixture.wait_until_empty();
+    fixture.server.command(&["DEL", STREAM]);
     runner.dispatch("note", &3).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((3, 1)));
     // An entry of a new stream can have the same id in the same millisecond, and the acknowledgement would delete it.
-    bench.is_emptied();
-    bench.server.command(&["FLUSHALL"]);
+    fixture.wait_until_empty();
+    fixture.server.command(&["FLUSHALL"]);
     runner.dispatch("note", &4).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((4, 1)));
-    bench.is_emptied();
+    fixture.wait_until_empty();
     // After the stop everything has been reported: each of the three once, and not the group's creation at the start.
     runner.stop(CAP).expect("it stops");
-    let told = bench.told(ErrorKind::Lost);
-    assert_eq!(told.len(), 3, "{told:?}");
-    let says = |part: &str| told.iter().all(|told| told.contains(part));
-    assert!(says(STREAM) && says(&bench.group) && says("was created again"), "{told:?}");
+    let reported = fixture.errors(ErrorKind::Lost);
+    assert_eq!(reported.len(), 3, "{reported:?}");
+    let says = |part: &str| reported.iter().all(|reported| reported.contains(part));
+    assert!(says(STREAM) && says(&fixture.group) && says("was created again"), "{reported:?}");
 }
 
 #[test]
 fn what_was_trimmed_away_while_somebody_had_it_is_told_and_pending_no_more() {
-    let bench = Bench::new("trimmed");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let id = bench.add("payload", r#"{"task_name":"note","payload":7}"#);
-    let read = ["XREADGROUP", "GROUP", &bench.group, "gone_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
-    bench.server.command(&read);
-    bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    let fixture = QueueFixture::new("trimmed");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let id = fixture.add_entry("payload", r#"{"task_name":"note","payload":7}"#);
+    let read = ["XREADGROUP", "GROUP", &fixture.group, "gone_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
+    fixture.server.command(&read);
+    fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let (note, noted) = noting::<u32>();
-    let runner = bench.reclaiming().task("note", note).start().expect("it starts");
-    let told = bench.tells(ErrorKind::Lost, "was deleted from the stream");
-    assert!(told.contains(&id), "{told}");
-    bench.is_emptied();
+    let runner = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
+    let reported = fixture.wait_for_error(ErrorKind::Lost, "was deleted from the stream");
+    assert!(reported.contains(&id), "{reported}");
+    fixture.wait_until_empty();
     runner.dispatch("note", &8).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((8, 1)));
     // After the stop everything has been reported.
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.told(ErrorKind::Lost).len(), 1);
+    assert_eq!(fixture.errors(ErrorKind::Lost).len(), 1);
 }
 
 /// Adds a task that asks for a heartbeat every 50 ms.
-fn add_with_quick_heartbeats(bench: &Bench, task: &str, payload: &str) -> String {
-    bench.add(
+fn add_with_quick_heartbeats(fixture: &QueueFixture, task: &str, payload: &str) -> String {
+    fixture.add_entry(
         "payload",
         &format!(r#"{{"task_name":"{task}","payload":{payload},"reservation_timeout":50000000}}"#),
     )
 }
 
 /// Deletes the entry of a running task, and waits until a heartbeat has met that.
-fn delete_before_a_heartbeat(bench: &Bench, id: &str) {
-    bench.server.command(&["XDEL", STREAM, id]);
-    if bench.server.is_redis_6() {
+fn delete_before_a_heartbeat(fixture: &QueueFixture, id: &str) {
+    fixture.server.command(&["XDEL", STREAM, id]);
+    if fixture.server.is_redis_6() {
         // It keeps a deleted entry pending, so the heartbeats go on.
-        bench.server.executes("xclaim", 2);
+        fixture.server.executes("xclaim", 2);
     } else {
-        bench.tells(ErrorKind::Lost, "was deleted from the stream");
+        fixture.wait_for_error(ErrorKind::Lost, "was deleted from the stream");
     }
 }
 
@@ -98,7 +98,7 @@ fn delete_before_a_heartbeat(bench: &Bench, id: &str) {
 fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported() {
     // A runner sends a small entry back for its retry. The server has to copy a large one.
     for size in [1, 10_000] {
-        let (bench, gate) = (Bench::new("deleted"), Gate::new());
+        let (fixture, gate) = (QueueFixture::new("deleted"), Gate::new());
         let (held, (retried, retries)) = (gate.clone(), crossbeam_channel::unbounded());
         let fail_once = move |context: &Context, _: String| -> TaskResult {
             if context.attempt() > 1 {
@@ -107,44 +107,44 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
             held.pass()?;
             Err("no luck".into())
         };
-        let runner = bench.builder().task("fail", fail_once).start().expect("it starts");
-        let id = add_with_quick_heartbeats(&bench, "fail", &format!("{:?}", "x".repeat(size)));
+        let runner = fixture.builder().task("fail", fail_once).start().expect("it starts");
+        let id = add_with_quick_heartbeats(&fixture, "fail", &format!("{:?}", "x".repeat(size)));
 
-        gate.hold(|| delete_before_a_heartbeat(&bench, &id));
+        gate.hold(|| delete_before_a_heartbeat(&fixture, &id));
 
-        let failure = bench.tells(ErrorKind::Failed, "no luck");
-        assert_eq!(failure.contains("is not tried again"), !bench.server.is_redis_6(), "{failure}");
-        let is_retried = size == 1 && bench.server.is_redis_6();
+        let failure = fixture.wait_for_error(ErrorKind::Failed, "no luck");
+        assert_eq!(failure.contains("is not tried again"), !fixture.server.is_redis_6(), "{failure}");
+        let is_retried = size == 1 && fixture.server.is_redis_6();
         if is_retried {
             retries.recv_timeout(CAP).expect("it is retried");
         } else {
-            bench.tells(ErrorKind::Lost, &format!("the entry {id} was deleted from the stream"));
+            fixture.wait_for_error(ErrorKind::Lost, &format!("the entry {id} was deleted from the stream"));
         }
         // After the stop, the failure is settled and everything has been reported.
         runner.stop(CAP).expect("it stops");
-        assert_eq!(bench.told(ErrorKind::Lost).len(), usize::from(!is_retried));
-        assert_eq!((retries.len(), bench.left(), bench.failing()), (0, (0, 0), 0));
+        assert_eq!(fixture.errors(ErrorKind::Lost).len(), usize::from(!is_retried));
+        assert_eq!((retries.len(), fixture.remaining(), fixture.retry_count()), (0, Remaining::NONE, 0));
     }
 }
 
 #[test]
 fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
-    let bench = Bench::new("deleted");
+    let fixture = QueueFixture::new("deleted");
     let (started, contexts) = crossbeam_channel::bounded(1);
     let long = move |context: &Context, (): ()| {
         started.send(context.cancelled().clone()).expect("the test waits");
         context.sleep(CAP)
     };
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("long", long).task("note", note).start().expect("it starts");
-    let id = add_with_quick_heartbeats(&bench, "long", "null");
+    let runner = fixture.builder().task("long", long).task("note", note).start().expect("it starts");
+    let id = add_with_quick_heartbeats(&fixture, "long", "null");
     let cancelled = contexts.recv_timeout(CAP).expect("it runs");
 
-    delete_before_a_heartbeat(&bench, &id);
+    delete_before_a_heartbeat(&fixture, &id);
 
     // After a reconnect, the runner checks all its entries before it fetches another.
-    bench.server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
-    bench.add("payload", r#"{"task_name":"note","payload":1}"#);
+    fixture.server.command(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
+    fixture.add_entry("payload", r#"{"task_name":"note","payload":1}"#);
     noted.recv_timeout(CAP).expect("it fetches again");
 
     assert_eq!(cancelled.try_recv(), Err(crossbeam_channel::TryRecvError::Empty));
@@ -153,15 +153,15 @@ fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
 
 /// Has a stream be as if the server's clock had been set back by an hour since its one pending entry was delivered. Nothing
 /// but a restored key has a time in the future.
-fn set_clock_back(bench: &Bench, id: &str) {
+fn set_clock_back(fixture: &QueueFixture, id: &str) {
     const HOUR: u64 = 60 * 60 * 1000;
 
-    let now = bench.server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds");
+    let now = fixture.server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds");
     let delivered = now * 1000 - 1234;
     let time = delivered.to_string();
-    let claim = ["XCLAIM", STREAM, &bench.group, "gone_host_1", "0", id, "TIME", &time, "JUSTID"];
-    assert_eq!(bench.server.command(&claim).list().len(), 1);
-    let client = redis::Client::open(bench.server.url()).expect("a good URL");
+    let claim = ["XCLAIM", STREAM, &fixture.group, "gone_host_1", "0", id, "TIME", &time, "JUSTID"];
+    assert_eq!(fixture.server.command(&claim).list().len(), 1);
+    let client = redis::Client::open(fixture.server.url()).expect("a good URL");
     let mut connection = client.get_connection().expect("a connection");
     let mut dump: Vec<u8> = redis::cmd("DUMP").arg(STREAM).query(&mut connection).expect("a stream");
     let at = dump.windows(8).position(|bytes| bytes == delivered.to_le_bytes()).expect("the time");
@@ -177,22 +177,22 @@ fn set_clock_back(bench: &Bench, id: &str) {
 
 #[test]
 fn what_a_dead_instance_has_left_is_done_also_if_the_servers_clock_was_set_back() {
-    let bench = Bench::new("set-back");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let id = bench.add("payload", r#"{"task_name":"note","payload":7}"#);
-    leave_all(&bench);
-    set_clock_back(&bench, &id);
+    let fixture = QueueFixture::new("set-back");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let id = fixture.add_entry("payload", r#"{"task_name":"note","payload":7}"#);
+    abandon_all_entries(&fixture);
+    set_clock_back(&fixture, &id);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
+    let _runner = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((7, 2)));
-    bench.is_emptied();
+    fixture.wait_until_empty();
 }
 
 #[test]
 fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_refused() {
-    let bench = Bench::new("large");
+    let fixture = QueueFixture::new("large");
     let (note, noted) = noting::<String>();
-    let runner = bench.builder().task("note", note).call_limit(CAP).start().expect("it starts");
+    let runner = fixture.builder().task("note", note).call_limit(CAP).start().expect("it starts");
     let text = "x".repeat(10 << 20);
     let count = rounds(5, 1);
     for _ in 0..count {
@@ -201,7 +201,7 @@ fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_
     for _ in 0..count {
         assert_eq!(noted.recv_timeout(CAP).expect("it is done").0.len(), text.len());
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     let error = runner.dispatch("note", &"x".repeat(64 << 20)).expect_err("too long");
     assert_eq!(error.kind(), ErrorKind::Payload);
     assert!(error.to_string().contains("67108864"), "{error}");
@@ -210,16 +210,16 @@ fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_
 }
 
 /// Adds messages of the task `note` whose payloads are as long as this.
-pub(super) fn add_large(bench: &Bench, count: u32, length: usize) {
+pub(super) fn add_large(fixture: &QueueFixture, count: u32, length: usize) {
     let script = "local text = string.rep('x', ARGV[2]) for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', \
                   'payload', '{\"task_name\":\"note\",\"payload\":\"' .. text .. '\"}') end";
-    bench.server.command(&["EVAL", script, "1", STREAM, &count.to_string(), &length.to_string()]);
+    fixture.server.command(&["EVAL", script, "1", STREAM, &count.to_string(), &length.to_string()]);
 }
 
 /// Has the server close a connection when a reply is longer than this.
-pub(super) fn limit_replies(bench: &Bench, limit: &str) {
+pub(super) fn limit_replies(fixture: &QueueFixture, limit: &str) {
     let limit = format!("normal {limit} 0 0");
-    let reply = bench.server.command(&["CONFIG", "SET", "client-output-buffer-limit", &limit]);
+    let reply = fixture.server.command(&["CONFIG", "SET", "client-output-buffer-limit", &limit]);
     assert_eq!(reply.text(), "OK");
 }
 
@@ -227,24 +227,24 @@ pub(super) fn limit_replies(bench: &Bench, limit: &str) {
 fn large_entries_are_fetched_and_reclaimed_in_replies_of_bounded_size() {
     const TASKS: u32 = 20;
     for are_left in [false, true] {
-        let bench = Bench::new("replies");
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+        let fixture = QueueFixture::new("replies");
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
         // A small one does not tell how large the next ones are.
-        add_large(&bench, 1, 1);
-        add_large(&bench, TASKS - 1, 1 << 20);
+        add_large(&fixture, 1, 1);
+        add_large(&fixture, TASKS - 1, 1 << 20);
         if are_left {
-            leave_all(&bench);
+            abandon_all_entries(&fixture);
         }
-        limit_replies(&bench, "12mb");
+        limit_replies(&fixture, "12mb");
         let (note, noted) = noting::<String>();
-        let builder = bench.builder().workers(TASKS);
+        let builder = fixture.builder().workers(TASKS);
         let runner = builder.task("note", note).start().expect("it starts");
         for _ in 0..TASKS {
             noted.recv_timeout(CAP).expect("it is done");
         }
         runner.stop(CAP).expect("it stops");
-        let told = [ErrorKind::Transient, ErrorKind::Unknown].map(|kind| bench.told(kind));
-        assert_eq!(told.concat(), [""; 0], "were they left by another instance: {are_left}");
+        let reported = [ErrorKind::Transient, ErrorKind::Unknown].map(|kind| fixture.errors(kind));
+        assert_eq!(reported.concat(), [""; 0], "were they left by another instance: {are_left}");
     }
 }
 
@@ -252,17 +252,17 @@ fn large_entries_are_fetched_and_reclaimed_in_replies_of_bounded_size() {
 #[test]
 fn an_entry_that_never_arrives_goes_to_the_dead_letters_and_the_error_names_the_call_limit() {
     const LENGTH: usize = 1 << 20;
-    let bench = Bench::new("too-slow");
-    limit_replies(&bench, "600kb");
+    let fixture = QueueFixture::new("too-slow");
+    limit_replies(&fixture, "600kb");
     let (note, noted) = noting::<String>();
-    let builder = bench.reclaiming().failed_task_tries(1).task(Task::new("note").retries(0), note);
+    let builder = fixture.reclaiming_builder().failed_task_tries(1).task(Task::new("note").retries(0), note);
     let runner = builder.start().expect("it starts");
-    add_large(&bench, 1, LENGTH);
+    add_large(&fixture, 1, LENGTH);
     runner.dispatch("note", "short").expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, "short");
-    bench.is_emptied();
-    limit_replies(&bench, "0");
-    let dead = bench.dead();
+    fixture.wait_until_empty();
+    limit_replies(&fixture, "0");
+    let dead = fixture.dead_letters();
     assert_eq!(dead.len(), 1);
     assert!(field(&dead[0], "payload").len() > LENGTH);
     assert!(field(&dead[0], "error").contains("call_limit"), "{}", field(&dead[0], "error"));
@@ -273,15 +273,17 @@ fn an_entry_that_never_arrives_goes_to_the_dead_letters_and_the_error_names_the_
 #[test]
 fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_server_again() {
     const LENGTH: usize = 3 << 20;
-    let bench = Bench::new("not-back");
+    let fixture = QueueFixture::new("not-back");
     // The server closes a connection on which more than that has come.
-    bench.server.command(&["CONFIG", "SET", "client-query-buffer-limit", "1mb"]);
+    fixture.server.command(&["CONFIG", "SET", "client-query-buffer-limit", "1mb"]);
     let fails = |_: &Context, text: String| Err(format!("no luck with {text}"));
-    let _runner = bench.builder().task(Task::new("note").retries(0), fails).start().expect("it starts");
-    add_large(&bench, 1, LENGTH);
-    eventually(BULK_CAP, || (bench.left() == (0, 0)).then_some(()).ok_or("it is still there"));
-    bench.is_emptied();
-    let dead = bench.dead();
+    let _runner = fixture.builder().task(Task::new("note").retries(0), fails).start().expect("it starts");
+    add_large(&fixture, 1, LENGTH);
+    eventually(BULK_CAP, || {
+        (fixture.remaining() == Remaining::NONE).then_some(()).ok_or("it is still there")
+    });
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     assert!(dead.len() == 1 && field(&dead[0], "payload").len() > LENGTH);
     let error = field(&dead[0], "error");
     assert!(error.contains("no luck") && error.len() < LENGTH / 10, "{} bytes", error.len());
@@ -289,10 +291,13 @@ fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_serve
 
 #[test]
 fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_before_is_done() {
-    let mut bench =
-        Bench::on(crate::support::Server::with(&["--appendonly", "yes", "--appendfsync", "always"]), "down");
+    let mut fixture = QueueFixture::on(
+        crate::support::Server::with(&["--appendonly", "yes", "--appendfsync", "always"]),
+        "down",
+    );
     let (note, noted) = noting::<u32>();
-    let runner = bench.reclaiming().task("note", note).call_limit(CALL_LIMIT).start().expect("it starts");
+    let runner =
+        fixture.reclaiming_builder().task("note", note).call_limit(CALL_LIMIT).start().expect("it starts");
     for round in 0..3 {
         eventually(CAP, || runner.dispatch("note", &round).map_err(|error| error.to_string()));
         // A dispatch whose answer was lost may have been done twice.
@@ -302,18 +307,18 @@ fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_befo
         });
         match round {
             0 => {
-                bench.server.freeze();
+                fixture.server.freeze();
                 assert!(matches!(
                     runner.dispatch("note", &9).expect_err("no answer").kind(),
                     ErrorKind::Unknown | ErrorKind::Transient
                 ));
-                bench.server.thaw();
+                fixture.server.thaw();
             }
             1 => {
-                bench.server.kill();
+                fixture.server.kill();
                 let error = runner.dispatch("note", &9).expect_err("nobody is there");
                 assert_eq!(error.kind(), ErrorKind::Transient, "{error}");
-                bench.server.restart();
+                fixture.server.restart();
             }
             _ => {}
         }
@@ -323,16 +328,16 @@ fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_befo
 
 #[test]
 fn a_connection_that_is_cut_at_any_moment_loses_no_task() {
-    let bench = Bench::new("cut");
-    let proxy = Proxy::to(&bench.server);
+    let fixture = QueueFixture::new("cut");
+    let proxy = Proxy::to(&fixture.server);
     let (note, noted) = noting::<u32>();
-    let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue().reclaim_delay(RECLAIM))
+    let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
+        .queue(fixture.queue().reclaim_delay(RECLAIM))
         .task("note", note)
         .start()
         .expect("it starts");
-    let client = taskrunner::runner::Client::builder(bench.server.url(), bench.group.as_str());
-    let client = client.queue(bench.queue()).task("note").connect().expect("a good description");
+    let client = taskrunner::runner::Client::builder(fixture.server.url(), fixture.group.as_str());
+    let client = client.queue(fixture.queue()).task("note").connect().expect("a good description");
     let mut seen = std::collections::BTreeSet::new();
     for number in 0..400 {
         client.dispatch("note", &number).expect("it is dispatched");
@@ -346,18 +351,18 @@ fn a_connection_that_is_cut_at_any_moment_loses_no_task() {
     while seen.len() < 400 {
         seen.insert(noted.recv_timeout(CAP).expect("each is done").0);
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not_delivered() {
-    let bench = Bench::new("lost-reply");
-    let proxy = Proxy::to(&bench.server);
+    let fixture = QueueFixture::new("lost-reply");
+    let proxy = Proxy::to(&fixture.server);
     let (note, noted) = noting::<u32>();
 
-    let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue())
+    let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
+        .queue(fixture.queue())
         .call_limit(CAP)
         .block(CAP)
         .task("note", note)
@@ -366,15 +371,18 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
     runner.dispatch("note", &0).expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP), Ok((0, 1)));
     for round in 0..3_u32 {
-        bench.is_emptied();
-        bench.blocked_fetcher();
+        fixture.wait_until_empty();
+        fixture.wait_for_blocked_fetcher();
         proxy.hold_replies();
         for number in 0..5 {
-            bench.add("payload", &format!(r#"{{"task_name":"note","payload":{}}}"#, 5 * round + number + 1));
+            fixture.add_entry(
+                "payload",
+                &format!(r#"{{"task_name":"note","payload":{}}}"#, 5 * round + number + 1),
+            );
         }
         // The fetcher asked for more than one; what comes while its reply is held is fetched later.
-        eventually(CAP, || match bench.left() {
-            (5, pending) if pending > 0 => Ok(()),
+        eventually(CAP, || match fixture.remaining() {
+            Remaining { entries: 5, pending } if pending > 0 => Ok(()),
             left => Err(left),
         });
         proxy.reset_all();
@@ -383,8 +391,8 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
         proxy.pass();
         let next = || {
             noted.recv_timeout(CAP).unwrap_or_else(|_| {
-                let pending = ["XPENDING", STREAM, &bench.group, "-", "+", "9"];
-                panic!("round {round}: not done, but {:?}", bench.server.command(&pending))
+                let pending = ["XPENDING", STREAM, &fixture.group, "-", "+", "9"];
+                panic!("round {round}: not done, but {:?}", fixture.server.command(&pending))
             })
         };
         let mut done = [(); 5].map(|()| next());
@@ -392,17 +400,17 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
         assert!(done.into_iter().eq((5 * round + 1..=5 * round + 5).map(|number| (number, 1))));
     }
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.left(), (0, 0));
+    assert_eq!(fixture.remaining(), Remaining::NONE);
 }
 
 #[test]
 fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() {
-    let bench = Bench::new("mangled");
-    let proxy = Proxy::to(&bench.server);
+    let fixture = QueueFixture::new("mangled");
+    let proxy = Proxy::to(&fixture.server);
     proxy.mangle_replies(7);
     let (note, noted) = noting::<u32>();
-    let runner = TaskRunner::builder(proxy.url(), bench.group.as_str())
-        .queue(bench.queue().reclaim_delay(RECLAIM))
+    let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
+        .queue(fixture.queue().reclaim_delay(RECLAIM))
         .call_limit(CALL_LIMIT)
         .task("note", note)
         .start()
@@ -413,7 +421,7 @@ fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() 
     proxy.pass();
     proxy.reset_all();
     // Only now, since no client can tell that a byte within a message has changed.
-    bench.add("payload", r#"{"task_name":"note","payload":7}"#);
+    fixture.add_entry("payload", r#"{"task_name":"note","payload":7}"#);
     eventually(CAP, || match noted.try_recv() {
         Ok((7, _)) => Ok(()),
         other => Err(other),

@@ -89,7 +89,7 @@ impl Shop {
     }
 
     #[track_caller]
-    fn reaches(&self, queue: &str, id: &str, state: TaskState) -> TaskInfo {
+    fn wait_for_state(&self, queue: &str, id: &str, state: TaskState) -> TaskInfo {
         eventually(CAP, || match self.inspector.task(queue, id).expect("the server answers") {
             Some(task) if task.state == state => Ok(task),
             other => Err(format!("{other:?}")),
@@ -143,7 +143,7 @@ fn a_task_is_found_and_listed_in_every_state_with_its_details() {
             let sent = if state == Delayed { dispatch.delay(HOUR) } else { dispatch }
                 .send(order)
                 .expect("it is added");
-            let task = shop.reaches(queue, sent.id(), state);
+            let task = shop.wait_for_state(queue, sent.id(), state);
             assert_eq!((&*task.queue, &*task.id, task.task.as_deref()), (queue, sent.id(), Some(name)));
             assert_eq!((&task.payload, task.attempts), (&Some(format!("{order:?}")), attempts), "{state}");
             assert_eq!(task.headers["trace"], "7");
@@ -292,5 +292,8 @@ fn a_large_payload_is_left_out_of_lists_but_not_of_a_lookup() {
     let id = shop.dispatch("job", &"x".repeat(1 << 20), 1).remove(0);
     let page = shop.inspector.list("queue", &TaskQuery::new(Waiting).task("job")).expect("a page");
     assert!(page.tasks[0].payload.is_none());
-    assert_eq!(shop.reaches("queue", &id, Waiting).payload.map(|payload| payload.len()), Some(2 + (1 << 20)));
+    assert_eq!(
+        shop.wait_for_state("queue", &id, Waiting).payload.map(|payload| payload.len()),
+        Some(2 + (1 << 20))
+    );
 }

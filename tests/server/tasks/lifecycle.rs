@@ -11,14 +11,14 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use taskrunner::election::{self, RedisStore};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
-use super::{Bench, CALL_LIMIT, STREAM, noting};
+use super::{CALL_LIMIT, QueueFixture, Remaining, STREAM, noting};
 use crate::support::procfs::{expect_no_threads_of_ours, fd_count};
 use crate::support::{CAP, Gate, Reply, eventually, in_own_process, rounds, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn consumers(bench: &Bench) -> Vec<String> {
-    match bench.server.command(&["XINFO", "CONSUMERS", STREAM, &bench.group]) {
+fn consumers(fixture: &QueueFixture) -> Vec<String> {
+    match fixture.server.command(&["XINFO", "CONSUMERS", STREAM, &fixture.group]) {
         Reply::List(consumers) => {
             consumers.iter().map(|consumer| consumer.list()[1].text().to_owned()).collect()
         }
@@ -28,7 +28,7 @@ fn consumers(bench: &Bench) -> Vec<String> {
 
 #[test]
 fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
-    let bench = Bench::new("stop");
+    let fixture = QueueFixture::new("stop");
     let (begun, of_begun) = unbounded();
     let gate = Gate::new();
     let own = gate.clone();
@@ -38,7 +38,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
         own.pass()
     };
 
-    let runner = bench.builder().workers(2).task("slow", work).start().expect("it starts");
+    let runner = fixture.builder().workers(2).task("slow", work).start().expect("it starts");
     for number in 0..6 {
         runner.dispatch("slow", &number).expect("it is dispatched");
     }
@@ -50,13 +50,20 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
         stopping.join().expect("no panic").expect("it stops");
     });
     assert!(of_begun.try_recv().is_err(), "no more than those that ran began");
-    assert_eq!(bench.left().0, 4);
-    assert!(consumers(&bench).iter().all(|consumer| bench.left().1 > 0 || !consumer.contains(&host)));
-    assert_eq!(bench.server.command(&["EXISTS", &format!("taskrunner:replication:{host}")]).int(), 0);
-    assert_eq!(bench.server.command(&["HLEN", &format!("taskrunner:{}:instances", bench.group)]).int(), 0);
+    assert_eq!(fixture.remaining().entries, 4);
+    assert!(
+        consumers(&fixture)
+            .iter()
+            .all(|consumer| fixture.remaining().pending > 0 || !consumer.contains(&host))
+    );
+    assert_eq!(fixture.server.command(&["EXISTS", &format!("taskrunner:replication:{host}")]).int(), 0);
+    assert_eq!(
+        fixture.server.command(&["HLEN", &format!("taskrunner:{}:instances", fixture.group)]).int(),
+        0
+    );
 
     let (note, noted) = noting::<u32>();
-    let next = bench.builder().task("slow", note).start().expect("it starts");
+    let next = fixture.builder().task("slow", note).start().expect("it starts");
     let mut numbers: Vec<_> = (0..4).map(|_| noted.recv_timeout(CAP).expect("at once")).collect();
     numbers.sort_unstable();
     // A delivery that came to nothing is not counted.
@@ -64,7 +71,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
         (0..6).filter(|number| !running.contains(number)).map(|number| (number, 1)).collect();
     assert_eq!(numbers, expected);
     next.stop(CAP).expect("it stops");
-    assert_eq!(bench.left(), (0, 0));
+    assert_eq!(fixture.remaining(), Remaining::NONE);
 }
 
 /// What a stop finds fetched and not begun, and what is on its way to it, was not delivered.
@@ -72,8 +79,8 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
 fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
     let (tasks, stops) = rounds((20_000, 20), (6000, 6));
 
-    let bench = Bench::new("pour");
-    bench.pour(tasks);
+    let fixture = QueueFixture::new("pour");
+    fixture.fill(tasks);
     let (work, noted) = noting::<u32>();
     let work = Arc::new(work);
     let mut runs = Vec::new();
@@ -81,7 +88,7 @@ fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
     for part in (1..=stops).map(|part| tasks as usize * part / (stops + 2)).chain([tasks as usize]) {
         let work = Arc::clone(&work);
         let task = move |context: &Context, number: u32| work(context, number);
-        let runner = bench.builder().task(Task::new("note").retries(0), task).start().expect("it starts");
+        let runner = fixture.builder().task(Task::new("note").retries(0), task).start().expect("it starts");
         while runs.len() < part {
             runs.push(noted.recv_timeout(CAP).unwrap_or_else(|_| panic!("{} of {part}", runs.len())));
         }
@@ -94,12 +101,12 @@ fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
     let mut numbers: Vec<_> = runs.iter().map(|(number, _)| *number).collect();
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(1..=tasks), "each is run once");
-    assert_eq!(bench.left(), (0, 0));
+    assert_eq!(fixture.remaining(), Remaining::NONE);
 }
 
 /// An instance that runs one long task, and has fetched at least nine more of a hundred. Each tells when it begins, and
 /// ends when the sender is dropped.
-fn with_long_tasks_ahead(bench: &Bench) -> (TaskRunner, Receiver<()>, Sender<()>) {
+fn with_long_tasks_ahead(fixture: &QueueFixture) -> (TaskRunner, Receiver<()>, Sender<()>) {
     let ((begun, of_begun), (go, of_go)) = (unbounded(), bounded::<()>(0));
     let workers = Arc::new(AtomicU32::new(10));
     let (wanted, current) = (Arc::clone(&workers), Arc::clone(&workers));
@@ -111,34 +118,38 @@ fn with_long_tasks_ahead(bench: &Bench) -> (TaskRunner, Receiver<()>, Sender<()>
         }
         Ok::<(), Infallible>(())
     };
-    let builder = bench.builder().block(2 * CAP).task("note", work).decide_every(Duration::from_millis(20));
+    let builder = fixture.builder().block(2 * CAP).task("note", work).decide_every(Duration::from_millis(20));
     let runner = builder.capacity(move |_| wanted.load(Ordering::SeqCst)).start().expect("it starts");
     // A fetch asks for as many entries as workers are idle, but for at most twice as many as came last.
     for count in [1, 2, 4, 8] {
-        bench.pour(count);
-        bench.is_emptied();
+        fixture.fill(count);
+        fixture.wait_until_empty();
         wait_until(|| runner.activity().busy == 0);
-        bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher()]);
-        bench.blocked_fetcher();
+        fixture.server.command(&["CLIENT", "UNBLOCK", &fixture.wait_for_blocked_fetcher()]);
+        fixture.wait_for_blocked_fetcher();
     }
     // This fetch has asked for ten workers, and nine of them are gone when it returns.
     workers.store(1, Ordering::SeqCst);
     wait_until(|| runner.activity().workers == 1);
-    bench.pour(100);
+    fixture.fill(100);
     of_begun.recv_timeout(CAP).expect("one begins");
-    assert!(matches!(bench.left(), (100, 10..)), "{:?}", bench.left());
+    assert!(
+        matches!(fixture.remaining(), Remaining { entries: 100, pending: 10.. }),
+        "{:?}",
+        fixture.remaining()
+    );
     (runner, of_begun, go)
 }
 
 #[test]
 fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace() {
-    let bench = Bench::new("ahead");
-    let (first, begun, go) = with_long_tasks_ahead(&bench);
+    let fixture = QueueFixture::new("ahead");
+    let (first, begun, go) = with_long_tasks_ahead(&fixture);
     let (note, noted) = noting::<u32>();
-    let ahead = bench.left().1 - 1;
+    let ahead = fixture.remaining().pending - 1;
     thread::scope(|scope| {
         let stopping = scope.spawn(|| first.stop(2 * CAP));
-        let second = bench.builder().task("note", note).start().expect("it starts");
+        let second = fixture.builder().task("note", note).start().expect("it starts");
         // All but the one that runs. For returned ones this is no second attempt.
         let done: Vec<_> = (0..99).map(|_| noted.recv_timeout(CAP).expect("it is done")).collect();
         assert!(done.iter().all(|(_, attempt)| *attempt == 1), "{ahead} were fetched: {done:?}");
@@ -147,26 +158,30 @@ fn what_was_not_begun_at_a_stop_is_done_elsewhere_while_what_runs_has_its_grace(
         second.stop(CAP).expect("it stops");
     });
     assert!(begun.try_recv().is_err(), "no more than those that ran began");
-    assert_eq!(bench.left(), (0, 0));
+    assert_eq!(fixture.remaining(), Remaining::NONE);
 }
 
 #[test]
 fn what_is_trimmed_away_while_it_waits_for_a_worker_is_reported() {
-    let bench = Bench::new("trimmed-ahead");
+    let fixture = QueueFixture::new("trimmed-ahead");
 
-    let (first, _begun, go) = with_long_tasks_ahead(&bench);
-    let fetcher = format!("{}_{}_1", bench.group, first.host());
-    let ahead = bench.left().1 - 1;
-    bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    let (first, _begun, go) = with_long_tasks_ahead(&fixture);
+    let fetcher = format!("{}_{}_1", fixture.group, first.host());
+    let ahead = fixture.remaining().pending - 1;
+    fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     eventually(CAP, || {
-        match bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "2", &fetcher]).list().len()
+        match fixture
+            .server
+            .command(&["XPENDING", STREAM, &fixture.group, "-", "+", "2", &fetcher])
+            .list()
+            .len()
         {
             ..=1 => Ok(()),
             _ => Err("they were not handed back"),
         }
     });
     drop(go);
-    eventually(CAP, || match bench.told(ErrorKind::Lost).len() as i64 {
+    eventually(CAP, || match fixture.errors(ErrorKind::Lost).len() as i64 {
         lost if lost >= ahead => Ok(()),
         lost => Err((lost, ahead)),
     });
@@ -174,7 +189,7 @@ fn what_is_trimmed_away_while_it_waits_for_a_worker_is_reported() {
 
 #[test]
 fn a_task_that_outlives_the_grace_is_told_and_done_again_elsewhere() {
-    let bench = Bench::new("outlives");
+    let fixture = QueueFixture::new("outlives");
     let (begun, of_begun) = unbounded();
     let (go, of_go) = bounded::<()>(0);
     let work = move |context: &Context, (): ()| {
@@ -182,26 +197,26 @@ fn a_task_that_outlives_the_grace_is_told_and_done_again_elsewhere() {
         of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    let first = bench.reclaiming().task("slow", work.clone()).start().expect("it starts");
+    let first = fixture.reclaiming_builder().task("slow", work.clone()).start().expect("it starts");
     first.dispatch("slow", &()).expect("it is dispatched");
     assert_eq!(of_begun.recv_timeout(CAP), Ok(1));
     let error = first.stop(Duration::from_millis(50)).expect_err("it still runs");
     assert_eq!(error.kind(), ErrorKind::Overrun);
     assert!(error.to_string().contains("1 task still runs after "), "{error}");
     assert_eq!(first.stop(CAP).expect_err("the same").kind(), ErrorKind::Overrun);
-    let second = bench.reclaiming().task("slow", work).start().expect("it starts");
+    let second = fixture.reclaiming_builder().task("slow", work).start().expect("it starts");
     assert_eq!(of_begun.recv_timeout(CAP), Ok(1), "a stop uses no attempt");
     // The first one's run ends without effect: its instance has been stopped.
     for _ in 0..2 {
         go.send_timeout((), CAP).expect("both run");
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     second.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn a_consumer_that_has_something_pending_is_not_deleted() {
-    let bench = Bench::new("pending");
+    let fixture = QueueFixture::new("pending");
     let (begun, of_begun) = unbounded();
     let (_go, of_go) = bounded::<()>(0);
     let work = move |_: &Context, (): ()| {
@@ -210,19 +225,19 @@ fn a_consumer_that_has_something_pending_is_not_deleted() {
         of_go.recv().ok();
         Ok::<(), Infallible>(())
     };
-    let runner = bench.builder().task("slow", work).start().expect("it starts");
+    let runner = fixture.builder().task("slow", work).start().expect("it starts");
     runner.dispatch("slow", &()).expect("it is dispatched");
     of_begun.recv_timeout(CAP).expect("it is run");
     runner.stop(Duration::ZERO).expect_err("it still runs");
-    assert_eq!(bench.left(), (1, 1));
-    assert_eq!(consumers(&bench).len(), 1, "that which has it");
+    assert_eq!(fixture.remaining(), Remaining { entries: 1, pending: 1 });
+    assert_eq!(consumers(&fixture).len(), 1, "that which has it");
 }
 
 #[test]
 fn a_stop_without_a_grace_while_nothing_runs_waits_for_the_threads_all_the_same() {
-    let bench = Bench::new("idle");
+    let fixture = QueueFixture::new("idle");
     for _ in 0..rounds(20, 5) {
-        let runner = bench.builder().workers(20).start().expect("it starts");
+        let runner = fixture.builder().workers(20).start().expect("it starts");
         runner.stop(Duration::ZERO).expect("nothing runs");
     }
 }
@@ -230,39 +245,47 @@ fn a_stop_without_a_grace_while_nothing_runs_waits_for_the_threads_all_the_same(
 /// A server can still serve a blocked read just after its connection was closed.
 #[test]
 fn a_stop_hands_back_an_entry_that_is_delivered_after_its_first_look() {
-    let (bench, gate) = (Bench::new("late"), Gate::new());
+    let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
     let (held, (note, noted)) = (gate.clone(), noting::<u32>());
     let runner =
-        bench.builder().task("held", move |_: &Context, (): ()| held.pass()).start().expect("it starts");
+        fixture.builder().task("held", move |_: &Context, (): ()| held.pass()).start().expect("it starts");
     runner.dispatch("held", &()).expect("it is dispatched");
 
     thread::scope(|scope| {
         // The stop cannot finish while the task waits at the gate, which leaves time for the late delivery.
         gate.hold(|| {
-            bench.blocked_fetcher();
+            fixture.wait_for_blocked_fetcher();
             // That task's entry has the name of the runner's consumer.
-            let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+            let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1"]);
             let consumer = pending.list()[0].list()[1].text();
 
             // Wait until the stop has listed that consumer's entries for the first time.
-            let mut commands = bench.server.monitor(CAP);
+            let mut commands = fixture.server.monitor(CAP);
             scope.spawn(|| runner.stop(CAP).expect("it stops"));
             commands.find(|line| line.contains("\"XPENDING\"") && line.contains(consumer));
 
             // Deliver task 1 to that consumer, as the closed read would. The runner never sees the reply.
-            bench.pour(1);
-            bench.server.command(&["XREADGROUP", "GROUP", &bench.group, consumer, "STREAMS", STREAM, ">"]);
+            fixture.fill(1);
+            fixture.server.command(&[
+                "XREADGROUP",
+                "GROUP",
+                &fixture.group,
+                consumer,
+                "STREAMS",
+                STREAM,
+                ">",
+            ]);
         });
     });
 
     // Task 1 runs as attempt 1. If it had been reclaimed instead of handed back, this would be attempt 2.
-    let _next = bench.builder().task("note", note).start().expect("it starts");
+    let _next = fixture.builder().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((1, 1)));
 }
 
 #[test]
 fn stop_may_be_called_from_any_thread_at_once_and_from_a_task() {
-    let bench = Bench::new("anywhere");
+    let fixture = QueueFixture::new("anywhere");
     let runner = Arc::new(OnceLock::<TaskRunner>::new());
     let (stopped, of_stopped) = unbounded();
     let of_task = Arc::clone(&runner);
@@ -270,7 +293,7 @@ fn stop_may_be_called_from_any_thread_at_once_and_from_a_task() {
         stopped.send(of_task.wait().stop(Duration::from_millis(100)).map_err(|error| error.kind())).ok();
         Ok::<(), Infallible>(())
     };
-    runner.set(bench.builder().task("stops", work).start().expect("it starts")).expect("once");
+    runner.set(fixture.builder().task("stops", work).start().expect("it starts")).expect("once");
     let runner = runner.wait();
     runner.dispatch("stops", &()).expect("it is dispatched");
     // Its own task runs still.
@@ -284,7 +307,7 @@ fn stop_may_be_called_from_any_thread_at_once_and_from_a_task() {
 
 #[test]
 fn a_stop_from_within_a_task_gives_the_others_their_grace() {
-    let bench = Bench::new("within");
+    let fixture = QueueFixture::new("within");
     let runner = Arc::new(OnceLock::<TaskRunner>::new());
     let (stopped, of_stopped) = unbounded();
     let of_task = Arc::clone(&runner);
@@ -302,7 +325,7 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
         Ok::<(), Infallible>(())
     };
 
-    let builder = bench.builder().workers(3);
+    let builder = fixture.builder().workers(3);
     let started = builder.task("stops", stops).task("slow", slow).start().expect("it starts");
     runner.set(started).expect("once");
     for _ in 0..2 {
@@ -316,7 +339,7 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
 
     assert_eq!(kind, ErrorKind::Overrun);
     assert_eq!(text, "stopped, but the task that has stopped it still runs, and will be done again");
-    assert_eq!(bench.left(), (1, 1), "the others are done");
+    assert_eq!(fixture.remaining(), Remaining { entries: 1, pending: 1 }, "the others are done");
 }
 
 #[test]
@@ -331,7 +354,7 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
     // The elector waits for its leader work, and for its callbacks, as long as this.
     let ttl = MINUTE;
     for place in [From::Election, From::Policy, From::Error, From::Measured] {
-        let bench = Bench::new("callbacks");
+        let fixture = QueueFixture::new("callbacks");
         let runner = Arc::new(OnceLock::<TaskRunner>::new());
         let (stopped, of_stopped) = unbounded();
         // An error can reach its hook before the worker has finished with the task.
@@ -343,9 +366,9 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
                 stopped.send(outcome).ok();
             }
         };
-        let builder = TaskRunner::builder(bench.server.url(), bench.group.as_str())
+        let builder = TaskRunner::builder(fixture.server.url(), fixture.group.as_str())
             .call_limit(CAP)
-            .queue(bench.queue());
+            .queue(fixture.queue());
         let builder =
             builder.measure_every(Duration::from_millis(20)).decide_every(Duration::from_millis(20));
         let builder = builder.task("fails", |_: &Context, (): ()| Err(std::io::Error::other("no luck")));
@@ -367,9 +390,9 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
         assert_eq!(outcome, Ok(()), "{place:?}");
 
         // What is left of it goes on to the end by itself.
-        let store = RedisStore::open(&bench.server.url()).expect("a good URL");
+        let store = RedisStore::open(&fixture.server.url()).expect("a good URL");
         eventually(CAP, || {
-            let leader = election::inspect(&store, &bench.group).expect("it is answered").leader;
+            let leader = election::inspect(&store, &fixture.group).expect("it is answered").leader;
             leader.map_or(Ok(()), Err)
         });
         assert_eq!(runner.wait().stop(CAP).map_err(|error| error.to_string()), Ok(()), "{place:?}");
@@ -378,7 +401,7 @@ fn a_stop_from_a_hook_or_the_capacity_policy_does_not_wait_for_the_thread_that_i
 
 #[test]
 fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_no_stop() {
-    let bench = Bench::new("shorter");
+    let fixture = QueueFixture::new("shorter");
     let runner = Arc::new(OnceLock::<TaskRunner>::new());
     let (said, of_said) = unbounded();
     let (go, of_go) = bounded::<()>(0);
@@ -391,7 +414,7 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
         of_go.recv_timeout(2 * CAP).ok();
         Ok::<(), Infallible>(())
     };
-    runner.set(bench.builder().task("slow", work).start().expect("it starts")).expect("once");
+    runner.set(fixture.builder().task("slow", work).start().expect("it starts")).expect("once");
     let runner = runner.wait();
     runner.dispatch("slow", &()).expect("it is dispatched");
     of_said.recv_timeout(CAP).expect("it runs");
@@ -412,7 +435,7 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
 
 #[test]
 fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what_is_not_acknowledged() {
-    let mut bench = Bench::new("unacknowledged");
+    let mut fixture = QueueFixture::new("unacknowledged");
     let (begun, of_begun) = unbounded();
     let (go, of_go) = bounded::<()>(0);
     let work = move |_: &Context, (): ()| {
@@ -420,18 +443,18 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
         of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    let builder = bench.builder().call_limit(CALL_LIMIT).workers(3);
+    let builder = fixture.builder().call_limit(CALL_LIMIT).workers(3);
     let runner = builder.task("slow", work).start().expect("it starts");
     for _ in 0..3 {
         runner.dispatch("slow", &()).expect("it is dispatched");
     }
     (0..3).for_each(|_| of_begun.recv_timeout(CAP).expect("three run"));
     go.send_timeout((), CAP).expect("one is done");
-    eventually(CAP, || match bench.left() {
-        (2, 2) => Ok(()),
+    eventually(CAP, || match fixture.remaining() {
+        Remaining { entries: 2, pending: 2 } => Ok(()),
         left => Err(left),
     });
-    bench.server.kill();
+    fixture.server.kill();
     for _ in 0..2 {
         go.send_timeout((), CAP).expect("they run");
     }
@@ -449,10 +472,10 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
 #[test]
 fn many_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
     in_own_process(|| {
-        let bench = Bench::new("leaks");
+        let fixture = QueueFixture::new("leaks");
         let cycle = || {
             let (note, noted) = noting::<u32>();
-            let runner = bench.builder().task("note", note).start().expect("it starts");
+            let runner = fixture.builder().task("note", note).start().expect("it starts");
             runner.dispatch("note", &1).expect("it is dispatched");
             noted.recv_timeout(CAP).expect("it is done");
             runner.stop(CAP).expect("it stops");
@@ -468,6 +491,6 @@ fn many_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
             now if now == before => Ok(()),
             now => Err((now, before)),
         });
-        assert_eq!(consumers(&bench), [""; 0]);
+        assert_eq!(consumers(&fixture), [""; 0]);
     });
 }

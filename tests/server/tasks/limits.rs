@@ -14,7 +14,7 @@ use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult, TaskRunner,
 };
 
-use super::{Bench, field};
+use super::{QueueFixture, field};
 use crate::support::{CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -49,20 +49,20 @@ impl Run {
 
 /// Runners in this process, whose runs last until the test ends them.
 struct LimitFixture {
-    bench: Bench,
+    fixture: QueueFixture,
     client: Client,
     runs: (Sender<Run>, Receiver<Run>),
 }
 
 impl LimitFixture {
     fn new() -> Self {
-        let bench = Bench::new("limits");
-        let client = bench.client().connect().expect("a client");
-        Self { bench, client, runs: unbounded() }
+        let fixture = QueueFixture::new("limits");
+        let client = fixture.client().connect().expect("a client");
+        Self { fixture, client, runs: unbounded() }
     }
 
     fn start(&self, task: &Task<String>) -> TaskRunner {
-        self.start_with(self.bench.builder(), task)
+        self.start_with(self.fixture.builder(), task)
     }
 
     fn start_with(&self, builder: Builder, task: &Task<String>) -> TaskRunner {
@@ -76,7 +76,7 @@ impl LimitFixture {
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
             }
         };
-        builder.queue(self.bench.queue()).workers(4).task(task, work).start().expect("it starts")
+        builder.queue(self.fixture.queue()).workers(4).task(task, work).start().expect("it starts")
     }
 
     fn send(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
@@ -87,7 +87,7 @@ impl LimitFixture {
     #[track_caller]
     fn next(&self) -> Run {
         let run = self.runs.1.recv_timeout(CAP);
-        assert!(run.is_ok(), "nothing started: {:?} {:?}", self.bench.errors, self.client.stats());
+        assert!(run.is_ok(), "nothing started: {:?} {:?}", self.fixture.errors, self.client.stats());
         run.expect("checked")
     }
 
@@ -105,7 +105,7 @@ impl LimitFixture {
     fn holds_back(&self, count: u64) {
         eventually(CAP, || match self.client.stats().expect("stats") {
             stats if stats.limited == count => Ok(()),
-            stats => Err(format!("{stats:?} {:?}", self.bench.errors)),
+            stats => Err(format!("{stats:?} {:?}", self.fixture.errors)),
         });
         self.runs.1.try_recv().expect_err("no other run");
     }
@@ -118,7 +118,7 @@ impl LimitFixture {
             context.cancelled().recv().ok();
             sent
         };
-        let runner = self.bench.builder().workers(1).task(task, until_stopped).start().expect("it starts");
+        let runner = self.fixture.builder().workers(1).task(task, until_stopped).start().expect("it starts");
         has_begun.recv_timeout(CAP).expect("it runs");
         runner.stop(CAP).expect("stopped");
         self.holds_back(ids.len() as u64 - 2);
@@ -127,8 +127,8 @@ impl LimitFixture {
 
     #[track_caller]
     fn leaves_nothing(&self) {
-        self.bench.is_emptied();
-        eventually(CAP, || match self.bench.server.command(&["KEYS", "tests:queue:limit*"]) {
+        self.fixture.wait_until_empty();
+        eventually(CAP, || match self.fixture.server.command(&["KEYS", "tests:queue:limit*"]) {
             keys if keys.list().is_empty() => Ok(()),
             keys => Err(keys),
         });
@@ -156,7 +156,7 @@ fn each_key_runs_in_dispatch_order_through_retries_and_postponements_and_delays_
         assert_eq!((&run.id, run.attempt), (id, 1));
     }
     fleet.leaves_nothing();
-    assert_eq!(fleet.bench.errors.lock().expect("no panic").len(), 1, "a postponement is no error");
+    assert_eq!(fleet.fixture.errors.lock().expect("no panic").len(), 1, "a postponement is no error");
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_dead_or_cancelled_task_lets_the_next_go_and_a_requeued_one_waits_its_turn()
     assert_eq!(cancel(2), Cancellation::Requested);
     let [a3] = fleet.starts(["a3"]);
     a3.fail(Retry::postpone(HOUR));
-    eventually(CAP, || (fleet.bench.failing() == 1).then_some(()).ok_or("not postponed"));
+    eventually(CAP, || (fleet.fixture.retry_count() == 1).then_some(()).ok_or("not postponed"));
     assert_eq!(cancel(3), Cancellation::Removed);
     fleet.starts(["a5"]);
     assert_eq!(fleet.starts(["a1"])[0].id, ids[1]);
@@ -260,7 +260,7 @@ fn a_key_function_that_panics_fails_the_dispatch_or_makes_a_dead_letter() {
     let _runner = fleet.start(&task);
     fleet.starts(["a1", "b1"]);
     fleet.leaves_nothing();
-    let dead = fleet.bench.dead();
+    let dead = fleet.fixture.dead_letters();
     assert!(field(&dead[0], "error").contains(r#"the limit key of task "hook" panicked"#), "{dead:?}");
     assert!(fleet.runs.1.is_empty(), "it never ran");
 }
@@ -277,7 +277,7 @@ fn invalid_limits_are_refused_by_producers_and_workers() {
         (per_key(1).burst(2), "a burst without a rate limit"),
         (plain().rate_limit(1, HOUR).rate_limit(9, 24 * HOUR), "rate_limit() twice"),
     ] {
-        let started = fleet.bench.builder().task(&task, super::noting().0).start();
+        let started = fleet.fixture.builder().task(&task, super::noting().0).start();
         for error in [task.dispatch(&fleet.client, "a1").expect_err(problem), started.expect_err(problem)] {
             assert!(error.to_string().contains(problem), "{error}");
         }
@@ -290,11 +290,11 @@ fn invalid_limits_are_refused_by_producers_and_workers() {
 #[test]
 fn a_task_without_limits_beside_limited_ones_is_only_acknowledged_and_deleted() {
     let (fleet, task, (work, runs)) = (LimitFixture::new(), per_key(1), super::noting::<u8>());
-    fleet.bench.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
-    let runner = fleet.start_with(fleet.bench.builder().task("free", work), &task);
+    fleet.fixture.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
+    let runner = fleet.start_with(fleet.fixture.builder().task("free", work), &task);
     fleet.send(&task, "a1 a2");
     let _running = fleet.starts(["a1"]);
-    let lines = fleet.bench.server.monitor(CAP);
+    let lines = fleet.fixture.server.monitor(CAP);
     let id = runner.dispatch("free", &7).expect("dispatched");
     runs.recv_timeout(CAP).expect("it runs");
     // A stalled machine adds a heartbeat, whose script has XCLAIM.
@@ -312,7 +312,7 @@ fn a_full_server_refuses_new_tasks_and_still_drains_those_held_back() {
     let _runner = fleet.start(&task);
     fleet.send(&task, "a1 a2 a3");
     let first = fleet.starts(["a1"]);
-    fleet.bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    fleet.fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     task.dispatch(&fleet.client, "a4").expect_err("full");
     drop(first);
     fleet.starts(["a2"]);

@@ -10,7 +10,7 @@ use taskrunner::runner::{Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hosted::nodes;
 use super::middleware::{act, instance};
-use super::{Bench, STREAM};
+use super::{QueueFixture, STREAM};
 use crate::support::{CAP, Reply, eventually, run, tools};
 
 const GUIDE: &str = include_str!("../../../src/guide/monitoring.md");
@@ -41,12 +41,12 @@ fn shows(runner: &TaskRunner, expected: &[(&str, f64)]) -> String {
 
 #[test]
 fn runs_are_counted_by_queue_task_and_outcome() {
-    let bench = Bench::new("metrics");
-    let builder = instance(&bench).add_queue("other:queue").task(Task::new("act").backoff(|_| HOUR), act);
+    let fixture = QueueFixture::new("metrics");
+    let builder = instance(&fixture).add_queue("other:queue").task(Task::new("act").backoff(|_| HOUR), act);
     let runner = builder.task(Task::new("slow").timeout(MOMENT).retries(0), act).start().expect("it starts");
     shows(&runner, &[("task_runs_total act failed", 0.)]);
     let message = r#"{"task_name":"act","payload":""}"#;
-    bench.server.command(&["XADD", "other:queue", "1-0", "payload", message]);
+    fixture.server.command(&["XADD", "other:queue", "1-0", "payload", message]);
     let ids = ["sleep", "sleep", "succeed", "succeed", "fail", "panic"]
         .map(|what| runner.dispatch("act", what).expect("an id"));
     runner.dispatch("slow", "sleep").expect("it is dispatched");
@@ -88,7 +88,7 @@ fn runs_are_counted_by_queue_task_and_outcome() {
     }
 
     runner.cancel(&ids[0]).expect("it is cancelled");
-    bench.add("payload", r#"{"task_name":"stranger","payload":1}"#);
+    fixture.add_entry("payload", r#"{"task_name":"stranger","payload":1}"#);
     let later = shows(
         &runner,
         &[
@@ -106,10 +106,10 @@ fn runs_are_counted_by_queue_task_and_outcome() {
 
 #[test]
 fn a_paused_or_unserved_queue_has_an_infinite_wait_and_an_outage_is_not_unhealthy() {
-    let mut bench = Bench::new("metrics-stuck");
-    bench.server.command(&["SET", &format!("{STREAM}:paused:{}", bench.group), "0"]);
-    bench.pour(3);
-    let builder = instance(&bench).add_queue("served").add_queue(Queue::named("elsewhere").weight(0));
+    let mut fixture = QueueFixture::new("metrics-stuck");
+    fixture.server.command(&["SET", &format!("{STREAM}:paused:{}", fixture.group), "0"]);
+    fixture.fill(3);
+    let builder = instance(&fixture).add_queue("served").add_queue(Queue::named("elsewhere").weight(0));
     let runner = builder.declare(Task::<()>::new("lost").queue("typo")).start().expect("it starts");
     runner.client().prepare("lost").queue("urgnet").send(&()).expect("it is dispatched");
     shows(
@@ -125,7 +125,7 @@ fn a_paused_or_unserved_queue_has_an_infinite_wait_and_an_outage_is_not_unhealth
             ("queue_predicted_wait_seconds served", 0.),
         ],
     );
-    bench.server.kill();
+    fixture.server.kill();
     let page = shows(&runner, &[("queue_up served", 0.), ("workers", 10.)]);
     assert_eq!(value(&page, "queue_tasks"), None);
     runner.health().expect("a restart would not help");
@@ -137,10 +137,10 @@ fn a_runner_is_unhealthy_only_while_every_worker_hangs() {
     for (task, workers, culprit) in
         [("plain", 2, "task \"plain\" ("), ("timed", 1, "task \"timed\" ("), ("dies", 2, "on_dead_letter")]
     {
-        let (bench, (release, released)) = (Bench::new("health"), bounded::<()>(0));
+        let (fixture, (release, released)) = (QueueFixture::new("health"), bounded::<()>(0));
         let in_callback = released.clone();
         let hang = move |_: &Context, _: String| released.recv();
-        let runner = instance(&bench)
+        let runner = instance(&fixture)
             .workers(workers)
             .hung_after(MOMENT)
             .task("plain", hang.clone())
@@ -163,9 +163,9 @@ fn a_runner_is_unhealthy_only_while_every_worker_hangs() {
 
 #[test]
 fn a_task_within_its_timeout_is_not_hung() {
-    let (bench, (began, has_begun)) = (Bench::new("health-long"), bounded(1));
+    let (fixture, (began, has_begun)) = (QueueFixture::new("health-long"), bounded(1));
     let builder =
-        instance(&bench).workers(1).hung_after(Duration::ZERO).task(Task::new("long").timeout(HOUR), act);
+        instance(&fixture).workers(1).hung_after(Duration::ZERO).task(Task::new("long").timeout(HOUR), act);
     let runner =
         builder.middleware(move |_, next| began.send(()).map(|()| next.run())?).start().expect("it starts");
     runner.dispatch("long", "sleep").expect("it is dispatched");
@@ -210,9 +210,9 @@ pub(crate) fn promtool(arguments: &[&str], files: &[(&str, &str)]) {
 
 #[test]
 fn promtool_accepts_a_runners_page_alone_and_joined_with_others() {
-    let bench = Bench::new("metrics-promtool");
+    let fixture = QueueFixture::new("metrics-promtool");
     let runners = ["shop", r#"a "b" \ ü"#].map(|name| {
-        let builder = TaskRunner::builder(bench.server.url(), name)
+        let builder = TaskRunner::builder(fixture.server.url(), name)
             .call_limit(CAP)
             .add_queue(Queue::named(name).weight(0));
         let runner = builder.task(name, act).start().expect("it starts");

@@ -5,12 +5,12 @@ use std::io;
 use crossbeam_channel::unbounded;
 use taskrunner::runner::{Builder, Context, Error, ErrorKind, Next, Retry, Task, TaskResult};
 
-use super::{Bench, field, noting};
+use super::{QueueFixture, field, noting};
 use crate::support::CAP;
 
 /// With a reclaim delay so long that a stalled machine runs no task twice.
-pub(super) fn instance(bench: &Bench) -> Builder {
-    bench.builder()
+pub(super) fn instance(fixture: &QueueFixture) -> Builder {
+    fixture.builder()
 }
 
 /// Ends as its payload says.
@@ -26,7 +26,7 @@ pub(super) fn act(context: &Context, what: String) -> TaskResult {
 
 #[test]
 fn middleware_nests_in_the_order_added_and_also_wraps_follow_ups() {
-    let (bench, (log, lines)) = (Bench::new("middleware"), unbounded());
+    let (fixture, (log, lines)) = (QueueFixture::new("middleware"), unbounded());
     let layer = |name: &'static str| {
         let log = log.clone();
         move |context: &Context, next: Next<'_>| {
@@ -34,7 +34,8 @@ fn middleware_nests_in_the_order_added_and_also_wraps_follow_ups() {
             next.run().inspect(|()| _ = log.send(format!("</{name}>")))
         }
     };
-    let builder = instance(&bench).workers(1).middleware(layer("a")).task("act", act).middleware(layer("b"));
+    let builder =
+        instance(&fixture).workers(1).middleware(layer("a")).task("act", act).middleware(layer("b"));
     let first = |context: &Context, _: u32| context.client().dispatch("act", context.queue()).map(drop);
     let runner = builder.task("first", first).start().expect("it starts");
     runner.dispatch("first", &7).expect("it is dispatched");
@@ -44,8 +45,8 @@ fn middleware_nests_in_the_order_added_and_also_wraps_follow_ups() {
 
 #[test]
 fn middleware_sees_the_real_error_and_decides_the_result() {
-    let bench = Bench::new("middleware-errors");
-    let builder = instance(&bench).task("act", act).middleware(|_, next| {
+    let fixture = QueueFixture::new("middleware-errors");
+    let builder = instance(&fixture).task("act", act).middleware(|_, next| {
         let Err(error) = next.run() else { return Err(Retry::never("vetoed").into()) };
         if error.downcast_ref::<Retry>().map_or(&*error, Retry::get_ref).is::<io::Error>() {
             return Ok(());
@@ -55,34 +56,34 @@ fn middleware_sees_the_real_error_and_decides_the_result() {
     let runner = builder.workers(1).start().expect("it starts");
     let ids =
         ["fail", "give up", "panic", "succeed"].map(|what| runner.dispatch("act", what).expect("an id"));
-    bench.is_emptied();
+    fixture.wait_until_empty();
     let error = |id, end| format!("task \"act\" ({id} in queue \"tests:queue\", attempt 1) {end}");
     assert_eq!(
-        Vec::from_iter(bench.dead().iter().map(|letter| field(letter, "error"))),
+        Vec::from_iter(fixture.dead_letters().iter().map(|letter| field(letter, "error"))),
         [error(&ids[2], "panicked: Some(Panicked), a bug"), error(&ids[3], "failed: vetoed")]
     );
 }
 
 #[test]
 fn middleware_can_skip_a_task_or_panic_but_cannot_discard_an_unreadable_one() {
-    let (bench, (note, noted)) = (Bench::new("middleware-skips"), noting::<u32>());
-    let builder = instance(&bench).task("note", note).middleware(|_, next| match next.payload() {
+    let (fixture, (note, noted)) = (QueueFixture::new("middleware-skips"), noting::<u32>());
+    let builder = instance(&fixture).task("note", note).middleware(|_, next| match next.payload() {
         "1" => panic!("a bug"),
         "3" => next.run(),
         _ => Ok(()),
     });
     let runner = builder.workers(1).start().expect("it starts");
-    bench.pour(3);
+    fixture.fill(3);
     assert_eq!(noted.recv_timeout(CAP), Ok((3, 1)));
-    bench.tells(ErrorKind::Panicked, "panicked, and is tried again");
+    fixture.wait_for_error(ErrorKind::Panicked, "panicked, and is tried again");
     runner.dispatch("note", "text").expect("it is dispatched");
-    bench.tells(ErrorKind::Payload, "waits up to an hour");
+    fixture.wait_for_error(ErrorKind::Payload, "waits up to an hour");
 }
 
 #[test]
 fn on_dead_letter_sees_each_dead_letter_once_and_cannot_discard_it() {
-    let (bench, (log, seen)) = (Bench::new("dead-letter-callback"), unbounded());
-    let runner = instance(&bench)
+    let (fixture, (log, seen)) = (QueueFixture::new("dead-letter-callback"), unbounded());
+    let runner = instance(&fixture)
         .task(Task::new("act").retries(1).backoff(|_| Default::default()), act)
         .failed_task_tries(1)
         .on_failed_task(|task| if task.payload() == Some("\"panic\"") { Ok(()) } else { Err("not handled") })
@@ -94,21 +95,21 @@ fn on_dead_letter_sees_each_dead_letter_once_and_cannot_discard_it() {
         .expect("it starts");
     let [failed, ..] = ["fail", "panic", "succeed"].map(|what| runner.dispatch("act", what).expect("an id"));
     assert_eq!(seen.recv_timeout(CAP), Ok(format!("tests:queue {failed} Some(\"act\") 2")));
-    let invalid = bench.add("payload", "{");
-    bench.tells(
+    let invalid = fixture.add_entry("payload", "{");
+    fixture.wait_for_error(
         ErrorKind::Panicked,
         &format!("on_dead_letter panicked for {invalid} in queue \"tests:queue\""),
     );
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert_eq!(Vec::from_iter(seen.try_iter()), [format!("tests:queue {invalid} None 1")]);
-    assert_eq!(bench.dead().len(), 2);
+    assert_eq!(fixture.dead_letters().len(), 2);
 }
 
 #[test]
 fn every_attempt_and_the_dead_letter_callback_see_the_queue_and_the_headers() {
-    let (bench, (log, seen)) = (Bench::new("context-headers"), unbounded());
+    let (fixture, (log, seen)) = (QueueFixture::new("context-headers"), unbounded());
     let log_dead = log.clone();
-    let runner = instance(&bench)
+    let runner = instance(&fixture)
         .add_queue("urgent")
         .task(Task::new("act").retries(1).backoff(|_| Default::default()), act)
         .middleware(move |context, next| {
@@ -132,12 +133,12 @@ fn every_attempt_and_the_dead_letter_callback_see_the_queue_and_the_headers() {
 
 #[test]
 fn a_hook_sets_the_headers_of_every_kind_of_dispatch() -> TaskResult {
-    let (bench, (sender, traces)) = (Bench::new("hook"), unbounded());
+    let (fixture, (sender, traces)) = (QueueFixture::new("hook"), unbounded());
     let hook = |task: &str, headers: &mut std::collections::BTreeMap<String, String>| {
         assert_ne!(task, "forbidden");
         *headers.entry("trace".to_owned()).or_default() += "+";
     };
-    let (client, task) = (bench.client().on_dispatch(hook).connect()?, Task::<u32>::new("job"));
+    let (client, task) = (fixture.client().on_dispatch(hook).connect()?, Task::<u32>::new("job"));
     task.prepare(&client).header("trace", "own").send(&0)?;
     task.dispatch_after(&client, &2, std::time::Duration::ZERO)?;
     let mut batch = client.batch(&task, &3)?;
@@ -148,7 +149,7 @@ fn a_hook_sets_the_headers_of_every_kind_of_dispatch() -> TaskResult {
         sender.send((number, context.header("trace").unwrap_or_default().to_owned()))?;
         Ok((number == 0).then(|| context.then(Task::<u32>::new("job"), &1)).transpose().map(drop)?)
     };
-    let _runner = bench.builder().on_dispatch(hook).task(&task, work).start()?;
+    let _runner = fixture.builder().on_dispatch(hook).task(&task, work).start()?;
     let mut found = (0..5).map(|_| traces.recv_timeout(CAP)).collect::<Result<Vec<_>, _>>()?;
     found.sort();
     assert_eq!(Vec::from_iter(found.into_iter().map(|(_, trace)| trace)), ["own+", "own++", "+", "+", "+"]);

@@ -113,7 +113,7 @@ impl Shop {
         client(&self.url, default_queue())
     }
 
-    fn left(&self) -> Option<(u64, u64)> {
+    fn legacy_tasks_and_dead_letters(&self) -> Option<(u64, u64)> {
         self.client().legacy_queue().expect("an answer").map(|left| (left.tasks, left.dead_letters))
     }
 
@@ -160,7 +160,10 @@ fn with_the_released_acl_the_leader_finishes_what_is_unfinished_and_what_old_pro
         assert_eq!(runs.recv_timeout(CAP), Ok((7, id, 1)));
         wait_for_chores(&runner, &runs);
         runner.stop(CAP).expect("it stops");
-        assert_eq!((shop.payloads(OLD), shop.left(), runs.len()), (vec![1], None, 0));
+        assert_eq!(
+            (shop.payloads(OLD), shop.legacy_tasks_and_dead_letters(), runs.len()),
+            (vec![1], None, 0)
+        );
         assert_eq!(shop.run("EXISTS taskrunner:unique:note").int(), 0);
         assert_eq!(shop.run("EXISTS {default:queue}:token").int(), 0, "other groups are not fenced out");
     }
@@ -232,10 +235,13 @@ fn a_runner_on_the_old_stream_keeps_its_retries_until_it_stops_and_they_keep_the
         let limited = client(&shop.user(OLD_KEYS), default_queue());
         let error = limited.migrate().expect_err("it is in use");
         assert!(error.to_string().contains("\"old\" may still use it"), "{error}");
-        assert_eq!(shop.left(), Some((5, 0)));
+        assert_eq!(shop.legacy_tasks_and_dead_letters(), Some((5, 0)));
         old.stop(CAP).expect("it stops");
         assert_eq!(eventually(CAP, || limited.migrate()).tasks, 5);
-        assert_eq!((shop.client().failing(9).expect("an answer"), shop.left()), (failing, None));
+        assert_eq!(
+            (shop.client().failing(9).expect("an answer"), shop.legacy_tasks_and_dead_letters()),
+            (failing, None)
+        );
     }
 }
 
@@ -331,7 +337,10 @@ fn other_groups_keep_their_tasks_and_dead_letters() {
         wait_for_chores(&runner, &runs);
         runner.stop(CAP).expect("it stops");
         assert_eq!(shop.json("migrate"), json!({"tasks": 2, "dead": 2}));
-        assert_eq!((shop.json("migrate"), shop.left()), (json!({"tasks": 0, "dead": 0}), None));
+        assert_eq!(
+            (shop.json("migrate"), shop.legacy_tasks_and_dead_letters()),
+            (json!({"tasks": 0, "dead": 0}), None)
+        );
         assert_eq!([NEW, NEW_DEAD, OLD_DEAD].map(|stream| shop.payloads(stream)), [[2, 3], [5, 7], [5, 6]]);
         assert_eq!((shop.payloads(OLD), other()), (vec![1, 2, 3, 4], before));
 
@@ -350,10 +359,13 @@ fn a_named_queue_the_group_default_and_a_foreign_key_have_nothing_to_migrate() {
     let own_by_name = client(&shop.url, Queue::new("shop", "queue"));
     assert!(own_by_name.legacy_queue().expect("an answer").is_some());
     let named = client(&shop.url, Queue::new("shop", "mails"));
-    assert_eq!((named.legacy_queue().expect("an answer"), shop.left()), (None, Some((1, 0))));
+    assert_eq!(
+        (named.legacy_queue().expect("an answer"), shop.legacy_tasks_and_dead_letters()),
+        (None, Some((1, 0)))
+    );
     assert_eq!(named.migrate().expect_err("it is named").kind(), ErrorKind::Permanent);
     shop.run("MSET default:queue theirs default:queue:dead theirs");
-    assert_eq!(shop.left(), None);
+    assert_eq!(shop.legacy_tasks_and_dead_letters(), None);
 }
 
 #[test]
@@ -405,7 +417,7 @@ fn each_task_arrives_once_and_in_order_after_interruptions_and_with_concurrent_m
             (0..4).for_each(|_| _ = scope.spawn(|| shop.client().migrate().expect("it resumes")));
         });
         assert!(shop.payloads(NEW).into_iter().eq(1..=5000));
-        assert_eq!((shop.payloads(NEW_DEAD), shop.left()), (vec![1], None));
+        assert_eq!((shop.payloads(NEW_DEAD), shop.legacy_tasks_and_dead_letters()), (vec![1], None));
     }
 }
 
@@ -414,7 +426,7 @@ fn an_instance_that_starts_in_mid_migration_keeps_all_but_the_batch_in_flight() 
     let shop = Shop::new(true, &["shop"]);
     shop.add(1, 600);
     client(&shop.user(&format!("{OLD_KEYS} -xadd")), default_queue()).migrate().expect_err("it only stages");
-    assert_eq!(shop.left(), Some((600, 0)));
+    assert_eq!(shop.legacy_tasks_and_dead_letters(), Some((600, 0)));
     shop.fetch("shop", 1);
     let error = client(&shop.url, Queue::default()).migrate().expect_err("it is in use").to_string();
     assert!(error.contains("500 tasks and 0 dead letters were migrated"), "{error}");
@@ -444,9 +456,12 @@ fn a_queue_that_keeps_its_entries_keeps_the_migrated_ones() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 700);
     shop.run("XGROUP SETID default:queue shop 698-0");
-    assert_eq!(shop.left(), Some((2, 0)));
+    assert_eq!(shop.legacy_tasks_and_dead_letters(), Some((2, 0)));
     shop.json("migrate --keep-acknowledged");
-    assert_eq!((shop.payloads(NEW), shop.payloads(OLD).len(), shop.left()), (vec![699, 700], 700, None));
+    assert_eq!(
+        (shop.payloads(NEW), shop.payloads(OLD).len(), shop.legacy_tasks_and_dead_letters()),
+        (vec![699, 700], 700, None)
+    );
 }
 
 #[test]

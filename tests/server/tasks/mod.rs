@@ -72,19 +72,31 @@ pub(crate) const RECLAIM: Duration = Duration::from_secs(1);
 /// The default call limit, for tests that wait until a call times out. The others use [`CAP`].
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 
-/// A server, and a group of its own there, with its queue.
-pub(crate) struct Bench {
+/// A server with one group and its queue. It records the errors of the instances that it builds.
+pub(crate) struct QueueFixture {
     pub(crate) server: Server,
     pub(crate) group: String,
     errors: Arc<Mutex<Vec<Error>>>,
 }
 
-/// The stream of a bench's queue.
+/// What remains in a queue's stream.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Remaining {
+    pub(crate) entries: i64,
+    /// The entries that were delivered but not acknowledged.
+    pub(crate) pending: i64,
+}
+
+impl Remaining {
+    pub(crate) const NONE: Self = Self { entries: 0, pending: 0 };
+}
+
+/// The stream of a fixture's queue.
 pub(crate) const STREAM: &str = "tests:queue";
 /// The stream of its dead letters.
 pub(crate) const DEAD: &str = "tests:queue:dead";
 
-impl Bench {
+impl QueueFixture {
     pub(crate) fn new(test: &str) -> Self {
         Self::on(Server::start(), test)
     }
@@ -97,7 +109,7 @@ impl Bench {
         Queue::new("tests", "queue").reclaim_delay(NO_RECLAIM)
     }
 
-    /// An instance, whose errors are noted.
+    /// An instance whose errors are recorded.
     pub(crate) fn builder(&self) -> Builder {
         let errors = Arc::clone(&self.errors);
         TaskRunner::builder(self.server.url(), self.group.as_str())
@@ -107,7 +119,7 @@ impl Bench {
     }
 
     /// An instance that takes over idle entries after [`RECLAIM`].
-    pub(crate) fn reclaiming(&self) -> Builder {
+    pub(crate) fn reclaiming_builder(&self) -> Builder {
         self.builder().queue(self.queue().reclaim_delay(RECLAIM))
     }
 
@@ -115,25 +127,25 @@ impl Bench {
         Client::builder(self.server.url(), self.group.as_str()).queue(self.queue()).call_limit(CAP)
     }
 
-    /// What was told so far, of this kind.
-    pub(crate) fn told(&self, kind: ErrorKind) -> Vec<String> {
+    /// The messages of the errors of this kind that instances have reported so far.
+    pub(crate) fn errors(&self, kind: ErrorKind) -> Vec<String> {
         let errors = self.errors.lock().expect("no test panics with it");
         errors.iter().filter(|error| error.kind() == kind).map(ToString::to_string).collect()
     }
 
-    /// Waits for an error of this kind whose text has this in it.
+    /// Waits for an error of this kind whose message contains `part`, and returns the message.
     #[track_caller]
-    pub(crate) fn tells(&self, kind: ErrorKind, part: &str) -> String {
+    pub(crate) fn wait_for_error(&self, kind: ErrorKind, part: &str) -> String {
         eventually(CAP, || {
-            let told = self.told(kind);
-            told.iter().find(|text| text.contains(part)).cloned().ok_or((part.to_owned(), told))
+            let reported = self.errors(kind);
+            reported.iter().find(|text| text.contains(part)).cloned().ok_or((part.to_owned(), reported))
         })
     }
 
     /// Asserts that each transient error so far is about a full server. Redis 8.8 then also refuses subscriptions.
     #[track_caller]
     pub(crate) fn assert_only_memory_was_short(&self) {
-        let reports = self.told(ErrorKind::Transient);
+        let reports = self.errors(ErrorKind::Transient);
         let is_expected = |text: &String| {
             text.starts_with("Redis is out of memory") || text.contains("refused SUBSCRIBE: OOM")
         };
@@ -142,14 +154,14 @@ impl Bench {
 
     /// Waits for `count` more errors of this kind.
     #[track_caller]
-    pub(crate) fn tells_again(&self, kind: ErrorKind, count: usize) {
-        let before = self.told(kind).len();
-        wait_until(|| self.told(kind).len() >= before + count);
+    pub(crate) fn wait_for_more_errors(&self, kind: ErrorKind, count: usize) {
+        let before = self.errors(kind).len();
+        wait_until(|| self.errors(kind).len() >= before + count);
     }
 
     /// Waits until a fetcher is blocked. Returns the id of its connection.
     #[track_caller]
-    pub(crate) fn blocked_fetcher(&self) -> String {
+    pub(crate) fn wait_for_blocked_fetcher(&self) -> String {
         eventually(CAP, || {
             let clients = self.server.command(&["CLIENT", "LIST"]).text().to_owned();
             let fetcher =
@@ -162,7 +174,7 @@ impl Bench {
 
     /// Waits until a group that keeps its entries has acknowledged `count` of them, and the stream has no others.
     #[track_caller]
-    pub(crate) fn has_acknowledged(&self, group: &str, count: usize) {
+    pub(crate) fn wait_until_acknowledged(&self, group: &str, count: usize) {
         eventually(CAP, || {
             let entries = self.server.command(&["XRANGE", STREAM, "-", "+"]);
             let groups = self.server.command(&["XINFO", "GROUPS", STREAM]);
@@ -175,55 +187,54 @@ impl Bench {
     }
 
     /// Adds an entry with this one field, as another program would.
-    pub(crate) fn add(&self, field: &str, value: &str) -> String {
+    pub(crate) fn add_entry(&self, field: &str, value: &str) -> String {
         self.server.command(&["XADD", STREAM, "*", field, value]).text().to_owned()
     }
 
     /// Adds this many messages of the task `note` at once, with the numbers from 1 on.
-    pub(crate) fn pour(&self, count: u32) {
+    pub(crate) fn fill(&self, count: u32) {
         let script = "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', \
                       '{\"task_name\":\"note\",\"payload\":' .. i .. '}') end";
         self.server.command(&["EVAL", script, "1", STREAM, &count.to_string()]);
     }
 
-    /// How many entries the stream has, and how many of them are pending.
-    pub(crate) fn left(&self) -> (i64, i64) {
-        let length = self.server.command(&["XLEN", STREAM]).int();
+    pub(crate) fn remaining(&self) -> Remaining {
+        let entries = self.server.command(&["XLEN", STREAM]).int();
         match self.server.command(&["XPENDING", STREAM, &self.group]) {
-            Reply::List(summary) => (length, summary[0].int()),
-            _ => (length, 0),
+            Reply::List(summary) => Remaining { entries, pending: summary[0].int() },
+            _ => Remaining { entries, pending: 0 },
         }
     }
 
     /// How many failed tasks wait for their next attempt.
-    pub(crate) fn failing(&self) -> i64 {
-        self.server.command(&["ZCARD", &self.retries()]).int()
+    pub(crate) fn retry_count(&self) -> i64 {
+        self.server.command(&["ZCARD", &self.retries_key()]).int()
     }
 
     /// The key of the failed tasks.
-    pub(crate) fn retries(&self) -> String {
+    pub(crate) fn retries_key(&self) -> String {
         format!("{STREAM}:retries:{}", self.group)
     }
 
     /// Waits until nothing is left in the stream, and no failed task waits for its next attempt.
     #[track_caller]
-    pub(crate) fn is_emptied(&self) {
+    pub(crate) fn wait_until_empty(&self) {
         // In one step, since a failed task goes from the stream to the others and back.
         let count = "return redis.call('XLEN', KEYS[1]) + redis.call('ZCARD', KEYS[2])";
-        let stored = || self.server.command(&["EVAL", count, "2", STREAM, &self.retries()]).int();
+        let stored = || self.server.command(&["EVAL", count, "2", STREAM, &self.retries_key()]).int();
         // A long backlog may take longer than the limit, as long as it shrinks.
         let mut before = i64::MAX;
         while before > 0 {
             before = eventually(CAP, || match stored() {
-                0 if self.left() == (0, 0) => Ok(0),
+                0 if self.remaining() == Remaining::NONE => Ok(0),
                 count if (1..before - 100).contains(&count) => Ok(count),
-                count => Err((count, self.left(), self.told(ErrorKind::Failed).pop())),
+                count => Err((count, self.remaining(), self.errors(ErrorKind::Failed).pop())),
             });
         }
     }
 
     /// The fields of the dead letters, the oldest first.
-    pub(crate) fn dead(&self) -> Vec<Vec<(String, String)>> {
+    pub(crate) fn dead_letters(&self) -> Vec<Vec<(String, String)>> {
         let entries = self.server.command(&["XRANGE", DEAD, "-", "+"]);
         let of_entry = |entry: &Reply| {
             let fields = entry.list()[1].list();
@@ -233,16 +244,17 @@ impl Bench {
     }
 }
 
-/// Has a consumer that is gone fetch all that there is, and leave it for longer than any reclaim delay here.
-pub(crate) fn leave_all(bench: &Bench) {
-    let read = ["XREADGROUP", "GROUP", &bench.group, "gone_host_1", "COUNT", "9999", "STREAMS", STREAM, ">"];
-    let read = bench.server.command(&read);
+/// Delivers every new entry to a dead consumer, and makes it idle for long enough to be reclaimed.
+pub(crate) fn abandon_all_entries(fixture: &QueueFixture) {
+    let read =
+        ["XREADGROUP", "GROUP", &fixture.group, "gone_host_1", "COUNT", "9999", "STREAMS", STREAM, ">"];
+    let read = fixture.server.command(&read);
     let entries = read.list()[0].list()[1].list();
     let ids: Vec<_> = entries.iter().map(|entry| entry.list()[0].text()).collect();
-    let mut claim = vec!["XCLAIM", STREAM, &bench.group, "gone_host_1", "0"];
+    let mut claim = vec!["XCLAIM", STREAM, &fixture.group, "gone_host_1", "0"];
     claim.extend(ids);
     claim.extend(["IDLE", "60000", "JUSTID"]);
-    bench.server.command(&claim);
+    fixture.server.command(&claim);
 }
 
 /// Runs a test of the group `g` on a server and on a cluster.

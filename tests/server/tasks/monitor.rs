@@ -33,7 +33,7 @@ fn runner(url: &str, group: &str) -> TaskRunner {
 }
 
 #[track_caller]
-fn becomes<T: PartialEq + std::fmt::Debug>(expected: T, read: impl Fn() -> T) {
+fn wait_for_value<T: PartialEq + std::fmt::Debug>(expected: T, read: impl Fn() -> T) {
     eventually(CAP, || Some(read()).filter(|found| *found != expected).map_or(Ok(()), Err));
 }
 
@@ -75,14 +75,14 @@ fn the_history_has_each_run_once_and_the_depth_of_an_unserved_queue() {
                 points(&client, span).into_iter().filter_map(|point| point.succeeded.zip(point.failed));
             runs.fold((0, 0), |sum, runs| (sum.0 + runs.0, sum.1 + runs.1))
         };
-        becomes((3, 2), || runs(HistorySpan::Hour));
-        becomes(Some(8), || points(&unserved, HistorySpan::Hour).iter().find_map(|point| point.depth));
+        wait_for_value((3, 2), || runs(HistorySpan::Hour));
+        wait_for_value(Some(8), || points(&unserved, HistorySpan::Hour).iter().find_map(|point| point.depth));
         let page = monitor(&url).metrics().expect("a page");
         for series in [r#"state="limited"} 2"#, r#"task="limited",limit="concurrency"} 2"#] {
             assert!(page.contains(series), "{series} is not in {page}");
         }
         client.dispatch("job", "ok").expect("an id");
-        becomes(0, || client.stats().expect("stats").length);
+        wait_for_value(0, || client.stats().expect("stats").length);
         runners.iter().for_each(|runner| runner.stop(CAP).expect("it stops"));
         assert_eq!([HistorySpan::Hour, HistorySpan::Day].map(runs), [(4, 2); 2]);
     };
@@ -107,7 +107,7 @@ fn the_history_is_bounded_and_shows_earlier_laps_as_gaps() {
         }
     }
     let _runner = runner(&server.url(), "shop");
-    becomes(true, || server.command(&["PTTL", key]).int() > 0);
+    wait_for_value(true, || server.command(&["PTTL", key]).int() > 0);
     for (span, _, step, length) in rings {
         let history = client(&server).history(span).expect("a history");
         assert_eq!((history.step.as_secs(), history.points.len() as u64), (step, length));
@@ -165,7 +165,7 @@ fn requeueing_a_cause_takes_exactly_the_letters_that_were_counted() {
     add_letters(&server, 1, "job", "'another error'");
     let runner = runner(&server.url(), "shop");
     let ids = [(); 2].map(|()| client.dispatch("job", "fail").expect("an id"));
-    becomes(3, || client.stats().expect("stats").dead_letters);
+    wait_for_value(3, || client.stats().expect("stats").dead_letters);
     runner.stop(CAP).expect("it stops");
     assert_eq!(causes(&client, summary), ["2 job: no order *", "1 job: another error"]);
     let cause = summary.causes().remove(0);
@@ -184,7 +184,7 @@ fn one_failing_task_is_retried_with_or_without_an_index() {
     let server = Server::start();
     let (client, _runner) = (client(&server), runner(&server.url(), "shop"));
     client.prepare("job").send_many(["later"; 1100]).into_iter().for_each(|sent| _ = sent.expect("an id"));
-    becomes(1100, || client.stats().expect("stats").failing);
+    wait_for_value(1100, || client.stats().expect("stats").failing);
     let mut failing = client.failing(1100).expect("a list");
     for has_index in [true, false] {
         if !has_index {
@@ -193,7 +193,7 @@ fn one_failing_task_is_retried_with_or_without_an_index() {
         }
         let id = failing.pop().expect("a task").id;
         assert!(client.retry_task(&id).expect("a reply"));
-        becomes(None, || client.inspector().task("queue", &id).expect("a reply"));
+        wait_for_value(None, || client.inspector().task("queue", &id).expect("a reply"));
         assert!(!client.retry_task(&id).expect("a reply"));
         assert!(client.failing(1100).expect("a list") == failing, "another task was changed");
     }
@@ -207,7 +207,7 @@ fn a_lookup_that_runs_out_of_time_says_so_and_is_resumed() {
     let find = |id: &str| client.inspector().task_within("queue", id, Duration::ZERO).expect("a reply");
     assert!(matches!(find(last.id()), TaskLookup::Found(task) if task.id == last.id()));
     assert_eq!(find("1-1"), TaskLookup::Unfinished);
-    becomes(TaskLookup::NotFound, || find("1-1"));
+    wait_for_value(TaskLookup::NotFound, || find("1-1"));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_monitor_reads_all_groups_over_a_few_connections_and_a_broken_queue_hides_no
     let names = ["shop", "a\"b\\", "c", "d", "e"];
     for name in names {
         let runner = runner(&url, name);
-        becomes(true, || runner.is_leader());
+        wait_for_value(true, || runner.is_leader());
         runner.stop(CAP).expect("it stops");
         monitor.client(name).and_then(|client| client.inspector().pause("queue")).expect("it is paused");
     }
@@ -226,7 +226,7 @@ fn a_monitor_reads_all_groups_over_a_few_connections_and_a_broken_queue_hides_no
     let elector = Elector::builder(&url, "feeds").start().expect("it starts");
     let shards =
         Shards::builder(&url, "feeds", ["a", "b", "c"]).max_per_instance(2).start().expect("it starts");
-    becomes((true, 2), || (elector.is_leader(), shards.held().len()));
+    wait_for_value((true, 2), || (elector.is_leader(), shards.held().len()));
 
     let page = monitor.metrics().expect("a page");
     for series in [
@@ -298,7 +298,7 @@ fn a_full_server_and_a_failed_snapshot_are_findings() {
     let server = Server::with(&["--maxmemory", "1"]);
     std::fs::create_dir(server.dir().join("dump.rdb")).expect("a directory in the snapshot's place");
     server.command(&["BGSAVE"]);
-    becomes(["memory", "writes"], || {
+    wait_for_value(["memory", "writes"], || {
         let findings = monitor(&server.url()).store().check_settings("g").expect("findings");
         [findings[0].subject, findings[1].subject]
     });
@@ -391,7 +391,7 @@ fn each_queue_predicts_its_wait_from_its_own_average() {
         .start()
         .expect("it starts");
     let stats = || [&quick, &slow].map(|client| client.stats().expect("stats"));
-    becomes([0, 0], || stats().map(|stats| stats.length));
+    wait_for_value([0, 0], || stats().map(|stats| stats.length));
     runner.stop(CAP).expect("it stops");
     slow.dispatch("job", &()).expect("an id");
     let [quick, slow] = stats();
@@ -412,5 +412,5 @@ fn a_monitor_skips_a_scan_only_in_a_large_database() {
     };
     assert_eq!([scans(), scans()], [1, 1]);
     server.command(&["EVAL", "for i = 1, 30000 do redis.call('SET', i, '') end", "0"]);
-    becomes(0, scans);
+    wait_for_value(0, scans);
 }

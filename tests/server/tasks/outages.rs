@@ -32,15 +32,15 @@ fn most_warnings(since: Instant) -> usize {
 fn the_log_counts_the_dead_letters_of_each_task_and_on_error_gets_them_all() {
     in_own_process(|| {
         let warnings = warnings();
-        let bench = Bench::new("counted");
+        let fixture = QueueFixture::new("counted");
         let began = Instant::now();
         let give_up = |_: &Context, _: u32| Err::<(), _>(Retry::never("the vendor is down"));
-        let runner = bench.builder().task("many", give_up).task("one", give_up).start().expect("it starts");
+        let runner = fixture.builder().task("many", give_up).task("one", give_up).start().expect("it starts");
 
         assert!(runner.client().dispatch_many("many", 0..100).iter().all(Result::is_ok));
-        wait_until(|| bench.told(ErrorKind::Lost).len() == 100);
+        wait_until(|| fixture.errors(ErrorKind::Lost).len() == 100);
         runner.dispatch("one", &0).expect("it is dispatched");
-        bench.tells(ErrorKind::Lost, "\"one\"");
+        fixture.wait_for_error(ErrorKind::Lost, "\"one\"");
         runner.stop(CAP).expect("it stops");
 
         let of_many = warnings.with("\"many\"");
@@ -53,20 +53,21 @@ fn the_log_counts_the_dead_letters_of_each_task_and_on_error_gets_them_all() {
 fn the_log_counts_deleted_entries_and_the_panics_of_a_callback() {
     in_own_process(|| {
         let warnings = warnings();
-        let bench = Bench::new("counted");
+        let fixture = QueueFixture::new("counted");
         let began = Instant::now();
         let (sender, errors) = unbounded();
         let on_error = move |error: &Error| {
             sender.send(error.kind()).ok();
             panic!("a bug");
         };
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-        bench.pour(5);
-        leave_all(&bench);
-        bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+        fixture.fill(5);
+        abandon_all_entries(&fixture);
+        fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
 
         let (note, _) = noting::<u32>();
-        let runner = bench.reclaiming().on_error(on_error).task("note", note).start().expect("it starts");
+        let runner =
+            fixture.reclaiming_builder().on_error(on_error).task("note", note).start().expect("it starts");
         for _ in 0..5 {
             while errors.recv_timeout(CAP).expect("an error") != ErrorKind::Lost {}
         }

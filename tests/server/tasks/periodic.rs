@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crossbeam_channel::{Receiver, unbounded};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Schedule, Task};
 
-use super::{Bench, STREAM, noting};
+use super::{QueueFixture, STREAM, noting};
 use crate::support::calendar::{distant_cron, distant_interval};
 use crate::support::electors::key_of;
 use crate::support::own_process::in_own_process;
@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_millis(50);
 type Dues = Receiver<Option<u64>>;
 
 /// An instance with a task that notes when it was due.
-fn noting_due(bench: &Bench) -> (Builder, Dues) {
+fn noting_due(fixture: &QueueFixture) -> (Builder, Dues) {
     let (sender, dues) = unbounded();
     let note = move |context: &Context, (): ()| {
         let due =
@@ -29,13 +29,13 @@ fn noting_due(bench: &Bench) -> (Builder, Dues) {
         sender.send(due.map(|due| u64::try_from(due).expect("ms"))).ok();
         Ok::<(), io::Error>(())
     };
-    (bench.builder().workers(1).task("tick", note), dues)
+    (fixture.builder().workers(1).task("tick", note), dues)
 }
 
 #[test]
 fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it() {
-    let bench = Bench::new("periodic");
-    let (builder, dues) = noting_due(&bench);
+    let fixture = QueueFixture::new("periodic");
+    let (builder, dues) = noting_due(&fixture);
     // It leads, and knows the task but not the schedule.
     let leader = builder.start().expect("it starts");
     leader.elector().wait_for_leadership(CAP).expect("nobody else is there");
@@ -43,7 +43,7 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
         .map(|_| {
             // By default, a leader that is more than one interval late would leave out a run.
             let schedule = Schedule::every(TICK).missed(Missed::All);
-            bench.builder().declare("tick").periodic("tick", &(), schedule).start().expect("it starts")
+            fixture.builder().declare("tick").periodic("tick", &(), schedule).start().expect("it starts")
         })
         .collect();
     let next = || dues.recv_timeout(CAP).expect("a run").expect("a time");
@@ -53,7 +53,7 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
     found.extend((0..20).map(|_| next()));
     drop(others);
     // What the others fetched and returned comes a little later.
-    bench.is_emptied();
+    fixture.wait_until_empty();
     found.extend(dues.try_iter().flatten());
     found.sort_unstable();
     let interval = u64::try_from(TICK.as_millis()).expect("ms");
@@ -64,9 +64,9 @@ fn a_periodic_task_runs_once_in_the_group_also_if_its_leader_does_not_declare_it
 fn what_was_missed_while_no_instance_ran_runs_once_or_not_or_each_time() {
     let interval = distant_interval();
     for (missed, expected) in [(Missed::Once, 1), (Missed::Skip, 0), (Missed::All, 3)] {
-        let bench = Bench::new("missed");
+        let fixture = QueueFixture::new("missed");
         let start = || {
-            let (builder, dues) = noting_due(&bench);
+            let (builder, dues) = noting_due(&fixture);
             let schedule = Schedule::every(interval).missed(missed);
             (builder.periodic("tick", &(), schedule).start().expect("it starts"), dues)
         };
@@ -82,27 +82,27 @@ fn what_was_missed_while_no_instance_ran_runs_once_or_not_or_each_time() {
         // As if it had run three intervals ago, and been declared long before.
         let ago = SystemTime::now() - 3 * interval;
         let ago = ago.duration_since(UNIX_EPOCH).expect("a time of today").as_millis().to_string();
-        server_sets_done(&bench, &ago);
+        server_sets_done(&fixture, &ago);
         let (runner, dues) = start();
         // The leader has dealt with the last due time once it has recorded it.
-        let key = format!("{STREAM}:schedules:{}", bench.group);
-        let done = || bench.server.command(&["HGET", &key, "done:tick"]).text().parse().expect("a time");
+        let key = format!("{STREAM}:schedules:{}", fixture.group);
+        let done = || fixture.server.command(&["HGET", &key, "done:tick"]).text().parse().expect("a time");
         wait_until(|| UNIX_EPOCH + Duration::from_millis(done()) + interval > SystemTime::now());
-        bench.is_emptied();
+        fixture.wait_until_empty();
         assert_eq!(dues.try_iter().flatten().count(), expected, "{missed:?}");
         runner.stop(CAP).expect("it stops");
     }
 }
 
-fn server_sets_done(bench: &Bench, ms: &str) {
-    let key = format!("{STREAM}:schedules:{}", bench.group);
-    bench.server.command(&["HSET", &key, "done:tick", ms, "declared:tick", "1000"]);
+fn server_sets_done(fixture: &QueueFixture, ms: &str) {
+    let key = format!("{STREAM}:schedules:{}", fixture.group);
+    fixture.server.command(&["HSET", &key, "done:tick", ms, "declared:tick", "1000"]);
 }
 
 #[test]
 fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
-    let bench = Bench::new("by-hand");
-    let (builder, dues) = noting_due(&bench);
+    let fixture = QueueFixture::new("by-hand");
+    let (builder, dues) = noting_due(&fixture);
     let cron = distant_cron();
     let nightly = Schedule::cron(&cron, "Europe/Berlin").name("nightly");
     let builder = builder.periodic("tick", &(), Schedule::every(TICK)).periodic("tick", &(), nightly);
@@ -111,7 +111,7 @@ fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
     let client = runner.client();
     client.pause_schedule("tick").expect("it is there");
     let paused = SystemTime::now();
-    bench.is_emptied();
+    fixture.wait_until_empty();
     dues.try_iter().for_each(drop);
 
     let found = client.schedules().expect("an answer");
@@ -146,10 +146,10 @@ fn a_schedule_is_listed_run_by_hand_paused_and_resumed() {
 
 #[test]
 fn a_unique_periodic_task_runs_by_hand_only_if_another_one_has_ended() {
-    let bench = Bench::new("by-hand-unique");
+    let fixture = QueueFixture::new("by-hand-unique");
     let unique = Task::new("note").unique_by(Duration::from_secs(60), |number: &u32| number.to_string());
     // Nobody runs it.
-    let runner = bench
+    let runner = fixture
         .builder()
         .declare(unique)
         .periodic("note", &7, Schedule::every(distant_interval()))
@@ -163,16 +163,16 @@ fn a_unique_periodic_task_runs_by_hand_only_if_another_one_has_ended() {
 
 #[test]
 fn a_periodic_task_that_cannot_run_is_refused_at_the_start() {
-    let bench = Bench::new("refused");
+    let fixture = QueueFixture::new("refused");
     let hourly = || Schedule::every(Duration::from_secs(60 * 60));
-    let task = || bench.builder().declare("note");
+    let task = || fixture.builder().declare("note");
     let cases = [
         (
-            bench.builder().task("note", noting::<u32>().0).periodic("other", &1, hourly()),
+            fixture.builder().task("note", noting::<u32>().0).periodic("other", &1, hourly()),
             "\"other\" is not declared here",
         ),
         (
-            bench.builder().task("note", noting::<u32>().0).periodic("note", "one", hourly()),
+            fixture.builder().task("note", noting::<u32>().0).periodic("note", "one", hourly()),
             "is not of the type that it takes",
         ),
         (task().periodic("note", &1, hourly()).periodic("note", &2, hourly()), "two schedules \"note\""),
@@ -191,9 +191,9 @@ fn a_periodic_task_that_cannot_run_is_refused_at_the_start() {
 #[test]
 fn under_a_go_leader_a_warning_says_that_no_periodic_task_runs() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("go-leads"));
-        bench.server.command(&["SET", &key_of(&bench.group), "go-instance", "PX", "60000"]);
-        let (builder, dues) = noting_due(&bench);
+        let (warnings, fixture) = (warnings(), QueueFixture::new("go-leads"));
+        fixture.server.command(&["SET", &key_of(&fixture.group), "go-instance", "PX", "60000"]);
+        let (builder, dues) = noting_due(&fixture);
         let runner = builder.periodic("tick", &(), Schedule::every(TICK)).start().expect("it starts");
         eventually(CAP, || {
             let found = warnings.lock().expect("no panic").clone();
@@ -207,8 +207,8 @@ fn under_a_go_leader_a_warning_says_that_no_periodic_task_runs() {
 #[test]
 fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("dialect"));
-        let builder = noting_due(&bench).0.periodic("tick", &(), Schedule::cron("0 3 */1 * MON", "UTC"));
+        let (warnings, fixture) = (warnings(), QueueFixture::new("dialect"));
+        let builder = noting_due(&fixture).0.periodic("tick", &(), Schedule::cron("0 3 */1 * MON", "UTC"));
         let _runner = builder.start().expect("it starts");
         let found = warnings.lock().expect("no panic").join("\n");
         assert!(found.contains("schedule \"tick\"") && found.contains("\"+MON\""), "{found}");
@@ -218,8 +218,8 @@ fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
 #[test]
 fn a_schedule_that_has_had_its_last_time_is_logged_and_stops_no_other() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("run-out"));
-        let (builder, dues) = noting_due(&bench);
+        let (warnings, fixture) = (warnings(), QueueFixture::new("run-out"));
+        let (builder, dues) = noting_due(&fixture);
         let launch = Schedule::cron("0 0 9 1 6 * 2020", "UTC").name("launch");
         let builder = builder.periodic("tick", &(), launch).periodic("tick", &(), Schedule::every(TICK));
         let runner = builder.start().expect("it starts");
@@ -234,9 +234,9 @@ fn a_schedule_that_has_had_its_last_time_is_logged_and_stops_no_other() {
 #[test]
 fn a_periodic_task_without_a_usable_key_is_logged_at_the_start() {
     in_own_process(|| {
-        let (warnings, bench) = (warnings(), Bench::new("empty-key"));
+        let (warnings, fixture) = (warnings(), QueueFixture::new("empty-key"));
         let schedule = |name| Schedule::every(distant_interval()).name(name);
-        let builder = bench.builder().declare(Task::new("sync").coalesce_by(String::clone));
+        let builder = fixture.builder().declare(Task::new("sync").coalesce_by(String::clone));
         let builder = builder.periodic("sync", "", schedule("empty")).periodic("sync", "7", schedule("good"));
         builder.start().expect("it starts").stop(CAP).expect("it stops");
         let found = warnings.with("its runs will fail");

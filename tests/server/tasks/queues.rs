@@ -5,7 +5,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
 
-use super::Bench;
+use super::QueueFixture;
 use super::hosted::nodes;
 use crate::support::{CAP, Server, eventually};
 
@@ -114,16 +114,16 @@ fn an_instance_serves_only_its_queues_and_retries_stay_in_theirs() {
 
 #[test]
 fn a_broken_queue_holds_up_no_other_and_ten_queues_need_no_more_connections() {
-    let bench = Bench::new("ten");
-    let (runner, queues) = start(
-        (1..10)
-            .fold(bench.builder(), |builder, number| builder.add_queue(Queue::new("q", number.to_string()))),
-    );
+    let fixture = QueueFixture::new("ten");
+    let (runner, queues) =
+        start((1..10).fold(fixture.builder(), |builder, number| {
+            builder.add_queue(Queue::new("q", number.to_string()))
+        }));
     runner.elector().wait_for_leadership(CAP).expect("it leads");
-    bench.server.command(&["SET", "q:1", "no stream"]);
-    bench.tells(ErrorKind::Permanent, "\"q:1\"");
+    fixture.server.command(&["SET", "q:1", "no stream"]);
+    fixture.wait_for_error(ErrorKind::Permanent, "\"q:1\"");
     for stream in (2..10).map(|number| format!("q:{number}")) {
-        bench.server.command(&[
+        fixture.server.command(&[
             "XADD",
             &stream,
             "*",
@@ -132,7 +132,7 @@ fn a_broken_queue_holds_up_no_other_and_ten_queues_need_no_more_connections() {
         ]);
         assert_eq!(queues.recv_timeout(CAP), Ok(stream));
     }
-    assert!(bench.server.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count() <= 6);
+    assert!(fixture.server.command(&["CLIENT", "LIST"]).text().matches("name=taskrunner").count() <= 6);
 }
 
 #[test]

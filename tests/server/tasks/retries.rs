@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Retry, Task};
 
-use super::{Bench, DEAD, NO_RECLAIM, STREAM, field, noting};
+use super::{DEAD, NO_RECLAIM, QueueFixture, Remaining, STREAM, field, noting};
 use crate::support::electors::{key_of, side_by_side};
 use crate::support::go::{GoInstance, go_reclaims};
 use crate::support::warnings::warnings;
@@ -56,10 +56,10 @@ fn failing_when_told()
 
 #[test]
 fn a_failed_task_is_tried_again_when_its_backoff_says_under_the_same_id_and_then_given_up() {
-    let bench = Bench::new("backoff");
+    let fixture = QueueFixture::new("backoff");
     let (work, runs) = failing(no_luck);
     let (given_up, of_given_up) = unbounded();
-    let runner = bench
+    let runner = fixture
         .builder()
         .task(Task::new("fails").retries(3).backoff(|attempt| MS(100) * attempt), work)
         .on_failed_task(move |failed| {
@@ -79,28 +79,28 @@ fn a_failed_task_is_tried_again_when_its_backoff_says_under_the_same_id_and_then
     let (id, name, attempts, error) = of_given_up.recv_timeout(CAP).expect("it is given up");
     assert_eq!((id, name.as_deref(), attempts), (first_id, Some("fails"), 4));
     assert!(error.contains("attempt 4") && error.contains("no luck"), "{error}");
-    bench.is_emptied();
-    assert!(bench.dead().is_empty());
+    fixture.wait_until_empty();
+    assert!(fixture.dead_letters().is_empty());
     // After the stop everything has been reported.
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.told(ErrorKind::Failed).len(), 4);
+    assert_eq!(fixture.errors(ErrorKind::Failed).len(), 4);
 }
 
 #[test]
 fn an_error_says_when_a_task_is_tried_again_or_that_it_never_is() {
-    let bench = Bench::new("says");
+    let fixture = QueueFixture::new("says");
     let (work, runs) = failing(|attempt| match attempt {
         1 => Retry::after(MS(50), "soon"),
         _ => Retry::never(io::Error::other("bad address")),
     });
     let task = Task::new("fails").backoff(|_| MINUTE);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     let id = runner.dispatch("fails", &()).expect("it is dispatched");
     for attempt in 1..=2 {
         assert_eq!(runs.recv_timeout(CAP).expect("it is tried").1, attempt);
     }
-    bench.is_emptied();
-    let dead = bench.dead();
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     assert!(field(&dead[0], "error").contains("bad address"), "{dead:?}");
     assert_eq!((field(&dead[0], "id"), field(&dead[0], "attempts")), (id.as_str(), "2"));
     let names: Vec<_> = dead[0].iter().map(|(name, _)| name.as_str()).collect();
@@ -111,21 +111,21 @@ fn an_error_says_when_a_task_is_tried_again_or_that_it_never_is() {
 /// The server copies such an entry, with all its fields, instead of getting it once more.
 #[test]
 fn a_large_task_and_one_with_other_fields_are_tried_again_as_they_were() {
-    let bench = Bench::new("large-retry");
+    let fixture = QueueFixture::new("large-retry");
     let (run, runs) = unbounded();
     let work = move |context: &Context, text: String| {
         run.send((text.len(), context.attempt())).ok();
         Err(io::Error::other("no luck"))
     };
     let task = Task::new("fails").retries(2).backoff(|_| MS(50));
-    let _runner = bench.builder().task(task, work).start().expect("it starts");
+    let _runner = fixture.builder().task(task, work).start().expect("it starts");
     for length in [10, 1_000_000] {
         let message = format!(r#"{{"task_name":"fails","payload":"{}"}}"#, "x".repeat(length));
-        bench.server.command(&["XADD", STREAM, "*", "payload", &message, "trace", "17"]);
+        fixture.server.command(&["XADD", STREAM, "*", "payload", &message, "trace", "17"]);
         let runs = [(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried"));
         assert_eq!(runs, [1, 2, 3].map(|attempt| (length, attempt)));
-        bench.is_emptied();
-        let dead = bench.dead().pop().expect("it is given up");
+        fixture.wait_until_empty();
+        let dead = fixture.dead_letters().pop().expect("it is given up");
         let names: Vec<_> = dead.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["payload", "trace", "id", "attempts", "group", "error"]);
         assert_eq!((field(&dead, "payload"), field(&dead, "trace")), (message.as_str(), "17"));
@@ -136,11 +136,11 @@ fn a_large_task_and_one_with_other_fields_are_tried_again_as_they_were() {
 fn the_log_says_which_task_failed_why_and_when_it_is_tried_again() {
     in_own_process(|| {
         let warnings = warnings();
-        let bench = Bench::new("logged");
+        let fixture = QueueFixture::new("logged");
         let tasks = ["one", "two"].map(|name| (name, Task::new(name).backoff(|_| MINUTE)));
         let add =
             |builder: Builder, (_, task): &(&str, Task<()>)| builder.task(task.clone(), failing(no_luck).0);
-        let runner = tasks.iter().fold(bench.builder(), add).start().expect("it starts");
+        let runner = tasks.iter().fold(fixture.builder(), add).start().expect("it starts");
         // Each task at once, whatever else fails.
         for (name, _) in tasks {
             let id = runner.dispatch(name, &()).expect("it is dispatched");
@@ -159,26 +159,26 @@ fn the_log_says_which_task_failed_why_and_when_it_is_tried_again() {
 fn the_error_of_a_task_that_dies_is_logged_once_with_the_way_back() {
     in_own_process(|| {
         let warnings = warnings();
-        let bench = Bench::new("dies");
+        let fixture = QueueFixture::new("dies");
         let task = Task::new("fails").retries(0);
-        let runner = bench.builder().task(task, failing(no_luck).0).start().expect("it starts");
+        let runner = fixture.builder().task(task, failing(no_luck).0).start().expect("it starts");
         runner.dispatch("fails", &()).expect("it is dispatched");
-        bench.is_emptied();
+        fixture.wait_until_empty();
         runner.stop(CAP).expect("it stops");
         let warnings = warnings.lock().expect("no panic");
         let [warning] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(warning.contains("no luck") && warning.contains("queue dead requeue"), "{warning}");
         // The callback for errors gets both.
-        assert_eq!((bench.told(ErrorKind::Failed).len(), bench.told(ErrorKind::Lost).len()), (1, 1));
+        assert_eq!((fixture.errors(ErrorKind::Failed).len(), fixture.errors(ErrorKind::Lost).len()), (1, 1));
     });
 }
 
 #[test]
 fn a_task_that_waits_for_a_retry_is_counted_and_outlives_the_instance_that_has_run_it() {
-    let bench = Bench::new("outlives");
+    let fixture = QueueFixture::new("outlives");
     let (work, runs) = failing(no_luck);
     let task = || Task::new("fails").backoff(|_| MINUTE);
-    let first = bench.builder().task(task(), work).start().expect("it starts");
+    let first = fixture.builder().task(task(), work).start().expect("it starts");
     first.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!(runs.recv_timeout(CAP).expect("it is tried").1, 1);
     eventually(CAP, || match first.stats().expect("it is answered") {
@@ -187,45 +187,57 @@ fn a_task_that_waits_for_a_retry_is_counted_and_outlives_the_instance_that_has_r
     });
     first.stop(CAP).expect("it stops");
     // All of them are due now.
-    bench.server.command(&["ZUNIONSTORE", &bench.retries(), "1", &bench.retries(), "WEIGHTS", "0"]);
+    fixture.server.command(&[
+        "ZUNIONSTORE",
+        &fixture.retries_key(),
+        "1",
+        &fixture.retries_key(),
+        "WEIGHTS",
+        "0",
+    ]);
     let (note, noted) = noting::<()>();
-    let second = bench.builder().task(task(), note).start().expect("it starts");
+    let second = fixture.builder().task(task(), note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok(((), 2)));
     second.stop(CAP).expect("it stops");
-    assert_eq!((bench.left(), bench.failing()), ((0, 0), 0));
+    assert_eq!((fixture.remaining(), fixture.retry_count()), (Remaining::NONE, 0));
 }
 
 #[test]
 fn under_a_go_leader_a_failed_task_stays_pending_for_whoever_takes_it_over() {
-    let bench = Bench::new("go-leads");
-    let mut go = GoInstance::new(bench.server.admin(), &key_of(&bench.group), "go-instance", CAP * 2);
+    let fixture = QueueFixture::new("go-leads");
+    let mut go = GoInstance::new(fixture.server.admin(), &key_of(&fixture.group), "go-instance", CAP * 2);
     assert!(go.acquire());
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").retries(2).backoff(|_| MINUTE);
-    let runner = bench.reclaiming().task(task, work).start().expect("it starts");
+    let runner = fixture.reclaiming_builder().task(task, work).start().expect("it starts");
     eventually(CAP, || runner.elector().status().leader.ok_or("it has not seen the leader"));
     // Whatever is in place of the failed tasks, this goes on.
-    bench.server.command(&["SET", &bench.retries(), "text"]);
+    fixture.server.command(&["SET", &fixture.retries_key(), "text"]);
     let id = runner.dispatch("fails", &()).expect("it is dispatched");
     for attempt in 1..=3 {
         assert_eq!(runs.recv_timeout(CAP).expect("it is tried").1, attempt);
     }
-    assert!(bench.told(ErrorKind::Permanent).iter().all(|told| told.contains("move failed tasks")));
-    bench.server.command(&["DEL", &bench.retries()]);
-    bench.is_emptied();
-    assert_eq!((field(&bench.dead()[0], "id"), field(&bench.dead()[0], "attempts")), (id.as_str(), "3"));
+    assert!(
+        fixture.errors(ErrorKind::Permanent).iter().all(|reported| reported.contains("move failed tasks"))
+    );
+    fixture.server.command(&["DEL", &fixture.retries_key()]);
+    fixture.wait_until_empty();
+    assert_eq!(
+        (field(&fixture.dead_letters()[0], "id"), field(&fixture.dead_letters()[0], "attempts")),
+        (id.as_str(), "3")
+    );
 }
 
 #[test]
 fn a_task_that_waits_for_a_retry_when_a_go_instance_becomes_the_leader_is_tried_again_all_the_same() {
-    let bench = Bench::new("go-wins");
+    let fixture = QueueFixture::new("go-wins");
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").backoff(|attempt| if attempt == 1 { MS(1000) } else { MINUTE });
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
     runner.dispatch("fails", &()).expect("it is dispatched");
-    eventually(CAP, || (bench.failing() == 1).then_some(()).ok_or("it has not failed"));
-    bench.server.command(&["SET", &key_of(&bench.group), "go-instance", "PX", "60000"]);
+    eventually(CAP, || (fixture.retry_count() == 1).then_some(()).ok_or("it has not failed"));
+    fixture.server.command(&["SET", &key_of(&fixture.group), "go-instance", "PX", "60000"]);
     let runs = [(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried"));
     assert!(runs[1].2 - runs[0].2 >= MS(1000), "{runs:?}");
 }
@@ -233,13 +245,13 @@ fn a_task_that_waits_for_a_retry_when_a_go_instance_becomes_the_leader_is_tried_
 /// As instances of earlier versions do, which knew no failed tasks of this kind.
 #[test]
 fn under_a_leader_that_does_not_move_failed_tasks_the_others_do() {
-    let bench = Bench::new("old-leader");
-    let store = RedisStore::open(&bench.server.url()).expect("a good URL");
-    let leader = Elector::builder(store, bench.group.as_str()).start().expect("good options");
+    let fixture = QueueFixture::new("old-leader");
+    let store = RedisStore::open(&fixture.server.url()).expect("a good URL");
+    let leader = Elector::builder(store, fixture.group.as_str()).start().expect("good options");
     leader.wait_for_leadership(CAP).expect("nobody else is there");
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").backoff(|_| MS(50));
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     eventually(CAP, || runner.elector().status().leader.ok_or("it has not seen the leader"));
     runner.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2]);
@@ -251,15 +263,16 @@ const GO_RECLAIM: Duration = Duration::from_secs(1);
 
 /// A worker of the Go implementation, until `end` disconnects: it does new tasks and those that others have left, and
 /// deletes them. Returns how many it has done, and how many of them had failed before.
-fn go_worker(bench: &Bench, end: &Receiver<()>, done: &Sender<u32>) -> (u32, u32) {
-    let (mut go, mut counts) = (bench.server.admin(), (0, 0));
-    let read = ["XREADGROUP", "GROUP", &bench.group, "go_host_1", "COUNT", "1", "STREAMS", STREAM, ">"];
+fn go_worker(fixture: &QueueFixture, end: &Receiver<()>, done: &Sender<u32>) -> (u32, u32) {
+    let (mut go, mut counts) = (fixture.server.admin(), (0, 0));
+    let read = ["XREADGROUP", "GROUP", &fixture.group, "go_host_1", "COUNT", "1", "STREAMS", STREAM, ">"];
     while end.try_recv() == Err(TryRecvError::Empty) {
         let ids: Vec<_> = match go.command(&read) {
             Reply::List(streams) => vec![streams[0].list()[1].list()[0].list()[0].text().to_owned()],
-            _ => {
-                go_reclaims(&mut go, STREAM, &bench.group, GO_RECLAIM).into_iter().map(|(id, _)| id).collect()
-            }
+            _ => go_reclaims(&mut go, STREAM, &fixture.group, GO_RECLAIM)
+                .into_iter()
+                .map(|(id, _)| id)
+                .collect(),
         };
         for id in ids {
             let entries = go.command(&["XRANGE", STREAM, &id, &id]);
@@ -271,7 +284,7 @@ fn go_worker(bench: &Bench, end: &Receiver<()>, done: &Sender<u32>) -> (u32, u32
             let message: serde_json::Value = serde_json::from_str(fields[1]).expect("a message");
             done.send(message["payload"].as_u64().expect("a number") as u32).ok();
             counts = (counts.0 + 1, counts.1 + u32::from(fields.len() > 2));
-            go.command(&["XACK", STREAM, &bench.group, &id]);
+            go.command(&["XACK", STREAM, &fixture.group, &id]);
             go.command(&["XDEL", STREAM, &id]);
         }
         thread::sleep(MS(1));
@@ -281,18 +294,18 @@ fn go_worker(bench: &Bench, end: &Receiver<()>, done: &Sender<u32>) -> (u32, u32
 
 /// Go workers fetch the only entry and reclaim it until it has had its tries. Each run fails, which leaves the entry
 /// pending, as does an error of their `FailedTaskHandler`. Returns the number of runs.
-fn go_fails(bench: &Bench, max_retry: u32) -> u32 {
-    let mut go = bench.server.admin();
-    let read = ["XREADGROUP", "GROUP", &bench.group, "go_host_1", "COUNT", "1", "STREAMS", STREAM, ">"];
+fn go_fails(fixture: &QueueFixture, max_retry: u32) -> u32 {
+    let mut go = fixture.server.admin();
+    let read = ["XREADGROUP", "GROUP", &fixture.group, "go_host_1", "COUNT", "1", "STREAMS", STREAM, ">"];
     let id = go.command(&read).list()[0].list()[1].list()[0].list()[0].text().to_owned();
     let idle = NO_RECLAIM.as_millis().to_string();
-    let let_time_pass = ["XCLAIM", STREAM, &bench.group, "go_host_1", "0", &id, "IDLE", &idle, "JUSTID"];
+    let let_time_pass = ["XCLAIM", STREAM, &fixture.group, "go_host_1", "0", &id, "IDLE", &idle, "JUSTID"];
 
     go.command(&let_time_pass);
     let mut runs = 1;
     // Go judges by the entry's deliveries alone.
     while runs <= max_retry {
-        assert_eq!(go_reclaims(&mut go, STREAM, &bench.group, NO_RECLAIM), [(id.clone(), runs.into())]);
+        assert_eq!(go_reclaims(&mut go, STREAM, &fixture.group, NO_RECLAIM), [(id.clone(), runs.into())]);
         go.command(&let_time_pass);
         runs += 1;
     }
@@ -307,20 +320,20 @@ fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_th
 
     // With one retry, the task reaches the bound.
     side_by_side([(1, 14), (2, 19)], |(retries, expected)| {
-        let bench = Bench::new("go-first");
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-        bench.add("payload", r#"{"task_name":"fails","payload":null}"#);
-        let client = bench.client().connect().expect("valid options");
-        let mut leader = GoInstance::new(bench.server.admin(), &key_of(&bench.group), "go", 10 * MINUTE);
+        let fixture = QueueFixture::new("go-first");
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+        fixture.add_entry("payload", r#"{"task_name":"fails","payload":null}"#);
+        let client = fixture.client().connect().expect("valid options");
+        let mut leader = GoInstance::new(fixture.server.admin(), &key_of(&fixture.group), "go", 10 * MINUTE);
         let mut runs = 0;
-        while bench.dead().is_empty() {
-            runs += go_fails(&bench, retries);
+        while fixture.dead_letters().is_empty() {
+            runs += go_fails(&fixture, retries);
 
             let (work, our_runs) = failing(no_luck);
             let task = Task::new("fails").retries(retries).backoff(|_| 10 * MINUTE);
-            let runner = bench.builder().task(task, work).on_failed_task(|_| Err(no_luck(0)));
+            let runner = fixture.builder().task(task, work).on_failed_task(|_| Err(no_luck(0)));
             let runner = runner.start().expect("it starts");
-            wait_until(|| bench.left() == (0, 0));
+            wait_until(|| fixture.remaining() == Remaining::NONE);
             runner.stop(CAP).expect("it stops");
             runs += our_runs.len() as u32;
 
@@ -328,7 +341,7 @@ fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_th
             assert!(leader.acquire());
             wait_until(|| {
                 client.inspector().hand_over(client.queue_name()).expect("an answer");
-                bench.failing() == 0
+                fixture.retry_count() == 0
             });
             assert!(leader.release());
         }
@@ -340,9 +353,9 @@ fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_th
 #[test]
 fn in_a_group_with_go_workers_each_failed_task_is_done_whoever_leads_and_whoever_tries_it() {
     const TASKS: u32 = 300;
-    let bench = Bench::new("go-workers");
+    let fixture = QueueFixture::new("go-workers");
     // As the first instance does, of either kind.
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
     let (done, of_done) = unbounded();
     let done_here = done.clone();
     let fails_twice = move |context: &Context, number: u32| match context.attempt() {
@@ -353,12 +366,12 @@ fn in_a_group_with_go_workers_each_failed_task_is_done_whoever_leads_and_whoever
         }
     };
     let task = Task::new("note").backoff(|_| MS(50));
-    let queue = bench.queue().reclaim_delay(GO_RECLAIM);
-    let runner = bench.builder().queue(queue).task(task, fails_twice).start().expect("it starts");
+    let queue = fixture.queue().reclaim_delay(GO_RECLAIM);
+    let runner = fixture.builder().queue(queue).task(task, fails_twice).start().expect("it starts");
     eventually(CAP, || runner.is_leader().then_some(()).ok_or("it does not lead"));
     let (go_on, end) = bounded::<()>(0);
     let (go_done, had_failed) = thread::scope(|scope| {
-        let go = scope.spawn(|| go_worker(&bench, &end, &done));
+        let go = scope.spawn(|| go_worker(&fixture, &end, &done));
         for round in 0..2 {
             let mut missing: HashSet<u32> = (round * TASKS..(round + 1) * TASKS).collect();
             for number in &missing {
@@ -369,7 +382,7 @@ fn in_a_group_with_go_workers_each_failed_task_is_done_whoever_leads_and_whoever
                 missing.remove(&number);
             }
             // The second half is done under a Go leader.
-            bench.server.command(&["SET", &key_of(&bench.group), "go-instance", "PX", "60000"]);
+            fixture.server.command(&["SET", &key_of(&fixture.group), "go-instance", "PX", "60000"]);
             eventually(CAP, || (!runner.is_leader()).then_some(()).ok_or("it leads"));
         }
         drop(go_on);
@@ -379,49 +392,49 @@ fn in_a_group_with_go_workers_each_failed_task_is_done_whoever_leads_and_whoever
         go_done < 2 * TASKS && had_failed > 0,
         "{go_done} were done by the Go worker, {had_failed} of them had failed"
     );
-    bench.is_emptied();
-    assert!(bench.dead().is_empty());
+    fixture.wait_until_empty();
+    assert!(fixture.dead_letters().is_empty());
 }
 
 #[test]
 fn a_unique_task_keeps_its_lock_while_it_waits_for_a_retry() {
-    let bench = Bench::new("unique-retry");
+    let fixture = QueueFixture::new("unique-retry");
     let (work, _runs) = failing(no_luck);
     let task = Task::new("one").unique(MINUTE).backoff(|_| 10 * MINUTE);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     runner.dispatch("one", &()).expect("it is the first");
-    eventually(CAP, || (bench.failing() == 1).then_some(()).ok_or("it has not failed"));
-    let left = bench.server.command(&["PTTL", LOCK]).int();
+    eventually(CAP, || (fixture.retry_count() == 1).then_some(()).ok_or("it has not failed"));
+    let left = fixture.server.command(&["PTTL", LOCK]).int();
     assert!((10 * 60_000..=11 * 60_000).contains(&left), "{left}");
     assert_eq!(runner.dispatch("one", &()).expect_err("it has not ended").kind(), ErrorKind::Duplicate);
 }
 
 #[test]
 fn a_unique_task_takes_its_lock_again_if_that_expired_during_the_run() {
-    let bench = Bench::new("expired-lock");
+    let fixture = QueueFixture::new("expired-lock");
     let (work, begun, go) = failing_when_told();
     let task = Task::new("one").unique(MINUTE).backoff(|_| MINUTE);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     runner.dispatch("one", &()).expect("it is the first");
     begun.recv_timeout(CAP).expect("it runs");
-    bench.server.command(&["DEL", LOCK]);
+    fixture.server.command(&["DEL", LOCK]);
     go.send_timeout((), CAP).expect("it runs");
-    eventually(CAP, || (bench.failing() == 1).then_some(()).ok_or("it has not failed"));
+    eventually(CAP, || (fixture.retry_count() == 1).then_some(()).ok_or("it has not failed"));
     assert_eq!(runner.dispatch("one", &()).expect_err("it has not ended").kind(), ErrorKind::Duplicate);
 }
 
 #[test]
 fn a_failed_task_whose_lock_cannot_be_extended_is_kept_and_so_are_those_beside_it() {
-    let bench = Bench::new("odd-lock");
+    let fixture = QueueFixture::new("odd-lock");
     let odd = r#"{"unique":true,"unique_for":9223372036854775807,"unique_lock_value":"v","task_name":"one"}"#;
-    bench.server.command(&["SET", LOCK, "v"]);
+    fixture.server.command(&["SET", LOCK, "v"]);
     for message in [odd, r#"{"task_name":"one"}"#] {
-        bench.add("payload", message);
+        fixture.add_entry("payload", message);
     }
     let task = Task::new("one").backoff(|_| MINUTE);
-    let _runner = bench.builder().task(task, failing(no_luck).0).start().expect("it starts");
-    eventually(CAP, || match (bench.failing(), bench.left()) {
-        (2, (0, 0)) => Ok(()),
+    let _runner = fixture.builder().task(task, failing(no_luck).0).start().expect("it starts");
+    eventually(CAP, || match (fixture.retry_count(), fixture.remaining()) {
+        (2, Remaining::NONE) => Ok(()),
         left => Err(left),
     });
 }
@@ -431,20 +444,20 @@ fn a_failed_task_whose_lock_cannot_be_extended_is_kept_and_so_are_those_beside_i
 fn a_task_that_fails_after_another_instance_has_taken_it_over_is_left_to_that_one() {
     // Whether it is tried again or given up, and who has it: another instance, or the same one once more.
     for (retries, consumer) in [(1, None), (0, None), (1, Some("other")), (0, Some("other"))] {
-        let bench = Bench::new("late-failure");
+        let fixture = QueueFixture::new("late-failure");
         let (work, begun, go) = failing_when_told();
         let task = Task::new("fails").retries(retries).backoff(|_| MINUTE);
-        let runner = bench.builder().task(task, work).start().expect("it starts");
+        let runner = fixture.builder().task(task, work).start().expect("it starts");
         runner.dispatch("fails", &()).expect("it is dispatched");
         let id = begun.recv_timeout(CAP).expect("it runs");
-        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1"]);
         let consumer = consumer.unwrap_or_else(|| pending.list()[0].list()[1].text());
-        bench.server.command(&["XCLAIM", STREAM, &bench.group, consumer, "0", &id]);
+        fixture.server.command(&["XCLAIM", STREAM, &fixture.group, consumer, "0", &id]);
         go.send_timeout((), CAP).expect("it runs");
         runner.stop(CAP).expect("it stops");
         assert_eq!(
-            (bench.left(), bench.failing(), bench.dead().len()),
-            ((1, 1), 0, 0),
+            (fixture.remaining(), fixture.retry_count(), fixture.dead_letters().len()),
+            (Remaining { entries: 1, pending: 1 }, 0, 0),
             "{retries} {consumer}"
         );
     }
@@ -452,18 +465,18 @@ fn a_task_that_fails_after_another_instance_has_taken_it_over_is_left_to_that_on
 
 #[test]
 fn in_a_queue_that_several_groups_use_only_the_one_in_which_a_task_has_failed_tries_it_again() {
-    let bench = Bench::new("shared");
-    let queue = bench.queue().delete_on_ack(false);
+    let fixture = QueueFixture::new("shared");
+    let queue = fixture.queue().delete_on_ack(false);
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").retries(1).backoff(|_| MS(50));
-    let one = bench.builder().queue(queue.clone()).task(task, work).start().expect("it starts");
-    let other = Bench { group: format!("{}-other", bench.group), ..bench };
+    let one = fixture.builder().queue(queue.clone()).task(task, work).start().expect("it starts");
+    let other = QueueFixture { group: format!("{}-other", fixture.group), ..fixture };
     let (note, noted) = noting::<()>();
     let two = other.builder().queue(queue).task("fails", note).start().expect("it starts");
     one.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2]);
     assert_eq!(noted.recv_timeout(CAP), Ok(((), 1)));
-    other.has_acknowledged(&other.group, 2);
+    other.wait_until_acknowledged(&other.group, 2);
     assert!(noted.is_empty());
     two.stop(CAP).expect("it stops");
 }
@@ -472,24 +485,29 @@ fn in_a_queue_that_several_groups_use_only_the_one_in_which_a_task_has_failed_tr
 #[test]
 fn a_large_task_that_waits_for_a_retry_is_not_read_before_it_is_due() {
     const LOOKS: u32 = 50;
-    let bench = Bench::new("large-waits");
+    let fixture = QueueFixture::new("large-waits");
     let fill = "redis.call('ZADD', KEYS[1], 9e15, string.rep('x', 2e7))";
-    bench.server.command(&["EVAL", fill, "1", &bench.retries()]);
+    fixture.server.command(&["EVAL", fill, "1", &fixture.retries_key()]);
     let log_slower_than = |micros: i64| {
-        bench.server.command(&["CONFIG", "SET", "slowlog-log-slower-than", &micros.to_string()]);
-        bench.server.command(&["SLOWLOG", "RESET"]);
+        fixture.server.command(&["CONFIG", "SET", "slowlog-log-slower-than", &micros.to_string()]);
+        fixture.server.command(&["SLOWLOG", "RESET"]);
     };
     let slow_reads = || {
-        let log = bench.server.command(&["SLOWLOG", "GET", "128"]);
+        let log = fixture.server.command(&["SLOWLOG", "GET", "128"]);
         let reads = log.list().iter().filter(|entry| entry.list()[3].list()[0].text() == "ZRANGE");
         Vec::from_iter(reads.map(|entry| entry.list()[2].int()))
     };
     log_slower_than(0);
-    bench.server.command(&["EVAL", "return #redis.call('ZRANGE', KEYS[1], 0, 0)[1]", "1", &bench.retries()]);
+    fixture.server.command(&[
+        "EVAL",
+        "return #redis.call('ZRANGE', KEYS[1], 0, 0)[1]",
+        "1",
+        &fixture.retries_key(),
+    ]);
     log_slower_than(slow_reads()[0] / 10);
     let task = Task::new("fails").retries(LOOKS).backoff(|_| MS(20));
     let (work, runs) = failing(no_luck);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     runner.dispatch("fails", &()).expect("it is dispatched");
     (0..LOOKS).for_each(|_| _ = runs.recv_timeout(CAP).expect("it is tried"));
     // A busy machine can make any read slow, but not most of them.
@@ -498,34 +516,34 @@ fn a_large_task_that_waits_for_a_retry_is_not_read_before_it_is_due() {
 
 #[test]
 fn without_memory_failed_tasks_are_kept_and_tried_again_like_any() {
-    let bench = Bench::new("full-retry");
+    let fixture = QueueFixture::new("full-retry");
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").retries(2).backoff(|_| MS(50));
-    bench.add("payload", r#"{"task_name":"fails","payload":null}"#);
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0"]);
-    bench.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
-    let _runner = bench.builder().task(task, work).start();
+    fixture.add_entry("payload", r#"{"task_name":"fails","payload":null}"#);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0"]);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    let _runner = fixture.builder().task(task, work).start();
     assert_eq!([(); 3].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2, 3]);
-    bench.is_emptied();
-    bench.assert_only_memory_was_short();
+    fixture.wait_until_empty();
+    fixture.assert_only_memory_was_short();
 }
 
 #[test]
 fn of_many_failed_tasks_those_of_one_name_are_made_due_and_the_others_later() {
-    let bench = Bench::new("many-now");
+    let fixture = QueueFixture::new("many-now");
     // Two are due at a time, and every third is of the other task.
     let script = "for i = 1, 3000 do \
                   local message = '{\"task_name\":\"' .. (i % 3 == 0 and 'b' or 'a') .. '\",\"payload\":' .. i .. '}' \
                   redis.call('ZADD', KEYS[1], 9e12 + math.floor(i / 2), \
                   cmsgpack.pack(i .. '-0', {'payload', message, 'retry', i .. '-0 1 group'}, 'no luck')) end";
-    bench.server.command(&["EVAL", script, "1", &bench.retries()]);
-    let client = bench.client();
+    fixture.server.command(&["EVAL", script, "1", &fixture.retries_key()]);
+    let client = fixture.client();
     let client = client.connect().expect("a good description");
     let found = client.failing(2500).expect("it is answered");
     let ids: HashSet<_> = found.iter().map(|task| &task.id).collect();
     assert_eq!((ids.len(), found[0].error.as_str(), found[0].attempts), (2500, "no luck", 1));
     assert_eq!(client.retry_now(Some("a")).expect("it is answered"), 2000);
-    let due = || bench.server.command(&["ZCOUNT", &bench.retries(), "-inf", "8e12"]).int();
+    let due = || fixture.server.command(&["ZCOUNT", &fixture.retries_key(), "-inf", "8e12"]).int();
     assert_eq!(due(), 2000);
     assert!(
         client.failing(2000).expect("it is answered").iter().all(|task| task.task.as_deref() == Some("a"))
@@ -533,41 +551,41 @@ fn of_many_failed_tasks_those_of_one_name_are_made_due_and_the_others_later() {
     assert_eq!(client.retry_now(None).expect("it is answered"), 1000);
     assert_eq!((due(), client.retry_now(None).expect("it is answered")), (3000, 0));
     // What somebody else has written there is listed, too.
-    bench.server.command(&["ZADD", &bench.retries(), "1", "poison"]);
+    fixture.server.command(&["ZADD", &fixture.retries_key(), "1", "poison"]);
     let odd = client.failing(1).expect("it is answered").remove(0);
     assert_eq!((odd.task, odd.payload), (None, None));
 }
 
 #[test]
 fn what_does_not_belong_among_the_failed_tasks_is_told_and_delays_none() {
-    let bench = Bench::new("foreign");
+    let fixture = QueueFixture::new("foreign");
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").retries(2).backoff(|_| MS(50));
     // No key of ours: failed tasks wait for the reclaim delay.
-    bench.server.command(&["SET", &bench.retries(), "text"]);
-    let runner = bench.reclaiming().task(task, work).start().expect("it starts");
+    fixture.server.command(&["SET", &fixture.retries_key(), "text"]);
+    let runner = fixture.reclaiming_builder().task(task, work).start().expect("it starts");
     runner.dispatch("fails", &()).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP).expect("it is tried").1), [1, 2]);
-    assert!(bench.tells(ErrorKind::Permanent, "for the next attempt").contains("WRONGTYPE"));
+    assert!(fixture.wait_for_error(ErrorKind::Permanent, "for the next attempt").contains("WRONGTYPE"));
     // Something that somebody has written there is a task that cannot be read.
-    bench.server.command(&["DEL", &bench.retries()]);
-    bench.server.command(&["ZADD", &bench.retries(), "1", "poison", "2", "\u{1}"]);
+    fixture.server.command(&["DEL", &fixture.retries_key()]);
+    fixture.server.command(&["ZADD", &fixture.retries_key(), "1", "poison", "2", "\u{1}"]);
     assert_eq!(runs.recv_timeout(CAP).expect("it is tried").1, 3);
-    bench.is_emptied();
-    wait_until(|| bench.dead().len() >= 3);
+    fixture.wait_until_empty();
+    wait_until(|| fixture.dead_letters().len() >= 3);
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.server.command(&["XLEN", DEAD]).int(), 3, "{:?}", bench.dead());
+    assert_eq!(fixture.server.command(&["XLEN", DEAD]).int(), 3, "{:?}", fixture.dead_letters());
 }
 
 #[test]
 fn a_task_that_fails_during_a_listing_makes_no_other_appear_twice() {
-    let bench = Bench::new("listing");
+    let fixture = QueueFixture::new("listing");
     let fail = |id, due| {
         let add = "redis.call('ZADD', KEYS[1], ARGV[2], cmsgpack.pack(ARGV[1], {'payload', '{}'}, 'why'))";
-        bench.server.command(&["EVAL", add, "1", &bench.retries(), id, due]);
+        fixture.server.command(&["EVAL", add, "1", &fixture.retries_key(), id, due]);
     };
-    let (proxy, mut admin) = (crate::support::Proxy::to(&bench.server), bench.server.admin());
-    let client = Client::builder(proxy.url(), &bench.group).queue(bench.queue());
+    let (proxy, mut admin) = (crate::support::Proxy::to(&fixture.server), fixture.server.admin());
+    let client = Client::builder(proxy.url(), &fixture.group).queue(fixture.queue());
     let client = client.call_limit(CAP).connect().expect("good options");
     let list = || client.failing(10).expect("an answer").into_iter().map(|task| task.id).collect::<Vec<_>>();
     fail("1-0", "2000");

@@ -9,7 +9,7 @@ use taskrunner::runner::{
     TaskRunner,
 };
 
-use super::Bench;
+use super::QueueFixture;
 use super::clients::connect;
 use super::hosted::nodes;
 use crate::support::own_process::in_own_process;
@@ -42,7 +42,7 @@ fn lead(builder: Builder) -> (TaskRunner, Receiver<u32>) {
 }
 
 #[track_caller]
-fn becomes<T: PartialEq + std::fmt::Debug>(expected: T, read: impl Fn() -> T) {
+fn wait_for_value<T: PartialEq + std::fmt::Debug>(expected: T, read: impl Fn() -> T) {
     eventually(CAP, || match read() {
         found if found == expected => Ok(()),
         found => Err(found),
@@ -67,7 +67,7 @@ fn every_kind_of_dispatch_reaches_a_queue_that_nobody_serves() {
         assert!(task.dispatch_many(&client, [5, 6]).iter().all(Result::is_ok));
         let many = client.prepare("note").delay(Duration::ZERO).send_many(0..1200);
         assert!(many.iter().all(|sent| sent.as_ref().is_ok_and(|sent| sent.queue() == "bulk")));
-        becomes(1206, || length(&client, "bulk"));
+        wait_for_value(1206, || length(&client, "bulk"));
         assert_eq!(task.prepare(&client).queue("shop:queue").send(&7).expect("dispatched").queue(), "queue");
         assert_eq!(runs.recv_timeout(CAP), Ok(7));
     });
@@ -89,8 +89,10 @@ fn headers_survive_a_delay_a_retry_and_a_requeue() {
         let (bulk, value) = (runner.client().for_queue("bulk").expect("a name"), "ü\0\",\"payload\":");
         let dispatch = task.prepare(&bulk).header("retry", "replaced").header("retry", value);
         dispatch.send(&1).and(dispatch.delay(Duration::ZERO).send(&2)).expect("dispatched");
-        becomes(2, || runner.activity().dead_letters);
-        becomes(true, || bulk.requeue(&DeadLetterFilter::all()).expect("an answer").duplicates.is_empty());
+        wait_for_value(2, || runner.activity().dead_letters);
+        wait_for_value(true, || {
+            bulk.requeue(&DeadLetterFilter::all()).expect("an answer").duplicates.is_empty()
+        });
         for _ in 0..8 {
             assert_eq!(runs.recv_timeout(CAP), Ok(Some(value.to_owned())));
         }
@@ -142,11 +144,11 @@ fn cancelling_never_guesses_the_queue() {
 #[test]
 fn a_delayed_task_is_unique_in_its_queue_even_if_the_leader_does_not_know_it() {
     on_a_server_and_a_cluster(|url| {
-        let (told, errors) = unbounded();
+        let (reported, errors) = unbounded();
         let _leader = lead(
             TaskRunner::builder(url, "shop")
                 .call_limit(CAP)
-                .on_error(move |error| _ = told.send(error.kind())),
+                .on_error(move |error| _ = reported.send(error.kind())),
         );
         let (client, task) =
             (connect(url, "shop"), Task::<u32>::new("report").unique_by(HOUR, u32::to_string));
@@ -155,7 +157,7 @@ fn a_delayed_task_is_unique_in_its_queue_even_if_the_leader_does_not_know_it() {
             task.prepare(&client).queue("bulk").at(UNIX_EPOCH).send_many([1, 1, 2]).iter().all(Result::is_ok)
         );
         assert_eq!(errors.recv_timeout(CAP), Ok(ErrorKind::Duplicate));
-        becomes(2, || length(&client, "bulk"));
+        wait_for_value(2, || length(&client, "bulk"));
         assert_eq!(
             task.queue("bulk").dispatch(&client, &2).expect_err("locked").kind(),
             ErrorKind::Duplicate
@@ -222,7 +224,7 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
         due().header("a", "b").send(&with_header).expect("dispatched");
         due().queue("bulk").send(&bulk).expect("dispatched");
         let (_runner, runs) = start(TaskRunner::builder(server.url(), "shop").add_queue("bulk"));
-        becomes(true, || {
+        wait_for_value(true, || {
             warnings
                 .lock()
                 .expect("no panic")
@@ -266,7 +268,7 @@ fn a_delayed_task_of_an_older_producer_goes_to_the_main_queue_under_a_specialize
         server.command(trace);
         let _leader =
             lead(TaskRunner::builder(server.url(), "shop").call_limit(CAP).queue(main).add_queue("urgent"));
-        becomes(1, || server.command(&["HEXISTS", REGISTRY, "urgent"]).int());
+        wait_for_value(1, || server.command(&["HEXISTS", REGISTRY, "urgent"]).int());
         server.command(&[
             "ZADD",
             SHARED,
@@ -274,7 +276,7 @@ fn a_delayed_task_of_an_older_producer_goes_to_the_main_queue_under_a_specialize
             r#"{"id":"a","task":"note","time":1,"payload":5,"headers":[]}"#,
         ]);
         server.command(&["PUBLISH", &format!("{SHARED}:wake"), "1"]);
-        becomes(1, || server.command(&["XLEN", expected]).int());
+        wait_for_value(1, || server.command(&["XLEN", expected]).int());
     }
 }
 
@@ -290,41 +292,45 @@ fn a_leader_moves_the_retries_of_other_queues_and_prunes_each_by_its_own_retenti
     let (gone, _) = lead(keeping(2).queue("bulk".into()).task(&task, |_: &Context, _| Err("no luck")));
     let bulk = connect(&server.url(), "shop").for_queue("bulk").expect("a name");
     task.dispatch(&bulk, &1).expect("dispatched");
-    becomes((1, 1), || bulk.stats().map(|stats| (stats.failing, stats.instances)).expect("an answer"));
+    wait_for_value((1, 1), || bulk.stats().map(|stats| (stats.failing, stats.instances)).expect("an answer"));
     gone.stop(CAP).expect("it stops");
     bulk.retry_now(None).expect("an answer");
     let dead = ["shop:queue:dead", "shop:bulk:dead"];
     dead.repeat(3).iter().for_each(|key| _ = server.command(&["XADD", key, "*", "payload", "{}"]));
     let _leader = lead(keeping(1));
-    becomes((1, [1, 2]), || (length(&bulk, "bulk"), dead.map(|key| server.command(&["XLEN", key]).int())));
+    wait_for_value((1, [1, 2]), || {
+        (length(&bulk, "bulk"), dead.map(|key| server.command(&["XLEN", key]).int()))
+    });
 }
 
 #[test]
 fn a_broken_queue_holds_up_no_other_and_the_load_covers_the_rest() {
-    let (bench, often) = (Bench::new("broken"), Duration::from_millis(50));
-    let (gone, _) = start(bench.builder().add_queue("q:broken").add_queue("q:a").add_queue("q:paused"));
-    becomes(4, || bench.server.command(&["HLEN", &format!("taskrunner:{}:queues", bench.group)]).int());
+    let (fixture, often) = (QueueFixture::new("broken"), Duration::from_millis(50));
+    let (gone, _) = start(fixture.builder().add_queue("q:broken").add_queue("q:a").add_queue("q:paused"));
+    wait_for_value(4, || {
+        fixture.server.command(&["HLEN", &format!("taskrunner:{}:queues", fixture.group)]).int()
+    });
     gone.client().inspector().pause("q:paused").and(gone.stop(CAP)).expect("it pauses and stops");
     let ((measured, measurements), (decided, loads)) = (unbounded(), unbounded());
-    let builder = bench.builder().measure_every(often).decide_every(often);
+    let builder = fixture.builder().measure_every(often).decide_every(often);
     let builder = builder.on_measured(move |it| _ = measured.send((it.length, it.length_is_estimate)));
     let (runner, runs) =
         lead(builder.capacity(move |it| decided.send((it.length, it.length_is_estimate)).map_or(1, |()| 1)));
-    bench.server.command(&["SET", "q:broken", "no stream"]);
-    let shared = format!("taskrunner:{}:delayed_tasks", bench.group);
-    bench.server.command(&["ZADD", &shared, "-1", r#"{"id":"a","task":"note","queue":"q:broken"}"#]);
+    fixture.server.command(&["SET", "q:broken", "no stream"]);
+    let shared = format!("taskrunner:{}:delayed_tasks", fixture.group);
+    fixture.server.command(&["ZADD", &shared, "-1", r#"{"id":"a","task":"note","queue":"q:broken"}"#]);
     let client = runner.client().clone();
     for queue in ["q:broken", "q:a", "q:paused", "q:typo", "tests:queue"] {
         note().queue(queue).dispatch_at(&client, &1, UNIX_EPOCH).expect("dispatched");
     }
-    bench.tells(ErrorKind::Permanent, "q:broken");
+    fixture.wait_for_error(ErrorKind::Permanent, "q:broken");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
     let all_say = |runnable, is_estimate| {
-        becomes(Some((runnable, is_estimate)), || loads.try_iter().last());
-        becomes(Some((runnable + 2, is_estimate)), || measurements.try_iter().last());
+        wait_for_value(Some((runnable, is_estimate)), || loads.try_iter().last());
+        wait_for_value(Some((runnable + 2, is_estimate)), || measurements.try_iter().last());
     };
     all_say(1, true);
-    bench.server.command(&["DEL", "q:broken"]);
+    fixture.server.command(&["DEL", "q:broken"]);
     all_say(3, false);
 }
 
@@ -341,7 +347,7 @@ fn a_cluster_node_that_hangs_holds_up_only_its_own_queues() {
     let (runner, runs) =
         lead(builder.add_queue(&*works).call_limit(HOUR).election(|elector| elector.ttl(HOUR)));
     note().queue(&hangs).dispatch_at(runner.client(), &0, UNIX_EPOCH).expect("dispatched");
-    becomes(1, || length(runner.client(), &hangs));
+    wait_for_value(1, || length(runner.client(), &hangs));
     nodes[1].freeze();
     for number in 1..=3 {
         note().queue(&works).dispatch_at(runner.client(), &number, UNIX_EPOCH).expect("dispatched");
@@ -365,9 +371,9 @@ fn the_registry_survives_a_flush_and_forgets_only_empty_queues() {
     let (client, task) = (connect(&server.url(), "shop"), note().queue("unserved"));
     task.dispatch_at(&client, &1, UNIX_EPOCH).expect("dispatched");
     let _leader = lead(TaskRunner::builder(server.url(), "shop").call_limit(CAP).add_queue("served"));
-    becomes(("full queue served unserved".to_owned(), 1), || (names(), length(&client, "unserved")));
+    wait_for_value(("full queue served unserved".to_owned(), 1), || (names(), length(&client, "unserved")));
     server.command(&["FLUSHALL"]);
-    becomes("queue served unserved".to_owned(), names);
+    wait_for_value("queue served unserved".to_owned(), names);
 }
 
 #[test]

@@ -6,20 +6,20 @@ use crossbeam_channel::bounded;
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hostile::limit_replies;
-use super::{Bench, DEAD, STREAM};
+use super::{DEAD, QueueFixture, Remaining, STREAM};
 use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group, wait_until};
 
 #[test]
 fn a_queue_that_is_not_there_is_empty() {
-    let bench = Bench::new("stats-none");
-    let client = bench.client();
+    let fixture = QueueFixture::new("stats-none");
+    let client = fixture.client();
     let client = client.connect().expect("a good description");
     let found = client.stats().expect("it is answered");
     assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
     assert_eq!((found.delayed, found.next_due, found.instances, found.workers), (0, None, 0, 0));
     assert_eq!((found.leader, found.predicted_wait, found.has_group), (None, Duration::ZERO, false));
     // A stream of other groups'.
-    bench.add("payload", "{}");
+    fixture.add_entry("payload", "{}");
     assert_eq!(
         client.stats().map(|found| (found.length, found.has_group)).expect("it is answered"),
         (1, false)
@@ -30,7 +30,7 @@ fn a_queue_that_is_not_there_is_empty() {
 
 #[test]
 fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() {
-    let bench = Bench::new("stats");
+    let fixture = QueueFixture::new("stats");
     let (begun, of_begun) = bounded(10);
     let (end, of_end) = bounded::<()>(0);
     let holds = move |_: &Context, (): ()| {
@@ -40,7 +40,7 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
         Ok::<(), std::io::Error>(())
     };
     let fails = |_: &Context, _: u64| Err(std::io::Error::other("no luck"));
-    let runner = bench
+    let runner = fixture
         .builder()
         .workers(3)
         .task("holds", holds)
@@ -52,7 +52,7 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
     for number in [1, 1_790_000_000_000_000_001_u64] {
         runner.dispatch("fails", &number).expect("it is dispatched");
         // One after the other, in this order.
-        bench.is_emptied();
+        fixture.wait_until_empty();
     }
     for _ in 0..5 {
         runner.dispatch("holds", &()).expect("it is dispatched");
@@ -79,10 +79,10 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
     assert!(found.leader.as_ref().is_some_and(|leader| leader.id.starts_with("web-1/")), "{found:?}");
     assert_eq!(found.timings["fails"].count, 2);
 
-    let client = bench.client();
+    let client = fixture.client();
     let client = client.connect().expect("a good description");
-    let told = client.stats().expect("it is answered");
-    assert_eq!((told.length, told.leader, told.next_due), (5, found.leader, found.next_due));
+    let reported = client.stats().expect("it is answered");
+    assert_eq!((reported.length, reported.leader, reported.next_due), (5, found.leader, found.next_due));
     let delayed = client.delayed(10).expect("it is answered");
     let due: Vec<_> = delayed.iter().map(|entry| (entry.id.as_deref(), entry.due)).collect();
     assert_eq!(due, [&soon, &later].map(|task| (Some(task.id()), Some(task.due()))));
@@ -98,7 +98,7 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
     assert_eq!((dead[0].task.as_deref(), dead[0].attempts), (Some("fails"), Some(1)));
 
     drop(end);
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
     let stopped =
         [runner.stats().map(drop), runner.client().dead_letters(&DeadLetterFilter::all(), 1).map(drop)];
@@ -109,17 +109,17 @@ fn what_waits_runs_is_delayed_and_dead_is_told_by_a_client_and_by_an_instance() 
 /// count them is to copy them whole, and nobody else is served meanwhile.
 #[test]
 fn to_count_a_long_queue_that_keeps_its_entries_little_of_it_is_read() {
-    let bench = Bench::new("stats-kept");
-    let (mut admin, payload) = (bench.server.admin(), "x".repeat(10_000));
+    let fixture = QueueFixture::new("stats-kept");
+    let (mut admin, payload) = (fixture.server.admin(), "x".repeat(10_000));
     for number in 1..=1000 {
         // Of two equal texts a script has only one.
         let payload = format!("{number} {payload}");
         admin.command(&["XADD", STREAM, &format!("{number}-0"), "payload", &payload]);
     }
-    admin.command(&["XGROUP", "CREATE", STREAM, &bench.group, "500-0"]);
+    admin.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "500-0"]);
     admin.command(&["XDEL", STREAM, "700-0"]);
-    let client = Client::builder(bench.server.url(), bench.group.as_str()).call_limit(CAP);
-    let client = client.queue(bench.queue().delete_on_ack(false)).connect().expect("a good description");
+    let client = Client::builder(fixture.server.url(), fixture.group.as_str()).call_limit(CAP);
+    let client = client.queue(fixture.queue().delete_on_ack(false)).connect().expect("a good description");
     let found = client.stats().expect("it is answered");
     // What a script has read stays in its memory for a while.
     let info = admin.command(&["INFO", "memory"]);
@@ -128,7 +128,7 @@ fn to_count_a_long_queue_that_keeps_its_entries_little_of_it_is_read() {
     assert!(used < 1 << 20, "{used} bytes were read");
     assert!(found.length_is_estimate && (450..=550).contains(&found.length), "{found:?}");
     // What can be counted is.
-    admin.command(&["XGROUP", "SETID", STREAM, &bench.group, "990-0"]);
+    admin.command(&["XGROUP", "SETID", STREAM, &fixture.group, "990-0"]);
     admin.command(&["XDEL", STREAM, "995-0"]);
     let found = client.stats().expect("it is answered");
     assert_eq!((found.length, found.length_is_estimate), (9, false));
@@ -138,9 +138,9 @@ fn to_count_a_long_queue_that_keeps_its_entries_little_of_it_is_read() {
 fn however_large_they_are_delayed_tasks_and_dead_letters_are_listed_in_replies_of_bounded_size() {
     const TASKS: usize = 20;
 
-    let bench = Bench::new("stats-large");
-    let (mut admin, text) = (bench.server.admin(), "x".repeat(1 << 20));
-    let delayed = format!("taskrunner:{}:delayed_tasks", bench.group);
+    let fixture = QueueFixture::new("stats-large");
+    let (mut admin, text) = (fixture.server.admin(), "x".repeat(1 << 20));
+    let delayed = format!("taskrunner:{}:delayed_tasks", fixture.group);
     for number in 0..TASKS {
         // Some are due at the same time.
         let due = (1 + number / 7).to_string();
@@ -148,8 +148,8 @@ fn however_large_they_are_delayed_tasks_and_dead_letters_are_listed_in_replies_o
         admin.command(&["ZADD", &delayed, &due, &entry]);
         admin.command(&["XADD", DEAD, &format!("{}-0", number + 1), "delayed", &entry]);
     }
-    limit_replies(&bench, "12mb");
-    let client = bench.client();
+    limit_replies(&fixture, "12mb");
+    let client = fixture.client();
     let client = client.call_limit(CAP).connect().expect("a good description");
     for limit in [TASKS - 1, 10 * TASKS] {
         let count = limit.min(TASKS);
@@ -165,19 +165,19 @@ fn however_large_they_are_delayed_tasks_and_dead_letters_are_listed_in_replies_o
 #[test]
 fn a_key_of_another_type_is_named() {
     for key in [STREAM, DEAD, "retries", "delayed_tasks", "instances", "metrics"] {
-        let bench = Bench::new("stats-type");
+        let fixture = QueueFixture::new("stats-type");
         let key = match key {
             STREAM | DEAD => key.to_owned(),
-            "retries" => bench.retries(),
-            name => format!("taskrunner:{}:{name}", bench.group),
+            "retries" => fixture.retries_key(),
+            name => format!("taskrunner:{}:{name}", fixture.group),
         };
-        bench.server.command(&["SET", &key, "text"]);
-        let client = bench.client();
+        fixture.server.command(&["SET", &key, "text"]);
+        let client = fixture.client();
         let error =
             client.connect().expect("a good description").stats().expect_err("a text is in its place");
         assert_eq!(error.kind(), ErrorKind::Permanent, "{error:?}");
-        let told = error.to_string();
-        assert!(told.contains(&key) && told.contains("WRONGTYPE"), "{told}");
+        let reported = error.to_string();
+        assert!(reported.contains(&key) && reported.contains("WRONGTYPE"), "{reported}");
     }
 }
 
@@ -257,11 +257,11 @@ fn the_length_is_right_after_a_failover() {
 
 #[test]
 fn the_predicted_wait_is_at_least_the_delay_that_tasks_are_seeing() {
-    let bench = Bench::new("stats-stuck");
-    let (server, group) = (&bench.server, &*bench.group);
+    let fixture = QueueFixture::new("stats-stuck");
+    let (server, group) = (&fixture.server, &*fixture.group);
     let client = Client::builder(server.url(), group)
         .call_limit(CAP)
-        .queue(bench.queue())
+        .queue(fixture.queue())
         .connect()
         .expect("valid options");
     let now = || server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds") * 1000;
@@ -289,8 +289,8 @@ fn the_predicted_wait_is_at_least_the_delay_that_tasks_are_seeing() {
 
 #[test]
 fn workers_that_hang_in_other_queues_raise_the_predicted_wait_of_an_empty_one() {
-    let bench = Bench::new("stats-stalled");
-    let builder = bench.builder().add_queue("bulk").add_queue("mail").workers(2);
+    let fixture = QueueFixture::new("stats-stalled");
+    let builder = fixture.builder().add_queue("bulk").add_queue("mail").workers(2);
     let runner =
         builder.task("hang", |context: &Context, (): ()| context.sleep(CAP * 2)).start().expect("it starts");
     for queue in ["bulk", "mail"] {
@@ -298,33 +298,35 @@ fn workers_that_hang_in_other_queues_raise_the_predicted_wait_of_an_empty_one() 
     }
     let wait = || runner.stats().expect("a reply").predicted_wait;
     eventually(CAP, || (!wait().is_zero()).then_some(()).ok_or("no wait is predicted"));
-    let _idle = bench.builder().start().expect("it starts");
+    let _idle = fixture.builder().start().expect("it starts");
     eventually(CAP, || wait().is_zero().then_some(()).ok_or("a wait is predicted"));
 }
 
 #[test]
 fn an_unreadable_payload_does_not_count_as_a_run() {
-    let bench = Bench::new("stats-unreadable");
-    let runner = bench.builder().task("note", super::noting::<String>().0).start().expect("it starts");
-    bench.pour(1);
-    bench.tells(ErrorKind::Payload, "could not read");
+    let fixture = QueueFixture::new("stats-unreadable");
+    let runner = fixture.builder().task("note", super::noting::<String>().0).start().expect("it starts");
+    fixture.fill(1);
+    fixture.wait_for_error(ErrorKind::Payload, "could not read");
     runner.stop(CAP).expect("it stops");
-    let client =
-        Client::builder(bench.server.url(), &*bench.group).call_limit(CAP).connect().expect("valid options");
+    let client = Client::builder(fixture.server.url(), &*fixture.group)
+        .call_limit(CAP)
+        .connect()
+        .expect("valid options");
     assert_eq!(client.stats().expect("a reply").timings.get("note"), None);
 }
 
 #[test]
 fn entries_that_were_acknowledged_and_not_deleted_do_not_count_and_are_deleted_unless_there_are_many() {
     for (acknowledged, left) in [(2, 3), (1001, 1004)] {
-        let bench = Bench::new("undeleted");
-        bench.pour(acknowledged + 3);
-        bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0"]);
+        let fixture = QueueFixture::new("undeleted");
+        fixture.fill(acknowledged + 3);
+        fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0"]);
         let count = (acknowledged + 1).to_string();
-        let read = bench.server.command(&[
+        let read = fixture.server.command(&[
             "XREADGROUP",
             "GROUP",
-            &bench.group,
+            &fixture.group,
             "go",
             "COUNT",
             &count,
@@ -335,15 +337,15 @@ fn entries_that_were_acknowledged_and_not_deleted_do_not_count_and_are_deleted_u
         let mut ids =
             Vec::from_iter(read.list()[0].list()[1].list().iter().map(|entry| entry.list()[0].text()));
         ids.remove(1);
-        bench.server.command(&[&["XACK", STREAM, &bench.group], &ids[..]].concat());
-        let client = bench.client().connect().expect("valid options");
+        fixture.server.command(&[&["XACK", STREAM, &fixture.group], &ids[..]].concat());
+        let client = fixture.client().connect().expect("valid options");
         client.inspector().pause("tests:queue").expect("it is paused");
         let stats = client.stats().expect("a reply");
         assert_eq!((stats.length, stats.running, stats.waiting), (3, 1, 2));
-        let _runner = bench.builder().start().expect("it starts");
+        let _runner = fixture.builder().start().expect("it starts");
         wait_until(|| {
-            bench.server.command(&["EXISTS", &format!("{STREAM}:history:{}", bench.group)]).int() == 1
+            fixture.server.command(&["EXISTS", &format!("{STREAM}:history:{}", fixture.group)]).int() == 1
         });
-        assert_eq!(bench.left(), (left, 1));
+        assert_eq!(fixture.remaining(), Remaining { entries: left, pending: 1 });
     }
 }

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{Context, Error, ErrorKind, Task};
 
-use super::{Bench, noting};
+use super::{QueueFixture, noting};
 use crate::support::{CAP, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
 #[test]
 fn a_task_that_reaches_its_timeout_has_failed_and_is_tried_again() {
-    let bench = Bench::new("timeout");
+    let fixture = QueueFixture::new("timeout");
     let (run, runs) = unbounded();
     let from = Instant::now();
     let work = move |context: &Context, (): ()| {
@@ -25,20 +25,23 @@ fn a_task_that_reaches_its_timeout_has_failed_and_is_tried_again() {
         slept
     };
     let task = Task::new("slow").timeout(MS(200)).retries(1).backoff(|_| MS(20));
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     runner.dispatch("slow", &()).expect("it is dispatched");
     for attempt in 1..=2 {
         assert_eq!(runs.recv_timeout(CAP), Ok((attempt, true, Some(ErrorKind::Overrun))));
     }
-    bench.tells(ErrorKind::Failed, "did not succeed within its timeout (200ms), and is tried again in 20ms");
-    bench.is_emptied();
-    let dead = bench.dead();
+    fixture.wait_for_error(
+        ErrorKind::Failed,
+        "did not succeed within its timeout (200ms), and is tried again in 20ms",
+    );
+    fixture.wait_until_empty();
+    let dead = fixture.dead_letters();
     assert!(super::field(&dead[0], "error").contains("within its timeout (200ms)"), "{dead:?}");
 }
 
 #[test]
 fn the_channel_disconnects_at_the_timeout_after_a_cancellation_and_at_a_stop() {
-    let bench = Bench::new("end-channel");
+    let fixture = QueueFixture::new("end-channel");
     let (run, runs) = unbounded();
     let work = move |context: &Context, (): ()| {
         // First, since the channel of a task that should end already is disconnected from the beginning.
@@ -48,7 +51,7 @@ fn the_channel_disconnects_at_the_timeout_after_a_cancellation_and_at_a_stop() {
         run.send(format!("{ended} {}", context.is_cancelled())).ok();
         Ok::<(), io::Error>(())
     };
-    let runner = bench
+    let runner = fixture
         .builder()
         .task(Task::new("brief").timeout(MS(100)), work.clone())
         .task("waits", work)
@@ -70,7 +73,7 @@ fn the_channel_disconnects_at_the_timeout_after_a_cancellation_and_at_a_stop() {
 
 #[test]
 fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_only_once() {
-    let bench = Bench::new("ignores");
+    let fixture = QueueFixture::new("ignores");
     let ((run, runs), (go, of_go)) = (unbounded(), bounded::<()>(0));
     let hangs = move |context: &Context, (): ()| {
         run.send(context.attempt()).ok();
@@ -78,7 +81,7 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
         Ok::<(), io::Error>(())
     };
     let (note, notes) = noting::<u32>();
-    let runner = bench
+    let runner = fixture
         .builder()
         .workers(2)
         .task(Task::new("slow").timeout(MS(20)), hangs.clone())
@@ -92,24 +95,27 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
     runner.cancel(&cancelled).expect("an answer");
     runner.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(notes.recv_timeout(CAP), Ok((1, 1)));
-    let told = bench.tells(ErrorKind::Overrun, "task \"slow\"");
-    assert!(told.contains("attempt 1) still runs after ") && told.contains("its timeout is 20ms"), "{told}");
-    let told = bench.tells(ErrorKind::Overrun, "task \"stubborn\"");
-    assert!(told.contains(&cancelled) && told.contains("although it was cancelled"), "{told}");
+    let reported = fixture.wait_for_error(ErrorKind::Overrun, "task \"slow\"");
+    assert!(
+        reported.contains("attempt 1) still runs after ") && reported.contains("its timeout is 20ms"),
+        "{reported}"
+    );
+    let reported = fixture.wait_for_error(ErrorKind::Overrun, "task \"stubborn\"");
+    assert!(reported.contains(&cancelled) && reported.contains("although it was cancelled"), "{reported}");
 
     // There are no more of them than there are workers: these two keep the last ones busy.
     (0..2).for_each(|_| _ = runner.dispatch("slow", &()).expect("it is dispatched"));
     assert_eq!([(); 2].map(|()| runs.recv_timeout(CAP)), [Ok(1), Ok(1)]);
     runner.dispatch("note", &2).expect("it is dispatched");
-    wait_until(|| bench.told(ErrorKind::Overrun).len() == 4);
+    wait_until(|| fixture.errors(ErrorKind::Overrun).len() == 4);
     // Workers are replaced right after the report, and before the next regular scripts.
-    bench.server.runs_scripts(2);
+    fixture.server.runs_scripts(2);
     assert!(notes.is_empty());
     assert_eq!((runner.activity().workers, runner.activity().busy), (2, 4));
 
     drop(go);
     assert_eq!(notes.recv_timeout(CAP), Ok((2, 1)));
-    bench.is_emptied();
-    assert_eq!((bench.told(ErrorKind::Overrun).len(), runs.len()), (4, 0), "none runs twice");
+    fixture.wait_until_empty();
+    assert_eq!((fixture.errors(ErrorKind::Overrun).len(), runs.len()), (4, 0), "none runs twice");
     runner.stop(CAP).expect("it stops");
 }

@@ -11,15 +11,15 @@ use std::time::Duration;
 use crossbeam_channel::{bounded, unbounded};
 use taskrunner::runner::{Context, ErrorKind, Task};
 
-use super::{Bench, noting};
+use super::{QueueFixture, noting};
 use crate::support::{CAP, Reply, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn of_ten_threads_that_dispatch_it_at_once_one_gets_it_in() {
-    let bench = Bench::new("ten");
-    let client = bench
+    let fixture = QueueFixture::new("ten");
+    let client = fixture
         .client()
         .task(Task::new("mail").unique_by(MINUTE, |to: &String| to.clone()))
         .connect()
@@ -39,12 +39,12 @@ fn of_ten_threads_that_dispatch_it_at_once_one_gets_it_in() {
         assert!(refused.iter().all(|error| error.kind() == ErrorKind::Duplicate), "{refused:?}");
         assert!(refused[0].to_string().contains(&format!("mail:a{round}")), "{}", refused[0]);
     }
-    assert_eq!(bench.left().0, 20);
+    assert_eq!(fixture.remaining().entries, 20);
 }
 
 #[test]
 fn a_task_is_unique_until_it_has_ended_also_when_it_is_tried_again() {
-    let bench = Bench::new("until");
+    let fixture = QueueFixture::new("until");
     let (begun, of_begun) = unbounded();
     let (go, of_go) = bounded::<bool>(0);
     let work = move |context: &Context, (): ()| {
@@ -55,7 +55,7 @@ fn a_task_is_unique_until_it_has_ended_also_when_it_is_tried_again() {
         }
     };
     let task = Task::new("one").unique(MINUTE).retries(3);
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     let is_refused = || {
         let error = runner.dispatch("one", &()).expect_err("it has not ended");
         assert_eq!(error.kind(), ErrorKind::Duplicate);
@@ -68,94 +68,94 @@ fn a_task_is_unique_until_it_has_ended_also_when_it_is_tried_again() {
     assert_eq!(of_begun.recv_timeout(CAP), Ok(2));
     is_refused();
     go.send_timeout(true, CAP).expect("it runs");
-    bench.is_emptied();
+    fixture.wait_until_empty();
     // The lock goes right after the acknowledgement.
     eventually(CAP, || runner.dispatch("one", &()).map_err(|error| error.to_string()));
     go.send_timeout(true, CAP).expect("it runs");
-    bench.is_emptied();
+    fixture.wait_until_empty();
 }
 
 /// Its workers are elsewhere; it only dispatches the task, and moves it when it is due.
 #[test]
 fn a_delayed_task_that_the_leader_declares_and_does_not_run_is_unique_like_any() {
-    let bench = Bench::new("declared");
+    let fixture = QueueFixture::new("declared");
     let task = Task::<u32>::new("one").unique(MINUTE);
-    let runner = bench.builder().declare(task).start().expect("it starts");
+    let runner = fixture.builder().declare(task).start().expect("it starts");
     for number in 0..5 {
         runner.dispatch_after("one", &number, Duration::ZERO).expect("it is dispatched");
     }
-    eventually(CAP, || match bench.told(ErrorKind::Duplicate) {
-        told if told.len() == 4 => Ok(()),
-        told => Err(told),
+    eventually(CAP, || match fixture.errors(ErrorKind::Duplicate) {
+        reported if reported.len() == 4 => Ok(()),
+        reported => Err(reported),
     });
-    assert_eq!(bench.server.command(&["EXISTS", "taskrunner:unique:one"]).int(), 1);
+    assert_eq!(fixture.server.command(&["EXISTS", "taskrunner:unique:one"]).int(), 1);
 }
 
 #[test]
 fn a_lock_that_another_has_by_now_is_not_released() {
-    let bench = Bench::new("other");
+    let fixture = QueueFixture::new("other");
     let (go, of_go) = bounded::<()>(0);
     let work = move |_: &Context, (): ()| {
         of_go.recv_timeout(CAP).ok();
         Ok::<(), Infallible>(())
     };
-    let runner = bench.builder().task(Task::new("one").unique(MINUTE), work).start().expect("it starts");
+    let runner = fixture.builder().task(Task::new("one").unique(MINUTE), work).start().expect("it starts");
     runner.dispatch("one", &()).expect("it is the first");
     let key = "taskrunner:unique:one";
-    let left = bench.server.command(&["PTTL", key]).int();
+    let left = fixture.server.command(&["PTTL", key]).int();
     assert!((1..=60_000).contains(&left), "{left}");
     // It expired, and somebody else's dispatch took it.
-    bench.server.command(&["SET", key, "theirs"]);
+    fixture.server.command(&["SET", key, "theirs"]);
     go.send_timeout((), CAP).expect("it runs");
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.server.command(&["GET", key]).text(), "theirs");
+    assert_eq!(fixture.server.command(&["GET", key]).text(), "theirs");
 }
 
 #[test]
 fn a_task_that_goes_to_the_dead_has_ended_and_releases_its_lock() {
-    let bench = Bench::new("dead");
+    let fixture = QueueFixture::new("dead");
     let task = Task::new("one").unique(MINUTE).retries(0);
     let work = |_: &Context, (): ()| Err(io::Error::other("no luck"));
-    let runner = bench.builder().task(task, work).start().expect("it starts");
+    let runner = fixture.builder().task(task, work).start().expect("it starts");
     runner.dispatch("one", &()).expect("it is the first");
-    bench.is_emptied();
-    eventually(CAP, || match bench.server.command(&["GET", "taskrunner:unique:one"]) {
+    fixture.wait_until_empty();
+    eventually(CAP, || match fixture.server.command(&["GET", "taskrunner:unique:one"]) {
         Reply::Nil => Ok(()),
         held => Err(held),
     });
-    assert_eq!(bench.dead().len(), 1);
+    assert_eq!(fixture.dead_letters().len(), 1);
 }
 
 /// The Go version dereferenced a lock that was not there.
 #[test]
 fn a_dispatch_that_fails_keeps_no_lock() {
-    let bench = Bench::new("fails");
-    bench.server.command(&["SET", super::STREAM, "no stream"]);
+    let fixture = QueueFixture::new("fails");
+    fixture.server.command(&["SET", super::STREAM, "no stream"]);
     let task = Task::<()>::new("one").unique(MINUTE);
-    let client = bench.client().task(task);
+    let client = fixture.client().task(task);
     let client = client.connect().expect("a good description");
     let error = client.dispatch("one", &()).expect_err("no stream");
     assert_eq!(error.kind(), ErrorKind::Permanent);
-    assert_eq!(bench.server.command(&["GET", "taskrunner:unique:one"]), Reply::Nil);
-    bench.server.command(&["DEL", super::STREAM]);
+    assert_eq!(fixture.server.command(&["GET", "taskrunner:unique:one"]), Reply::Nil);
+    fixture.server.command(&["DEL", super::STREAM]);
     client.dispatch("one", &()).expect("nobody holds it");
 }
 
 #[test]
 fn a_unique_task_as_the_go_version_writes_it_releases_the_lock_of_the_go_version() {
-    let bench = Bench::new("go");
+    let fixture = QueueFixture::new("go");
     let (note, noted) = noting::<String>();
-    let _runner = bench.builder().task("mail", note).start().expect("it starts");
+    let _runner = fixture.builder().task("mail", note).start().expect("it starts");
     let key = "taskrunner:unique:mail:a&b";
-    bench.server.command(&["SET", key, "q83vEjRWeJA=", "PX", "60000"]);
-    bench.add(
+    fixture.server.command(&["SET", key, "q83vEjRWeJA=", "PX", "60000"]);
+    fixture.add_entry(
         "payload",
         r#"{"unique":true,"unique_for":60,"unique_key":"mail:a\u0026b","unique_lock_value":"q83vEjRWeJA=","reservation_timeout":5000000000,"task_name":"mail","payload":"a\u0026b"}"#,
     );
     assert_eq!(noted.recv_timeout(CAP), Ok(("a&b".to_owned(), 1)));
-    bench.is_emptied();
-    eventually(CAP, || match bench.server.command(&["GET", key]) {
+    fixture.wait_until_empty();
+    eventually(CAP, || match fixture.server.command(&["GET", key]) {
         Reply::Nil => Ok(()),
         held => Err(held),
     });
@@ -164,19 +164,19 @@ fn a_unique_task_as_the_go_version_writes_it_releases_the_lock_of_the_go_version
 /// Somebody's data is under the name of a lock: the task ends all the same, and so do all that end after it.
 #[test]
 fn a_lock_that_cannot_be_released_holds_nothing_up() {
-    let bench = Bench::new("no-lock");
+    let fixture = QueueFixture::new("no-lock");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
-    bench.server.command(&["HSET", "taskrunner:unique:odd", "some", "data"]);
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
+    fixture.server.command(&["HSET", "taskrunner:unique:odd", "some", "data"]);
     let unique =
         r#"{"unique":true,"unique_key":"odd","unique_lock_value":"v","task_name":"note","payload":1}"#;
-    bench.add("payload", unique);
+    fixture.add_entry("payload", unique);
     for number in 2..50 {
         runner.dispatch("note", &number).expect("it is dispatched");
     }
-    bench.is_emptied();
-    assert!(bench.tells(ErrorKind::Permanent, "release the lock").contains("WRONGTYPE"));
+    fixture.wait_until_empty();
+    assert!(fixture.wait_for_error(ErrorKind::Permanent, "release the lock").contains("WRONGTYPE"));
     runner.stop(CAP).expect("it stops");
     assert_eq!(noted.try_iter().count(), 49);
-    assert_eq!(bench.server.command(&["HGET", "taskrunner:unique:odd", "some"]).text(), "data");
+    assert_eq!(fixture.server.command(&["HGET", "taskrunner:unique:odd", "some"]).text(), "data");
 }

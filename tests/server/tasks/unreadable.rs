@@ -13,9 +13,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
 fn a_delayed_task_whose_key_the_leader_cannot_read_is_still_unique() {
-    let bench = Bench::new("late-lock");
+    let fixture = QueueFixture::new("late-lock");
     let outdated = Task::new("note").unique_by(HOUR, u32::to_string);
-    let old = bench.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
+    let old = fixture.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
     old.elector().wait_for_leadership(CAP).expect("it leads");
 
     let task = Task::new("note").unique_by(HOUR, |text: &String| text[..1].to_owned());
@@ -24,7 +24,7 @@ fn a_delayed_task_whose_key_the_leader_cannot_read_is_still_unique() {
         began.send((text.len(), context.attempt())).ok();
         context.sleep(HOUR)
     };
-    let new = bench.builder().interrupt_after(Duration::ZERO).task(&task, hold).start().expect("it starts");
+    let new = fixture.builder().interrupt_after(Duration::ZERO).task(&task, hold).start().expect("it starts");
 
     // The server copies a large message for a retry, but not this one, which has to change.
     let first = task.prepare(new.client()).delay(Duration::ZERO).send(&"a".repeat(100_000));
@@ -32,44 +32,44 @@ fn a_delayed_task_whose_key_the_leader_cannot_read_is_still_unique() {
     assert_eq!(runs.recv_timeout(CAP), Ok((100_000, 1)));
     assert_eq!(task.dispatch(new.client(), "a").map_err(|error| error.kind()), Err(ErrorKind::Duplicate));
     task.dispatch_after(new.client(), "a", Duration::ZERO).expect("it is dispatched");
-    bench.tells(ErrorKind::Duplicate, "note:a");
+    fixture.wait_for_error(ErrorKind::Duplicate, "note:a");
 
     task.cancel(new.client(), first.id()).expect("the server answers");
-    bench.is_emptied();
-    wait_until(|| bench.server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
-    assert_eq!((runs.len(), bench.dead()), (0, vec![]));
+    fixture.wait_until_empty();
+    wait_until(|| fixture.server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
+    assert_eq!((runs.len(), fixture.dead_letters()), (0, vec![]));
 }
 
 #[test]
 fn a_run_that_postpones_itself_restarts_the_wait_for_an_instance_that_can_read_it() {
-    let bench = Bench::new("hour-restarts");
+    let fixture = QueueFixture::new("hour-restarts");
     let (message, counts) = (r#"{"task_name":"note","payload":1}"#, r#"{"unreadable_ms":3600000}"#);
-    bench.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
+    fixture.server.command(&["XADD", STREAM, "*", "payload", message, "counts", counts, "retry", "1-0 0 "]);
     let postpone = |_: &Context, _: u32| Err(Retry::postpone(HOUR));
-    let new = bench.builder().task("note", postpone).start().expect("it starts");
-    wait_until(|| bench.failing() == 1);
+    let new = fixture.builder().task("note", postpone).start().expect("it starts");
+    wait_until(|| fixture.retry_count() == 1);
     new.stop(CAP).expect("it stops");
 
-    let old = bench.builder().task("note", noting::<String>().0).start().expect("it starts");
+    let old = fixture.builder().task("note", noting::<String>().0).start().expect("it starts");
     old.client().retry_now(None).expect("the server answers");
-    bench.tells(ErrorKind::Payload, "waits up to an hour");
-    assert!(bench.dead().is_empty());
+    fixture.wait_for_error(ErrorKind::Payload, "waits up to an hour");
+    assert!(fixture.dead_letters().is_empty());
 }
 
 #[test]
 fn an_idle_instance_does_not_keep_downloading_a_task_that_it_cannot_read() {
     const SIZE: usize = 200_000;
-    let bench = Bench::new("downloads");
-    store_refused(&bench, &"a".repeat(SIZE));
+    let fixture = QueueFixture::new("downloads");
+    store_refused(&fixture, &"a".repeat(SIZE));
     let sent = || {
-        let info = bench.server.command(&["INFO", "stats"]);
+        let info = fixture.server.command(&["INFO", "stats"]);
         let bytes = info.text().lines().find_map(|line| line.strip_prefix("total_net_output_bytes:"));
         bytes.expect("a counter").parse::<usize>().expect("a number")
     };
 
-    let commands = bench.server.monitor(CAP);
-    let _idle = bench.reclaiming().task("note", noting::<u32>().0).start().expect("it starts");
-    let search = format!(r#""ZRANGE" "{}" "0" "0" "WITHSCORES""#, bench.retries());
+    let commands = fixture.server.monitor(CAP);
+    let _idle = fixture.reclaiming_builder().task("note", noting::<u32>().0).start().expect("it starts");
+    let search = format!(r#""ZRANGE" "{}" "0" "0" "WITHSCORES""#, fixture.retries_key());
     commands.filter(|command| command.contains(&search)).nth(6);
     // One download has the message twice, and the monitor gets some bytes too.
     let sent = sent();
@@ -87,30 +87,30 @@ fn a_payload_that_becomes_readable_does_not_wait_for_the_next_offer() {
         }
     }
 
-    let bench = Bench::new("readable-later");
-    store_refused(&bench, "a");
+    let fixture = QueueFixture::new("readable-later");
+    store_refused(&fixture, "a");
     let (ran, runs) = unbounded();
     let note = move |_: &Context, _: Late| ran.send(());
-    let _idle = bench.reclaiming().task("note", note).start().expect("it starts");
+    let _idle = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
     assert_eq!(runs.recv_timeout(CAP), Ok(()));
 }
 
 #[test]
 fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
-    let bench = Bench::new("foreign-value");
+    let fixture = QueueFixture::new("foreign-value");
     let task = Task::new("note").unique_by(HOUR, u32::to_string);
     let (began, runs) = unbounded();
     let hold = move |context: &Context, number: u32| {
         began.send(number).ok();
         context.sleep(HOUR)
     };
-    let builder = bench.builder().workers(2).interrupt_after(Duration::ZERO);
+    let builder = fixture.builder().workers(2).interrupt_after(Duration::ZERO);
     let _runner = builder.task(task, hold).start().expect("it starts");
 
     for value in ["a", "b"] {
         let message =
             format!(r#"{{"unique":false,"unique_lock_value":"{value}","task_name":"note","payload":1}}"#);
-        bench.server.command(&["XADD", STREAM, "*", "payload", &message]);
+        fixture.server.command(&["XADD", STREAM, "*", "payload", &message]);
         assert_eq!(runs.recv_timeout(CAP), Ok(1));
     }
 }
@@ -118,9 +118,9 @@ fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
 /// Version 0.1.3 takes a coalescing task with `is_unstarted` for the latest of its key.
 #[test]
 fn a_refused_task_does_not_look_new_to_older_releases() {
-    let bench = Bench::new("refused-counts");
-    let runner = bench.builder().task("note", noting::<u32>().0).start().expect("it starts");
-    let mut commands = bench.server.monitor(CAP);
+    let fixture = QueueFixture::new("refused-counts");
+    let runner = fixture.builder().task("note", noting::<u32>().0).start().expect("it starts");
+    let mut commands = fixture.server.monitor(CAP);
     let task = Task::<String>::new("note");
     task.prepare(runner.client()).expires_at(SystemTime::now() + HOUR).send("a").expect("it is dispatched");
 
@@ -131,37 +131,37 @@ fn a_refused_task_does_not_look_new_to_older_releases() {
 
 #[test]
 fn a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key() {
-    let bench = Bench::new("refused-stale");
+    let fixture = QueueFixture::new("refused-stale");
     let (note, old_runs) = noting::<u32>();
-    let old = bench.builder().task(coalescing::<u32>(), note).start().expect("it starts");
-    let client = bench.client().connect().expect("it connects");
+    let old = fixture.builder().task(coalescing::<u32>(), note).start().expect("it starts");
+    let client = fixture.client().connect().expect("it connects");
     coalescing::<String>().dispatch_after(&client, "delayed", Duration::ZERO).expect("it is dispatched");
     Task::<String>::new("note").dispatch(&client, "by name").expect("it is dispatched");
-    wait_until(|| bench.failing() == 2);
+    wait_until(|| fixture.retry_count() == 2);
 
     coalescing::<u32>().dispatch(&client, &1).expect("it is dispatched");
     assert_eq!(old_runs.recv_timeout(CAP), Ok((1, 1)));
     // The key's timer must not forget that run either.
     let timers = "local key = redis.call('KEYS', '*limit-timers*')[1]
         return key and redis.call('ZRANGE', key, 0, -1, 'WITHSCORES') or {}";
-    let timer = || bench.server.command(&["EVAL", timers, "0"]);
-    wait_until(|| bench.left() == (0, 0));
+    let timer = || fixture.server.command(&["EVAL", timers, "0"]);
+    wait_until(|| fixture.remaining() == Remaining::NONE);
     let first = timer();
     wait_until(|| first.list().is_empty() || timer() != first);
     old.stop(CAP).expect("it stops");
 
     let (note, runs) = noting::<Value>();
-    let _new = bench.builder().task(coalescing::<Value>(), note).start().expect("it starts");
-    bench.is_emptied();
-    wait_until(|| bench.server.command(&["KEYS", "*:limit*"]).list().is_empty());
+    let _new = fixture.builder().task(coalescing::<Value>(), note).start().expect("it starts");
+    fixture.wait_until_empty();
+    wait_until(|| fixture.server.command(&["KEYS", "*:limit*"]).list().is_empty());
     assert_eq!(Vec::from_iter(runs.try_iter()), []);
 }
 
 #[test]
 fn a_refused_task_does_not_give_way_to_an_earlier_one_with_its_coalescing_key() {
     for is_refused in [false, true] {
-        let bench = Bench::new("refused-newest");
-        let client = bench.client().connect().expect("it connects");
+        let fixture = QueueFixture::new("refused-newest");
+        let client = fixture.client().connect().expect("it connects");
         let task = coalescing::<String>().debounce(HOUR, HOUR);
         task.dispatch(&client, "earlier").expect("it is dispatched");
         // Its id has only its due time, which is before the other task's dispatch.
@@ -169,14 +169,14 @@ fn a_refused_task_does_not_give_way_to_an_earlier_one_with_its_coalescing_key() 
         by_name.dispatch_at(&client, "latest", SystemTime::now() - HOUR).expect("it is dispatched");
         if is_refused {
             let outdated = coalescing::<u32>().debounce(HOUR, HOUR);
-            let old = bench.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
-            wait_until(|| bench.failing() == 1);
+            let old = fixture.builder().task(outdated, noting::<u32>().0).start().expect("it starts");
+            wait_until(|| fixture.retry_count() == 1);
             old.stop(CAP).expect("it stops");
         }
 
-        let _new = bench.builder().task(task, noting::<String>().0).start().expect("it starts");
+        let _new = fixture.builder().task(task, noting::<String>().0).start().expect("it starts");
         wait_until(|| client.stats().is_ok_and(|stats| stats.delayed == 0));
-        bench.is_emptied();
+        fixture.wait_until_empty();
         assert_eq!(held_back(&client), [json!("latest")], "refused: {is_refused}");
     }
 }
@@ -186,36 +186,36 @@ fn a_refused_task_goes_ahead_of_the_later_ones_that_still_wait_for_its_key() {
     fn ordered<P: DeserializeOwned + 'static>() -> Task<P> {
         Task::new("note").concurrency_by(1, |_| "key".to_owned())
     }
-    let bench = Bench::new("refused-order");
+    let fixture = QueueFixture::new("refused-order");
     let keep_key = |_: &Context, _: u32| Err(Retry::postpone(HOUR));
-    let old = bench.builder().task(ordered::<u32>(), keep_key).start().expect("it starts");
-    let client = bench.client().connect().expect("it connects");
+    let old = fixture.builder().task(ordered::<u32>(), keep_key).start().expect("it starts");
+    let client = fixture.client().connect().expect("it connects");
     ordered::<u32>().dispatch(&client, &1).expect("it is dispatched");
     Task::<String>::new("note").dispatch(&client, "two").expect("it is dispatched");
     ordered::<u32>().dispatch(&client, &3).expect("it is dispatched");
-    wait_until(|| bench.failing() == 2);
+    wait_until(|| fixture.retry_count() == 2);
     old.stop(CAP).expect("it stops");
 
-    let _new = bench.builder().task(ordered::<Value>(), noting::<Value>().0).start().expect("it starts");
+    let _new = fixture.builder().task(ordered::<Value>(), noting::<Value>().0).start().expect("it starts");
     wait_until(|| held_back(&client).len() == 2);
     assert_eq!(held_back(&client), [json!("two"), json!(3)]);
 }
 
 #[test]
 fn a_refused_task_keeps_a_bounded_number_of_coalescing_keys() {
-    let bench = Bench::new("refused-bound");
+    let fixture = QueueFixture::new("refused-bound");
     let task = Task::new("note").coalesce_by(u32::to_string);
     let (note, runs) = noting::<u32>();
-    let old = bench.builder().task(&task, note).start().expect("it starts");
+    let old = fixture.builder().task(&task, note).start().expect("it starts");
     Task::<String>::new("note").dispatch(old.client(), "unreadable").expect("it is dispatched");
-    wait_until(|| bench.failing() == 1);
+    wait_until(|| fixture.retry_count() == 1);
 
     for sent in task.dispatch_many(old.client(), 0..1200_u32) {
         sent.expect("it is dispatched");
         runs.recv_timeout(CAP).expect("it runs");
     }
-    let lanes = format!("{STREAM}:limit-lanes:{}", bench.group);
-    eventually(CAP, || match bench.server.command(&["HLEN", &lanes]).int() {
+    let lanes = format!("{STREAM}:limit-lanes:{}", fixture.group);
+    eventually(CAP, || match fixture.server.command(&["HLEN", &lanes]).int() {
         100..=1000 => Ok(()),
         count => Err(count),
     });
@@ -224,11 +224,11 @@ fn a_refused_task_keeps_a_bounded_number_of_coalescing_keys() {
 /// Older releases do not coalesce a task that has such a record.
 #[test]
 fn a_refusal_leaves_no_record_among_the_limits() {
-    let bench = Bench::new("refused-unrecorded");
-    let old = bench.builder().task(coalescing::<u32>(), noting::<u32>().0).start().expect("it starts");
+    let fixture = QueueFixture::new("refused-unrecorded");
+    let old = fixture.builder().task(coalescing::<u32>(), noting::<u32>().0).start().expect("it starts");
     Task::<String>::new("note").dispatch(old.client(), "unreadable").expect("it is dispatched");
-    wait_until(|| bench.failing() == 1);
-    assert_eq!(bench.server.command(&["KEYS", "*:limit*"]).list(), []);
+    wait_until(|| fixture.retry_count() == 1);
+    assert_eq!(fixture.server.command(&["KEYS", "*:limit*"]).list(), []);
 }
 
 /// A task whose payloads all have the same key.
@@ -244,10 +244,10 @@ fn held_back(client: &Client) -> Vec<Value> {
 }
 
 /// Stores a refused task whose next offer is almost a minute away.
-fn store_refused(bench: &Bench, text: &str) {
+fn store_refused(fixture: &QueueFixture, text: &str) {
     let store = r#"local fields = {'payload', ARGV[1], 'counts', '{"unreadable_ms":600000}', 'retry', '1-1 0 '}
         local member = cmsgpack.pack('1-1', fields, 'could not read the payload of a task')
         redis.call('ZADD', KEYS[1], redis.call('TIME')[1] * 1000 + 59000, member)"#;
     let message = format!(r#"{{"task_name":"note","payload":"{text}"}}"#);
-    bench.server.command(&["EVAL", store, "1", &bench.retries(), &message]);
+    fixture.server.command(&["EVAL", store, "1", &fixture.retries_key(), &message]);
 }

@@ -11,14 +11,14 @@ use crossbeam_channel::{bounded, unbounded};
 use serde_json::{Value, json};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
-use super::{Bench, STREAM, leave_all, noting};
+use super::{QueueFixture, Remaining, STREAM, abandon_all_entries, noting};
 use crate::support::{CAP, Gate, Proxy, eventually, rounds, wait_until};
 
 #[test]
 fn tasks_that_are_dispatched_are_done_and_leave_nothing() {
-    let bench = Bench::new("done");
+    let fixture = QueueFixture::new("done");
     let (note, noted) = noting::<u32>();
-    let runner = bench.builder().task("note", note).start().expect("it starts");
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
     for number in 0..500 {
         runner.dispatch("note", &number).expect("it is dispatched");
     }
@@ -26,16 +26,16 @@ fn tasks_that_are_dispatched_are_done_and_leave_nothing() {
     numbers.sort_unstable();
     assert_eq!(numbers, (0..500).collect::<Vec<u32>>());
     runner.stop(CAP).expect("it stops");
-    assert_eq!(bench.left(), (0, 0));
+    assert_eq!(fixture.remaining(), Remaining::NONE);
     assert_eq!(runner.activity().done, 500);
-    assert_eq!(bench.told(ErrorKind::Transient), [""; 0]);
+    assert_eq!(fixture.errors(ErrorKind::Transient), [""; 0]);
 }
 
 #[test]
 fn payloads_of_every_kind_reach_the_task_as_they_were() {
-    let bench = Bench::new("payloads");
+    let fixture = QueueFixture::new("payloads");
     let (note, noted) = noting::<Value>();
-    let runner = bench.builder().workers(1).task("note", note).start().expect("it starts");
+    let runner = fixture.builder().workers(1).task("note", note).start().expect("it starts");
     let payloads = [
         json!(null),
         json!(true),
@@ -59,10 +59,10 @@ fn payloads_of_every_kind_reach_the_task_as_they_were() {
 
 #[test]
 fn a_client_in_a_process_without_workers_dispatches_what_others_do() {
-    let bench = Bench::new("client");
+    let fixture = QueueFixture::new("client");
     let (note, noted) = noting::<String>();
-    let _runner = bench.builder().task("note", note).start().expect("it starts");
-    let client = bench.client().task("note");
+    let _runner = fixture.builder().task("note", note).start().expect("it starts");
+    let client = fixture.client().task("note");
     let client = client.connect().expect("a good description");
     client.dispatch("note", "hello").expect("it is dispatched");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, "hello");
@@ -73,20 +73,20 @@ fn a_client_in_a_process_without_workers_dispatches_what_others_do() {
 
 #[test]
 fn a_fetch_that_empties_the_queue_is_followed_by_one_that_waits() {
-    let (bench, (note, noted)) = (Bench::new("waits"), noting::<u32>());
-    let runner = bench.builder().block(CAP).task("note", note).start().expect("it starts");
+    let (fixture, (note, noted)) = (QueueFixture::new("waits"), noting::<u32>());
+    let runner = fixture.builder().block(CAP).task("note", note).start().expect("it starts");
     let fetches = [(); 3].map(|()| {
         runner.dispatch("note", &1).expect("it is dispatched");
         noted.recv_timeout(CAP).expect("it runs");
-        bench.blocked_fetcher();
-        bench.server.admin().calls("xreadgroup")
+        fixture.wait_for_blocked_fetcher();
+        fixture.server.admin().calls("xreadgroup")
     });
     assert_eq!(fetches[2] - fetches[1], 1);
 }
 
 #[test]
 fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
-    let bench = Bench::new("share");
+    let fixture = QueueFixture::new("share");
     let counts: Arc<Mutex<BTreeMap<u32, u32>>> = Arc::default();
     let by = Arc::new([(); 3].map(|()| AtomicU32::new(0)));
     let runners = [0, 1, 2].map(|index| {
@@ -98,12 +98,12 @@ fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
             wait_until(|| by.iter().all(|by| by.load(Ordering::Relaxed) > 0));
             Ok::<(), Infallible>(())
         };
-        bench.builder().workers(2).task("count", work).start().expect("it starts")
+        fixture.builder().workers(2).task("count", work).start().expect("it starts")
     });
     for number in 0..300 {
         runners[0].dispatch("count", &number).expect("it is dispatched");
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     let counts = counts.lock().expect("no panic");
     assert_eq!(counts.len(), 300);
     assert!(counts.values().all(|count| *count == 1), "{counts:?}");
@@ -112,7 +112,7 @@ fn instances_share_the_tasks_and_each_is_done_by_one_of_them() {
 /// A batch would have kept the others waiting in one instance.
 #[test]
 fn a_long_task_keeps_no_other_one_from_an_idle_instance() {
-    let bench = Bench::new("fair");
+    let fixture = QueueFixture::new("fair");
     let (begun, of_begun) = unbounded();
     let (release, of_release) = bounded::<()>(0);
     let start = |instance: u32| {
@@ -122,59 +122,60 @@ fn a_long_task_keeps_no_other_one_from_an_idle_instance() {
             of_release.recv().ok();
             Ok::<(), Infallible>(())
         };
-        bench.builder().workers(2).task("long", work).start().expect("it starts")
+        fixture.builder().workers(2).task("long", work).start().expect("it starts")
     };
     let first = start(1);
     for number in 0..4 {
         first.dispatch("long", &number).expect("it is dispatched");
     }
     assert_eq!([(); 2].map(|()| of_begun.recv_timeout(CAP)), [Ok(1); 2]);
-    assert_eq!(bench.left(), (4, 2));
+    assert_eq!(fixture.remaining(), Remaining { entries: 4, pending: 2 });
     let second = start(2);
     assert_eq!([(); 2].map(|()| of_begun.recv_timeout(CAP)), [Ok(2); 2]);
     drop(release);
-    bench.is_emptied();
+    fixture.wait_until_empty();
     drop((first, second));
 }
 
 #[test]
 fn a_task_that_runs_long_is_kept_by_heartbeats_and_done_once() {
-    let (bench, gate, (done, of_done)) = (Bench::new("long"), Gate::new(), unbounded());
+    let (fixture, gate, (done, of_done)) = (QueueFixture::new("long"), Gate::new(), unbounded());
     let own = gate.clone();
     let work = move |context: &Context, (): ()| -> TaskResult {
         own.pass()?;
         Ok(done.send((context.attempt(), context.is_cancelled()))?)
     };
-    let queue = bench.queue().reclaim_delay(Duration::from_secs(3));
+    let queue = fixture.queue().reclaim_delay(Duration::from_secs(3));
     let runners = [(); 2].map(|()| {
-        bench.builder().queue(queue.clone()).task("long", work.clone()).start().expect("it starts")
+        fixture.builder().queue(queue.clone()).task("long", work.clone()).start().expect("it starts")
     });
     runners[0].dispatch("long", &()).expect("it is dispatched");
     // A heartbeat comes after each third of the reclaim delay.
-    gate.hold(|| bench.server.executes("xclaim", 4));
+    gate.hold(|| fixture.server.executes("xclaim", 4));
     assert_eq!(of_done.recv_timeout(CAP), Ok((1, false)));
-    bench.is_emptied();
+    fixture.wait_until_empty();
 }
 
 /// On a slow network, a round trip for each would take longer than the reclaim delay.
 #[test]
 fn tasks_that_were_fetched_one_by_one_share_their_heartbeats() {
     const TASKS: usize = 40;
-    let bench = Bench::new("slow-network");
-    let proxy = Proxy::to(&bench.server);
+    let fixture = QueueFixture::new("slow-network");
+    let proxy = Proxy::to(&fixture.server);
     let (begun, of_begun) = unbounded();
     let work = move |context: &Context, (): ()| -> TaskResult {
         begun.send(context.id().to_owned())?;
         Ok(context.sleep(CAP)?)
     };
     let task = Task::new("long").reservation_timeout(Duration::from_millis(100));
-    let builder = TaskRunner::builder(proxy.url(), bench.group.as_str()).queue(bench.queue()).call_limit(CAP);
+    let builder =
+        TaskRunner::builder(proxy.url(), fixture.group.as_str()).queue(fixture.queue()).call_limit(CAP);
     let runner = builder.workers(TASKS as u32).task(task, work).start().expect("it starts");
     let ids = [(); TASKS].map(|()| {
         runner.dispatch("long", &()).expect("it is dispatched");
         of_begun.recv_timeout(CAP).expect("it begins")
     });
-    let mut monitor = bench.server.monitor(CAP);
+    let mut monitor = fixture.server.monitor(CAP);
     // All of them become due during one round trip.
     proxy.delay_replies(Duration::from_millis(200));
     assert!(monitor.any(|command| ids.iter().all(|id| command.contains(id))));
@@ -184,10 +185,10 @@ fn tasks_that_were_fetched_one_by_one_share_their_heartbeats() {
 /// As a failover does it, and then the connection breaks.
 #[test]
 fn a_wait_that_the_server_ends_makes_nothing_of_what_runs_be_given_back() {
-    let (bench, gate) = (Bench::new("unblocked"), Gate::new());
+    let (fixture, gate) = (QueueFixture::new("unblocked"), Gate::new());
     let own = gate.clone();
     let task = Task::new("long").reservation_timeout(Duration::from_millis(50));
-    let runner = bench
+    let runner = fixture
         .builder()
         .block(CAP)
         .task(task, move |_: &Context, (): ()| own.pass())
@@ -195,36 +196,42 @@ fn a_wait_that_the_server_ends_makes_nothing_of_what_runs_be_given_back() {
         .expect("it starts");
     runner.dispatch("long", &()).expect("it is dispatched");
     let holder = || {
-        let pending = bench.server.command(&["XPENDING", STREAM, &bench.group, "-", "+", "1"]);
+        let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1"]);
         [1, 3].map(|column| pending.list()[0].list()[column].clone())
     };
     gate.hold(|| {
         let before = holder();
-        assert_eq!(bench.server.command(&["CLIENT", "UNBLOCK", &bench.blocked_fetcher(), "ERROR"]).int(), 1);
-        let fetcher = bench.blocked_fetcher();
+        assert_eq!(
+            fixture
+                .server
+                .command(&["CLIENT", "UNBLOCK", &fixture.wait_for_blocked_fetcher(), "ERROR"])
+                .int(),
+            1
+        );
+        let fetcher = fixture.wait_for_blocked_fetcher();
         // After a heartbeat, the entry looks as if that fetch had delivered it.
-        bench.server.executes("xclaim", 2);
-        bench.server.command(&["CLIENT", "KILL", "ID", &fetcher]);
-        assert_ne!(bench.blocked_fetcher(), fetcher);
+        fixture.server.executes("xclaim", 2);
+        fixture.server.command(&["CLIENT", "KILL", "ID", &fetcher]);
+        assert_ne!(fixture.wait_for_blocked_fetcher(), fetcher);
         assert_eq!(holder(), before);
     });
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
     assert_eq!(runner.activity().done, 1);
 }
 
 #[test]
 fn what_a_dead_instance_had_is_done_by_another_and_the_attempt_says_so() {
-    let bench = Bench::new("dead");
+    let fixture = QueueFixture::new("dead");
     // As by a process that fetched it and was killed.
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    let id = bench.add("payload", r#"{"task_name":"note","payload":7}"#);
-    let read = ["XREADGROUP", "GROUP", &bench.group, "gone_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
-    assert_eq!(bench.server.command(&read).list().len(), 1);
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    let id = fixture.add_entry("payload", r#"{"task_name":"note","payload":7}"#);
+    let read = ["XREADGROUP", "GROUP", &fixture.group, "gone_host_1", "COUNT", "9", "STREAMS", STREAM, ">"];
+    assert_eq!(fixture.server.command(&read).list().len(), 1);
     let (note, noted) = noting::<u32>();
-    let _runner = bench.reclaiming().task("note", note).start().expect("it starts");
+    let _runner = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP), Ok((7, 2)), "{id}");
-    bench.is_emptied();
+    fixture.wait_until_empty();
 }
 
 fn message(number: u32) -> String {
@@ -234,34 +241,34 @@ fn message(number: u32) -> String {
 #[test]
 fn much_that_was_left_is_done_as_fast_as_there_is_room() {
     const LEFT: u32 = 500;
-    let bench = Bench::new("much");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    (0..LEFT).for_each(|number| _ = bench.add("payload", &message(number)));
-    leave_all(&bench);
+    let fixture = QueueFixture::new("much");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    (0..LEFT).for_each(|number| _ = fixture.add_entry("payload", &message(number)));
+    abandon_all_entries(&fixture);
     let (note, noted) = unbounded();
     let work = move |_: &Context, number: u32| {
         thread::sleep(Duration::from_millis(5));
         note.send(number)
     };
     // Waiting for the regular look, every 5 s, would take minutes.
-    let builder = bench.builder().task("note", work);
+    let builder = fixture.builder().task("note", work);
     let runner = builder.workers(10).start().expect("it starts");
     let until = Instant::now() + CAP;
     (0..LEFT).for_each(|_| _ = noted.recv_deadline(until).expect("it is done"));
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn a_search_for_what_was_left_that_would_never_end_keeps_nobody_else_from_it() {
-    let bench = Bench::new("endless");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    bench.add("payload", &message(1));
-    leave_all(&bench);
+    let fixture = QueueFixture::new("endless");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    fixture.add_entry("payload", &message(1));
+    abandon_all_entries(&fixture);
     // As after PERSIST, or a copy of the data without the expiries.
-    bench.server.command(&["SET", &format!("{STREAM}:reclaim:{}", bench.group), "- gone_host_0"]);
+    fixture.server.command(&["SET", &format!("{STREAM}:reclaim:{}", fixture.group), "- gone_host_0"]);
     let (note, noted) = noting::<u32>();
-    let runner = bench.reclaiming().task("note", note).start().expect("it starts");
+    let runner = fixture.reclaiming_builder().task("note", note).start().expect("it starts");
     assert_eq!(noted.recv_timeout(CAP).expect("it is done").0, 1);
     runner.stop(CAP).expect("it stops");
 }
@@ -269,12 +276,13 @@ fn a_search_for_what_was_left_that_would_never_end_keeps_nobody_else_from_it() {
 #[test]
 fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
     const NEW: u32 = 200;
-    let bench = Bench::new("starved");
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0-0", "MKSTREAM"]);
-    (0..3).for_each(|_| _ = bench.add("payload", &message(0)));
-    leave_all(&bench);
-    bench.pour(NEW);
-    let ((note, noted), client) = (unbounded(), bench.client().task("note").connect().expect("good options"));
+    let fixture = QueueFixture::new("starved");
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
+    (0..3).for_each(|_| _ = fixture.add_entry("payload", &message(0)));
+    abandon_all_entries(&fixture);
+    fixture.fill(NEW);
+    let ((note, noted), client) =
+        (unbounded(), fixture.client().task("note").connect().expect("good options"));
     // Each new task adds two more, so that the queue is never empty.
     let work = move |_: &Context, number: u32| -> TaskResult {
         match number {
@@ -286,18 +294,18 @@ fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
             }
         }
     };
-    let runner = bench.reclaiming().task("note", work).workers(1).start().expect("it starts");
+    let runner = fixture.reclaiming_builder().task("note", work).workers(1).start().expect("it starts");
     (0..3).for_each(|_| noted.recv_timeout(CAP).expect("those that were left are done"));
     runner.stop(CAP).expect("it stops");
 }
 
 #[test]
 fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending() {
-    let bench = Bench::new("looks");
+    let fixture = QueueFixture::new("looks");
     // The script is recognized by its text.
-    bench.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
-    let runners = [(); 5].map(|()| bench.reclaiming().start().expect("it starts"));
-    let mut monitor = bench.server.monitor(CAP);
+    fixture.server.command(&["ACL", "SETUSER", "default", "-evalsha"]);
+    let runners = [(); 5].map(|()| fixture.reclaiming_builder().start().expect("it starts"));
+    let mut monitor = fixture.server.monitor(CAP);
     let (mut asked, mut looked) = (0, 0);
     while asked < 100 {
         let line = monitor.next().expect("a command").to_lowercase();
@@ -314,7 +322,7 @@ fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending(
 
 #[test]
 fn a_heartbeat_does_not_steal_a_task_back_from_who_reclaimed_it() {
-    let bench = Bench::new("steal");
+    let fixture = QueueFixture::new("steal");
     let (begun, of_begun) = unbounded();
     let (cancelled, of_cancelled) = unbounded();
     let work = move |context: &Context, (): ()| {
@@ -323,18 +331,18 @@ fn a_heartbeat_does_not_steal_a_task_back_from_who_reclaimed_it() {
         cancelled.send(seen).ok();
         Ok::<(), Infallible>(())
     };
-    let runner = bench.reclaiming().task("long", work).start().expect("it starts");
+    let runner = fixture.reclaiming_builder().task("long", work).start().expect("it starts");
     runner.dispatch("long", &()).expect("it is dispatched");
     let id = of_begun.recv_timeout(CAP).expect("it begins");
     // As by another instance, while this one was stopped for longer than the reclaim delay.
-    bench.server.command(&["XCLAIM", STREAM, &bench.group, "other_host_1", "0", &id]);
+    fixture.server.command(&["XCLAIM", STREAM, &fixture.group, "other_host_1", "0", &id]);
     assert_eq!(of_cancelled.recv_timeout(CAP), Ok(true), "the task notices it");
     drop(runner);
 }
 
 #[test]
 fn the_capacity_of_an_instance_is_what_its_options_say_and_more_tasks_than_that_wait() {
-    let bench = Bench::new("capacity");
+    let fixture = QueueFixture::new("capacity");
     let (running, most) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
     let (of_running, of_most) = (Arc::clone(&running), Arc::clone(&most));
     let work = move |_: &Context, (): ()| {
@@ -345,11 +353,11 @@ fn the_capacity_of_an_instance_is_what_its_options_say_and_more_tasks_than_that_
         of_running.fetch_sub(1, Ordering::SeqCst);
         Ok::<(), Infallible>(())
     };
-    let runner = bench.builder().workers(3).task(Task::new("busy"), work).start().expect("it starts");
+    let runner = fixture.builder().workers(3).task(Task::new("busy"), work).start().expect("it starts");
     for _ in 0..100 {
         runner.dispatch("busy", &()).expect("it is dispatched");
     }
-    bench.is_emptied();
+    fixture.wait_until_empty();
     assert_eq!(most.load(Ordering::SeqCst), 3);
 }
 
@@ -357,7 +365,7 @@ fn the_capacity_of_an_instance_is_what_its_options_say_and_more_tasks_than_that_
 #[test]
 fn as_many_tasks_as_there_are_workers_run_at_once_however_they_come() {
     const WORKERS: u32 = 10;
-    let bench = Bench::new("at-once");
+    let fixture = QueueFixture::new("at-once");
     let met = Arc::new(AtomicU32::new(0));
     let of_task = Arc::clone(&met);
     // A task of a round ends when all tasks of the round have begun.
@@ -370,9 +378,9 @@ fn as_many_tasks_as_there_are_workers_run_at_once_however_they_come() {
         Ok::<(), Infallible>(())
     };
 
-    let builder = bench.builder().workers(WORKERS);
+    let builder = fixture.builder().workers(WORKERS);
     let runner = builder.task(Task::new("meet"), work).start().expect("it starts");
-    let mut admin = bench.server.admin();
+    let mut admin = fixture.server.admin();
     for round in 1..=rounds(150, 30) {
         let message = format!(r#"{{"task_name":"meet","payload":{round}}}"#);
         // All at once, one by one, or in parts.
@@ -386,12 +394,12 @@ fn as_many_tasks_as_there_are_workers_run_at_once_however_they_come() {
             done => Err((round, done)),
         });
     }
-    assert_eq!(bench.told(ErrorKind::Panicked), [""; 0]);
+    assert_eq!(fixture.errors(ErrorKind::Panicked), [""; 0]);
 }
 
 #[test]
 fn more_workers_begin_what_waits_in_the_stream_while_the_old_ones_are_at_long_tasks() {
-    let bench = Bench::new("raised");
+    let fixture = QueueFixture::new("raised");
     let (begun, of_begun) = unbounded();
     let (end, of_end) = bounded::<()>(0);
     let work = move |_: &Context, (): ()| {
@@ -402,15 +410,15 @@ fn more_workers_begin_what_waits_in_the_stream_while_the_old_ones_are_at_long_ta
     };
     let wanted = Arc::new(AtomicU32::new(1));
     let of_policy = Arc::clone(&wanted);
-    let builder = bench.builder().task("holds", work).workers(1).max_workers(3);
+    let builder = fixture.builder().task("holds", work).workers(1).max_workers(3);
     let builder = builder.decide_every(Duration::from_millis(20));
     let runner = builder.capacity(move |_| of_policy.load(Ordering::Relaxed)).start().expect("it starts");
     (0..3).for_each(|_| _ = runner.dispatch("holds", &()).expect("it is dispatched"));
     of_begun.recv_timeout(CAP).expect("one is begun");
-    assert_eq!((runner.activity().workers, bench.left()), (1, (3, 1)));
+    assert_eq!((runner.activity().workers, fixture.remaining()), (1, Remaining { entries: 3, pending: 1 }));
     wanted.store(3, Ordering::Relaxed);
     (0..2).for_each(|_| of_begun.recv_timeout(CAP).expect("the others are begun"));
     drop(end);
-    bench.is_emptied();
+    fixture.wait_until_empty();
     runner.stop(CAP).expect("it stops");
 }

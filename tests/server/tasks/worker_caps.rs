@@ -30,21 +30,22 @@ fn an_urgent_task_starts_while_slow_ones_wait_for_their_cap() {
 
 #[test]
 fn the_cap_holds_with_several_fetchers_and_for_reclaimed_tasks() -> TaskResult {
-    let (bench, running, most) = (Bench::new("caps"), AtomicU32::new(0), Arc::new(AtomicU32::new(0)));
-    bench.server.command(&["XGROUP", "CREATE", STREAM, &bench.group, "0", "MKSTREAM"]);
-    bench.pour(100);
-    leave_all(&bench);
-    bench.pour(200);
+    let (fixture, running, most) =
+        (QueueFixture::new("caps"), AtomicU32::new(0), Arc::new(AtomicU32::new(0)));
+    fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0", "MKSTREAM"]);
+    fixture.fill(100);
+    abandon_all_entries(&fixture);
+    fixture.fill(200);
     let seen = Arc::clone(&most);
     let work = move |context: &Context, _: u32| {
         seen.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         context.sleep(Duration::from_millis(1)).map(|()| _ = running.fetch_sub(1, Ordering::SeqCst))
     };
-    let queue = bench.queue().reclaim_delay(RECLAIM).max_workers(3);
-    let _runner = bench.builder().queue(queue).workers(12).fetchers(4).task("note", work).start()?;
-    bench.is_emptied();
+    let queue = fixture.queue().reclaim_delay(RECLAIM).max_workers(3);
+    let _runner = fixture.builder().queue(queue).workers(12).fetchers(4).task("note", work).start()?;
+    fixture.wait_until_empty();
     assert!(most.load(Ordering::SeqCst) <= 3, "{most:?}");
-    let error = bench.builder().queue(bench.queue().max_workers(0)).start().expect_err("refused");
+    let error = fixture.builder().queue(fixture.queue().max_workers(0)).start().expect_err("refused");
     assert!(error.to_string().contains("max_workers 0"), "{error}");
     Ok(())
 }

@@ -66,7 +66,7 @@ impl Shop {
     }
 
     #[track_caller]
-    fn reaches(&self, command: &str, key: &str, expected: i64) {
+    fn wait_for_count(&self, command: &str, key: &str, expected: i64) {
         eventually(CAP, || match self.count(command, key) {
             count if count == expected => Ok(()),
             count => Err((command, key, count)),
@@ -75,7 +75,7 @@ impl Shop {
 
     /// Waits until a queue's tasks in this state have exactly these payloads.
     #[track_caller]
-    fn has(&self, queue: &str, state: TaskState, expected: &[&str]) {
+    fn wait_for_payloads(&self, queue: &str, state: TaskState, expected: &[&str]) {
         eventually(CAP, || {
             let page = self.client.inspector().list(queue, &TaskQuery::new(state)).expect("a page");
             let payloads = Vec::from_iter(page.tasks.into_iter().filter_map(|task| task.payload));

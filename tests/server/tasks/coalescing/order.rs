@@ -11,7 +11,7 @@ fn drain(server: &Server, url: &str, workers: u32) -> Result<Vec<u32>, Error> {
     let ((note, ran), client) = (noting::<u32>(), client_at(url));
     let runner = runner_at(url).workers(workers).task(sync(), note).start()?;
     wait_until(|| client.stats().is_ok_and(|stats| stats.delayed == 0));
-    is_emptied(server, &client);
+    wait_until_empty(server, &client);
     runner.stop(CAP)?;
     Ok(ran.try_iter().map(|(payload, _)| payload).collect())
 }
@@ -72,7 +72,7 @@ fn a_dead_letter_that_is_requeued_behind_a_newer_one_does_not_run() -> TaskResul
     };
     let (note, ran) = noting::<u32>();
     let _runner = runner_at(&server.url()).workers(1).task("pause", pause).task(sync(), note).start()?;
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     assert_eq!(Vec::from_iter(ran.try_iter().map(|(payload, _)| payload)), [3]);
     Ok(())
 }
@@ -171,7 +171,7 @@ fn a_failed_task_makes_no_way_for_a_member_of_an_open_batch() -> TaskResult {
     wait_until(|| payloads(&client, TaskState::Failing) == ["1"]);
     batch.seal()?;
     assert_eq!([next(), next()], [1, 2]);
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     Ok(())
 }
 
@@ -187,7 +187,7 @@ fn an_older_task_waits_until_the_member_of_an_open_batch_has_run() -> TaskResult
         client.requeue(&DeadLetterFilter::all()).expect("a reply");
         wait_until(|| payloads(&client, TaskState::Limited) == ["1"]);
     });
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     send(&sync(), &client, [3])?;
     assert_eq!([next(), next()], [2, 3]);
     Ok(())
@@ -218,7 +218,7 @@ fn a_member_keeps_the_place_of_the_task_that_it_replaces_under_another_limit() -
     batch.seal()?;
     let (_runner, next) = start(runner_at(&server.url()), &task, |_, _| Ok(()))?;
     assert_eq!([next(), next(), next()], [2, 102, 201]);
-    is_emptied(&server, &client);
+    wait_until_empty(&server, &client);
     Ok(())
 }
 

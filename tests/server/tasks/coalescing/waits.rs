@@ -25,7 +25,7 @@ fn a_replacement_waits_for_a_postponement() {
         client.inspector().purge("queue", &[TaskState::Limited], |_| ())?;
         send(&sync(), &client, [26])?;
         assert_eq!([next(), next(), next()], [1, 101, 26]);
-        is_emptied(server, &client);
+        wait_until_empty(server, &client);
         Ok(())
     });
 }
@@ -62,7 +62,7 @@ fn a_corrected_debounce_applies_to_the_tasks_that_are_held() -> TaskResult {
         // A producer may still have the mistake.
         send(&mistaken, &client, [3])?;
         assert_eq!(next(), 3);
-        is_emptied(&server, &client);
+        wait_until_empty(&server, &client);
     }
     Ok(())
 }

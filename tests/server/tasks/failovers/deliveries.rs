@@ -14,7 +14,7 @@ fn add(server: &Server, id: &str, number: u32) {
 fn the_end_of_an_old_primarys_task_leaves_the_new_primarys_task_with_its_id_alone() -> TaskResult {
     let (failover, (run, starts, gate)) = (Failover::new(), recorder());
     let runner = failover.instance().task(job(), run.clone()).start()?;
-    reaches(failover.old(), &["EXISTS", STREAM], 1);
+    wait_for_count(failover.old(), &["EXISTS", STREAM], 1);
     failover.promote();
     add(failover.old(), "5-0", 0);
     expect(&starts, [0]);
@@ -41,7 +41,7 @@ fn a_task_with_the_same_id_that_runs_on_the_same_consumer_gets_its_own_result() 
         Ok::<_, String>(number)
     };
     let runner = failover.instance().task_with_result(&task, run).start()?;
-    reaches(failover.old(), &["EXISTS", STREAM], 1);
+    wait_for_count(failover.old(), &["EXISTS", STREAM], 1);
     failover.promote();
     add(failover.old(), "5-0", 0);
     expect(&starts, [0]);
@@ -66,7 +66,7 @@ fn a_task_that_both_primaries_show_as_running_runs_once() -> TaskResult {
     // The listing of a recovery, and its repetition.
     failover.new_primary().executes("xpending", 4);
     drop(gate);
-    reaches(failover.new_primary(), &["XLEN", STREAM], 0);
+    wait_for_count(failover.new_primary(), &["XLEN", STREAM], 0);
     runner.stop(CAP)?;
     assert_eq!(starts.len(), 0);
     Ok(())
@@ -84,7 +84,7 @@ fn a_delivery_that_arrives_after_its_deadline_does_not_start() -> TaskResult {
     // After its first task, its connections stay as they are.
     task.dispatch(frozen.client(), &9)?;
     expect(&starts, [9]);
-    reaches(&server, &["XLEN", STREAM], 0);
+    wait_for_count(&server, &["XLEN", STREAM], 0);
     eventually(CAP, || {
         server.command(&["INFO", "clients"]).text().contains("blocked_clients:1").then_some(()).ok_or(())
     });

@@ -63,9 +63,9 @@ fn a_retry_and_a_dead_letter_are_undone_and_their_attempts_repeated() -> TaskRes
     expect(&starts, [0]);
     failover.promote();
     drop(gate);
-    reaches(failover.old(), &["XLEN", "shop:queue:dead"], 1);
+    wait_for_count(failover.old(), &["XLEN", "shop:queue:dead"], 1);
     failover.switch();
-    reaches(failover.new_primary(), &["XLEN", "shop:queue:dead"], 1);
+    wait_for_count(failover.new_primary(), &["XLEN", "shop:queue:dead"], 1);
     expect(&attempts, [1, 2, 1, 2]);
     Ok(())
 }
@@ -80,7 +80,7 @@ fn an_ordered_key_goes_back_to_an_earlier_task_and_on_from_there_in_order() -> T
     task.dispatch(&failover.client, &3)?;
     drop(gate);
     expect(&starts, [1, 2, 3]);
-    reaches(failover.old(), &["XLEN", STREAM], 0);
+    wait_for_count(failover.old(), &["XLEN", STREAM], 0);
     failover.switch();
     task.dispatch(&failover.client, &4)?;
     expect(&starts, [0, 1, 2, 4]);
@@ -154,7 +154,7 @@ fn follow_ups_and_a_final_task_run_again_and_each_member_is_counted_once() -> Ta
     failover.promote();
     drop(gate);
     expect(&ends, [Some(2)]);
-    reaches(failover.old(), &["XLEN", "shop:b"], 0);
+    wait_for_count(failover.old(), &["XLEN", "shop:b"], 0);
     failover.switch();
     expect(&ends, [Some(2)]);
     assert_eq!(Vec::from_iter(starts.try_iter()), [1, 0, 1]);
@@ -171,7 +171,7 @@ fn a_batch_that_has_lost_a_member_waits_until_it_is_cancelled() -> TaskResult {
     batch.add(job(), &2).and(batch.seal())?;
     let _runner = failover.instance().task(job(), run).start()?;
     expect(&starts, [2]);
-    reaches(failover.new_primary(), &["XLEN", STREAM], 0);
+    wait_for_count(failover.new_primary(), &["XLEN", STREAM], 0);
     assert!(failover.client.cancel_batch(batch.id())?);
     expect(&starts, [9]);
     Ok(())
@@ -232,9 +232,9 @@ fn the_record_of_a_finished_task_is_lost_and_written_again_with_its_end() -> Tas
     expect(&starts, [0]);
     failover.promote();
     drop(gate);
-    reaches(failover.old(), &is_kept, 1);
+    wait_for_count(failover.old(), &is_kept, 1);
     failover.switch();
     expect(&starts, [0]);
-    reaches(failover.new_primary(), &is_kept, 1);
+    wait_for_count(failover.new_primary(), &is_kept, 1);
     Ok(())
 }

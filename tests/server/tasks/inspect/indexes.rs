@@ -23,7 +23,7 @@ impl Shop {
 
     /// Checks that the tasks at both ends of a list take the same number of steps to find.
     #[track_caller]
-    fn finds_directly(&self, state: TaskState) {
+    fn assert_found_directly(&self, state: TaskState) {
         let mut ids = self.ids(TaskQuery::new(state).limit(1000));
         if state != Dead {
             ids.reverse();
@@ -63,19 +63,19 @@ fn delayed_and_retried_tasks_are_found_without_a_scan_and_leave_no_index_entry()
         assert_eq!(shop.keys("*index*"), [""; 0]);
         shop.run_until([0, COUNT, 0]);
         shop.client.retry_now(None).expect("a reply");
-        shop.finds_directly(Failing);
+        shop.assert_found_directly(Failing);
         shop.inspector.pause("queue").expect("a reply");
         shop.run_until([COUNT, 0, 0]);
-        shop.finds_directly(Waiting);
+        shop.assert_found_directly(Waiting);
         shop.dispatch_at(SystemTime::now(), 2 * MANY);
-        shop.finds_directly(Delayed);
+        shop.assert_found_directly(Delayed);
         let (runner, _release) = shop.start();
         shop.settles_at([3 * COUNT, 0, 0]);
         // A cluster adds due tasks first and removes them from their set next. A stop in between takes them back, and leaves
         // their index entries to the leader's next sweep.
         wait_until(|| shop.client.stats().expect("the server answers").delayed == 0);
         runner.stop(CAP).expect("it stops");
-        shop.finds_directly(Waiting);
+        shop.assert_found_directly(Waiting);
         shop.inspector.resume("queue").expect("a reply");
         shop.run_until([0, 2, 0]);
         assert_eq!(shop.indexed(), 2);
@@ -89,9 +89,9 @@ fn dead_and_requeued_tasks_are_found_without_a_scan_and_leave_no_index_entry() {
     Shop::on_a_server_and_a_cluster(|shop| {
         shop.dispatch("job", "die", MANY);
         shop.run_until([0, 0, COUNT]);
-        shop.finds_directly(Dead);
+        shop.assert_found_directly(Dead);
         shop.client.requeue(&DeadLetterFilter::all()).expect("a reply");
-        shop.finds_directly(Waiting);
+        shop.assert_found_directly(Waiting);
         assert_eq!(shop.indexed(), MANY);
         shop.run_until([0, 0, COUNT]);
         let retention = Retention::unlimited().max_count(5);

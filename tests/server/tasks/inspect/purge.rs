@@ -15,10 +15,10 @@ fn a_purge_releases_locks_and_spares_running_tasks_and_other_queues() {
         let (_runner, _release) = shop.start_with(&job, |builder| builder);
         let dispatch = |order: &str| job.dispatch(&shop.client, order).expect("it is added");
         let ids = [("hang", Running), ("die", Dead), ("fail", Failing)]
-            .map(|(order, state)| shop.reaches("queue", &dispatch(order), state).id);
+            .map(|(order, state)| shop.wait_for_state("queue", &dispatch(order), state).id);
         let other =
             Task::<String>::new("other").unique(HOUR).dispatch(&shop.client, "wait").expect("it is added");
-        shop.reaches("queue", &other, Unhandled);
+        shop.wait_for_state("queue", &other, Unhandled);
         job.dispatch_after(&shop.client, "later", HOUR).expect("it is added");
         job.prepare(&shop.client).queue("mail").send("wait").expect("it is added");
         job.prepare(&shop.client).queue("mail").delay(HOUR).send("later").expect("it is added");
@@ -114,7 +114,7 @@ fn the_delayed_tasks_of_a_go_group_are_purged_only_with_the_queue_that_it_reads(
 fn a_purge_deletes_or_keeps_entries_as_the_runners_would() {
     let shop = Shop::new();
     let (runner, _release) = shop.start();
-    shop.reaches("queue", &shop.dispatch("job", "die", 1)[0], Dead);
+    shop.wait_for_state("queue", &shop.dispatch("job", "die", 1)[0], Dead);
     runner.stop(CAP).expect("it stops");
     shop.server.command(&["XGROUP", "CREATE", "shop:queue", "forgotten", "0"]);
     let kept = Client::builder(&*shop.url, "shop")

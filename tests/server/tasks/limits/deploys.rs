@@ -36,7 +36,7 @@ fn admitting_all_moves_each_held_back_task_to_the_queue_once_and_in_the_order_of
     assert_eq!(inspector.admit_all(STREAM, |_| {}).expect("nothing to do"), 0);
 
     let mut runs = Vec::new();
-    for entry in fleet.bench.server.command(&["XRANGE", STREAM, "-", "+"]).list() {
+    for entry in fleet.fixture.server.command(&["XRANGE", STREAM, "-", "+"]).list() {
         let fields = entry.list()[1].list();
         let message: serde_json::Value = serde_json::from_str(fields[1].text()).expect("a message");
         let id = fields.last().and_then(|retry| retry.text().strip_suffix(" 0 ")).expect("no attempt");
@@ -107,11 +107,19 @@ const OLDER_WORKER: &str = r#"
 fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, "a1 b1 c1 a2 b2 c2");
-    let bench = &fleet.bench;
-    bench.server.command(&["EVAL", OLDER_WORKER, "2", STREAM, &bench.retries(), &bench.group, &ids[1]]);
+    let fixture = &fleet.fixture;
+    fixture.server.command(&[
+        "EVAL",
+        OLDER_WORKER,
+        "2",
+        STREAM,
+        &fixture.retries_key(),
+        &fixture.group,
+        &ids[1],
+    ]);
     let inspector = fleet.client.inspector();
     inspector.pause(STREAM).expect("paused");
-    let _runner = fleet.start_with(bench.builder().task("other", crate::tasks::noting::<u8>().0), &task);
+    let _runner = fleet.start_with(fixture.builder().task("other", crate::tasks::noting::<u8>().0), &task);
     fleet.holds_back(2);
     inspector.resume(STREAM).expect("resumed");
     fleet.starts(["a2", "c1"]);
@@ -126,7 +134,7 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.hand_over_once(&task, "a1 a2 a3");
-    fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    fleet.fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let _runner = fleet.start(&task);
     fleet.starts(["a3"]);
     fleet.leaves_nothing();
@@ -152,7 +160,7 @@ fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
 fn what_an_older_worker_has_run_is_charged_to_the_rate() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1, HOUR));
     fleet.send(&task, "a1 a2");
-    fleet.bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    fleet.fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let _runner = fleet.start(&task);
     eventually(CAP, || {
         (fleet.client.stats().expect("stats").limits[0].admitted == 0).then_some(()).ok_or("admitted")
@@ -172,17 +180,18 @@ fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
 #[test]
 fn a_worker_that_was_taken_over_admits_no_successor() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
-    let bench = &fleet.bench;
+    let fixture = &fleet.fixture;
     let runner = fleet.start(&task);
     fleet.send(&task, "a1 a2");
     let run = fleet.next();
-    let claimed = bench.server.command(&["XAUTOCLAIM", STREAM, &bench.group, "another", "0", "0", "JUSTID"]);
+    let claimed =
+        fixture.server.command(&["XAUTOCLAIM", STREAM, &fixture.group, "another", "0", "0", "JUSTID"]);
     drop(run);
     eventually(CAP, || (runner.activity().busy == 0).then_some(()).ok_or("it runs"));
     runner.stop(CAP).expect("stopped");
     fleet.holds_back(1);
     let entry = claimed.list()[1].list()[0].text();
-    bench.server.command(&["XCLAIM", STREAM, &bench.group, "another", "0", entry, "IDLE", "3700000"]);
+    fixture.server.command(&["XCLAIM", STREAM, &fixture.group, "another", "0", entry, "IDLE", "3700000"]);
     let _runner = fleet.start(&task);
     fleet.starts(["a1"]);
     fleet.starts(["a2"]);
@@ -193,7 +202,7 @@ fn a_worker_that_was_taken_over_admits_no_successor() {
 fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permission() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let run = |count| (0..count).for_each(|_| assert_eq!(fleet.send(&task, "a1")[0], fleet.next().id));
-    let command = |line: &str| fleet.bench.server.command(&Vec::from_iter(line.split(' ')));
+    let command = |line: &str| fleet.fixture.server.command(&Vec::from_iter(line.split(' ')));
     let runner = fleet.start(&task);
     run(30);
     let stats = command("INFO commandstats");
@@ -208,18 +217,18 @@ fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permis
     runner.stop(CAP).expect("stopped");
     let _never_allowed = fleet.start(&task);
     run(15);
-    assert_eq!(format!("{:?}", fleet.bench.errors.lock().expect("no panic")), "[]");
+    assert_eq!(format!("{:?}", fleet.fixture.errors.lock().expect("no panic")), "[]");
 }
 
 #[test]
 fn a_call_that_may_not_write_records_changes_nothing() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let (ids, inspector) = (fleet.send(&task, "a1 a2 a3 a4"), fleet.client.inspector());
-    fleet.bench.server.command(&["ACL", "SETUSER", "default", "-hset"]);
+    fleet.fixture.server.command(&["ACL", "SETUSER", "default", "-hset"]);
     fleet.client.cancel(&ids[1]).expect_err("denied");
     inspector.purge(STREAM, &[TaskState::Limited], |_| {}).expect_err("denied");
     inspector.admit_all(STREAM, |_| {}).expect_err("denied");
-    fleet.bench.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+    fleet.fixture.server.command(&["ACL", "SETUSER", "default", "+hset"]);
     let _runner = fleet.start(&task);
     assert_eq!([(); 4].map(|()| fleet.next().id)[..], ids);
     fleet.leaves_nothing();
@@ -228,16 +237,20 @@ fn a_call_that_may_not_write_records_changes_nothing() {
 #[test]
 fn limits_need_only_the_documented_permissions() {
     let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(100, Duration::from_secs(1)));
-    let (bench, guide) = (&fleet.bench, include_str!("../../../../src/guide/redis.md"));
+    let (fixture, guide) = (&fleet.fixture, include_str!("../../../../src/guide/redis.md"));
     let rights =
         |from: &str| guide.split_once(from).and_then(|(_, rest)| rest.split('`').next()).expect("documented");
     let url = |user: &str, rights: &str| {
         let rule = format!("ACL SETUSER {user} on >password ~tests:* ~taskrunner:* {rights}");
-        assert_eq!(bench.server.command(&Vec::from_iter(rule.split_whitespace())).text(), "OK");
-        bench.server.url().replace("://", &format!("://{user}:password@"))
+        assert_eq!(fixture.server.command(&Vec::from_iter(rule.split_whitespace())).text(), "OK");
+        fixture.server.url().replace("://", &format!("://{user}:password@"))
     };
     let client = |url| {
-        Client::builder(url, &*bench.group).call_limit(CAP).queue(bench.queue()).connect().expect("a client")
+        Client::builder(url, &*fixture.group)
+            .call_limit(CAP)
+            .queue(fixture.queue())
+            .connect()
+            .expect("a client")
     };
     let producer = rights("only dispatches tasks needs `");
     let error = task.dispatch(&client(url("old", producer)), "a0").expect_err("too few permissions");
@@ -246,9 +259,9 @@ fn limits_need_only_the_documented_permissions() {
     let client = client(url("new", &format!("{producer} {}", rights("tasks with limits, it also needs `"))));
     ["a1", "a2"].into_iter().for_each(|payload| _ = task.dispatch(&client, payload).expect("dispatched"));
     // The repair is needed, too.
-    bench.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
+    fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
     let worker =
-        TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*bench.group).call_limit(CAP);
+        TaskRunner::builder(url("worker", rights("ACL SETUSER tasks")), &*fixture.group).call_limit(CAP);
     let _runner = fleet.start_with(worker, &task);
     fleet.next().fail(Retry::postpone(Duration::from_millis(1)));
     fleet.starts(["a2"]);

@@ -142,8 +142,8 @@ fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
         let large = "b".repeat(2000);
         fleet.send(&task, &format!("a1 a2 a3 {large}1 {large}2"));
         for name in lost.split(' ') {
-            let keys = fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]);
-            fleet.bench.server.command(&["DEL", keys.list()[0].text()]);
+            let keys = fleet.fixture.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]);
+            fleet.fixture.server.command(&["DEL", keys.list()[0].text()]);
         }
         let _runner = fleet.start(&task);
         // Held-back tasks are lost only with the key that stores them.
@@ -161,14 +161,14 @@ fn a_long_line_that_has_lost_only_its_checks_keeps_its_order() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, &["a1"; 3000].join(" "));
     let key = |name| {
-        fleet.bench.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]).list()[0].text().to_owned()
+        fleet.fixture.server.command(&["KEYS", &format!("{STREAM}:{name}:*")]).list()[0].text().to_owned()
     };
-    fleet.bench.server.command(&["DEL", &key("limit-checks")]);
+    fleet.fixture.server.command(&["DEL", &key("limit-checks")]);
     let _runner = fleet.start(&task);
     let first = fleet.next();
     // An instance declares its limits after its first repair.
     wait_until(|| {
-        format!("{:?}", fleet.bench.server.command(&["HGETALL", &key("limits")])).contains("worker")
+        format!("{:?}", fleet.fixture.server.command(&["HGETALL", &key("limits")])).contains("worker")
     });
     fleet.holds_back(2999);
     drop(first);

@@ -63,7 +63,7 @@ fn a_backlog_drains_at_a_cost_that_does_not_grow_with_it_and_leaves_nothing() {
     ran.sort_by_key(|payload| payload[2..].parse::<u32>().expect("a number"));
     assert_eq!(ran, payloads);
     fleet.leaves_nothing();
-    let reads = fleet.bench.server.admin().calls("hget");
+    let reads = fleet.fixture.server.admin().calls("hget");
     assert!(reads < 600 * 100, "{reads} reads");
 }
 

@@ -54,14 +54,14 @@ fn a_fast_rate_counts_each_start_without_a_script_for_each() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1000, Duration::from_secs(1)).burst(400));
     fleet.send(&task, &["a1"; 800].join(" "));
     let ((note, noted), from) = (noting::<String>(), Instant::now());
-    let _runner = fleet.bench.builder().task(&task, note).start().expect("it starts");
+    let _runner = fleet.fixture.builder().task(&task, note).start().expect("it starts");
     for started in 1..=800_u32 {
         noted.recv_timeout(CAP).expect("it runs");
         assert!(from.elapsed() >= Duration::from_millis(1) * started.saturating_sub(400));
     }
     fleet.leaves_nothing();
     // Only the script that a task waits for looks for its cancellation like this.
-    assert!(fleet.bench.server.admin().calls("zscore") < 400);
+    assert!(fleet.fixture.server.admin().calls("zscore") < 400);
 }
 
 #[test]
@@ -77,11 +77,11 @@ fn long_tasks_do_not_keep_the_burst_of_a_fast_rate() {
 fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(100, Duration::from_secs(1)).burst(100));
     fleet.send(&task, &["a1"; 100].join(" "));
-    let (server, group, from) = (&fleet.bench.server, &*fleet.bench.group, Instant::now());
+    let (server, group, from) = (&fleet.fixture.server, &*fleet.fixture.group, Instant::now());
     server.command(&["XGROUP", "CREATE", STREAM, group, "0-0"]);
     server.command(&["XREADGROUP", "GROUP", group, "gone_host_1", "STREAMS", STREAM, ">"]);
     let (note, noted) = noting::<String>();
-    let _runner = fleet.bench.reclaiming().task(&task, note).start().expect("it starts");
+    let _runner = fleet.fixture.reclaiming_builder().task(&task, note).start().expect("it starts");
     (0..100).for_each(|_| _ = noted.recv_timeout(CAP).expect("it runs"));
     assert!(from.elapsed() >= RECLAIM + Duration::from_millis(900));
     fleet.leaves_nothing();
@@ -91,14 +91,14 @@ fn a_fast_rate_counts_the_starts_that_a_crash_may_have_hidden() {
 fn a_fast_rate_starts_no_further_task_while_the_server_refuses_to_count_them() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(100, Duration::from_secs(1)));
     fleet.send(&task, "a1 a2 a3 a4 a5");
-    let allow = |rule| fleet.bench.server.command(&["ACL", "SETUSER", "default", rule]);
+    let allow = |rule| fleet.fixture.server.command(&["ACL", "SETUSER", "default", rule]);
     // The fifth waits for a worker, and each of the others may or may not start before the first refusal.
     allow("-hget");
     let runner = fleet.start(&task);
     let first = fleet.next();
-    fleet.bench.tells(ErrorKind::Permanent, "charge started tasks");
+    fleet.fixture.wait_for_error(ErrorKind::Permanent, "charge started tasks");
     drop(first);
-    fleet.bench.tells(ErrorKind::Permanent, "check a task against");
+    fleet.fixture.wait_for_error(ErrorKind::Permanent, "check a task against");
     let others = Vec::from_iter(fleet.runs.1.try_iter().map(|run| run.payload));
     assert!(!others.contains(&"a5".to_owned()), "{others:?}");
     allow("+hget");

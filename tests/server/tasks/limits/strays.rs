@@ -70,13 +70,13 @@ fn leave_final_task(fleet: &LimitFixture, payload: &str) -> String {
 
 /// A client whose scripts fail when they reach this code.
 fn client_failing_at(fleet: &LimitFixture, code: &'static str) -> (CommandProxy, Client) {
-    let proxy = CommandProxy::start(&fleet.bench.server, move |command| {
+    let proxy = CommandProxy::start(&fleet.fixture.server, move |command| {
         if command[0] == b"EVAL" {
             let failing = format!("error('refused') {code}");
             command[1] = String::from_utf8_lossy(&command[1]).replace(code, &failing).into_bytes();
         }
     });
-    let builder = Client::builder(format!("redis://{}", proxy.address), fleet.bench.group.as_str());
-    let client = builder.queue(fleet.bench.queue()).call_limit(CAP).connect().expect("a client");
+    let builder = Client::builder(format!("redis://{}", proxy.address), fleet.fixture.group.as_str());
+    let client = builder.queue(fleet.fixture.queue()).call_limit(CAP).connect().expect("a client");
     (proxy, client)
 }

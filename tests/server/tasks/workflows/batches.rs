@@ -46,8 +46,8 @@ fn the_final_task_learns_how_members_and_follow_ups_in_any_queue_ended_and_a_req
         batch.seal()?;
         wait_for_counts(client, batch.id(), [6, 1, 0]);
         assert_eq!(client.requeue(&DeadLetterFilter::all())?.tasks, 1);
-        shop.has("queue", TaskState::Dead, &[r#""die""#]);
-        shop.has("queue", TaskState::Failing, &[r#""fail""#]);
+        shop.wait_for_payloads("queue", TaskState::Dead, &[r#""die""#]);
+        shop.wait_for_payloads("queue", TaskState::Failing, &[r#""fail""#]);
         client.cancel(&failing)?;
         assert!(!wait_for_counts(client, batch.id(), [6, 1, 1]).is_finished && notes.is_empty());
         client.inspector().purge("unserved", TaskState::QUEUED, |_| ())?;
@@ -68,7 +68,7 @@ fn a_batch_finishes_only_when_it_is_sealed_even_if_it_is_empty() -> TaskResult {
     assert_eq!(wait_for_counts(&shop.client, ended.id(), [1, 1, 0]).total, None);
     assert_eq!(shop.count("XLEN", "shop:end"), 0);
     empty.seal().and(ended.seal()).and(ended.seal())?;
-    shop.has("end", TaskState::Waiting, &["1", "2"]);
+    shop.wait_for_payloads("end", TaskState::Waiting, &["1", "2"]);
     assert!(ended.add(step(), "late").expect_err("it is closed").to_string().contains("is sealed"));
     assert!(
         shop.client.batch(last().unique(HOUR), &3).is_err()
@@ -85,7 +85,7 @@ fn cancelling_a_batch_stops_running_members_skips_waiting_ones_and_runs_the_fina
     batch.add(step(), "hang")?;
     batch.add_many(step().queue("later"), vec!["die".to_owned(); 50])?;
     batch.seal()?;
-    shop.has("queue", TaskState::Running, &[r#""hang""#]);
+    shop.wait_for_payloads("queue", TaskState::Running, &[r#""hang""#]);
     assert!(shop.client.cancel_batch(batch.id())?);
     shop.client.for_queue("later")?.cancel(batch.id())?;
     let _later = shop.instance().add_queue("later").task(step(), act).start()?;
@@ -94,8 +94,8 @@ fn cancelling_a_batch_stops_running_members_skips_waiting_ones_and_runs_the_fina
     for id in [batch.id(), "", "batch-a-", "batch-é-é"] {
         assert!(!shop.client.cancel_batch(id)?);
     }
-    shop.reaches("EXISTS", "shop:queue:cancelled:shop", 0);
-    shop.reaches("EXISTS", "shop:later:cancelled:shop", 0);
+    shop.wait_for_count("EXISTS", "shop:queue:cancelled:shop", 0);
+    shop.wait_for_count("EXISTS", "shop:later:cancelled:shop", 0);
     Ok(())
 }
 
@@ -108,7 +108,7 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
     proxy.hold_replies();
     let added = std::thread::scope(|scope| {
         scope.spawn(|| {
-            shop.reaches("XLEN", "shop:queue", 1);
+            shop.wait_for_count("XLEN", "shop:queue", 1);
             proxy.reset_all();
             proxy.pass();
         });
@@ -123,7 +123,7 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
     let _runner = shop.instance().task(step(), act).start()?;
     let info = shop.finished(&id);
     assert_eq!((info.is_abandoned, info.dead, info.final_task_id), (true, 0, None));
-    shop.reaches("XLEN", "shop:queue", 0);
+    shop.wait_for_count("XLEN", "shop:queue", 0);
     assert_eq!(shop.count("XLEN", "shop:queue:dead"), 0, "the member has run");
     Ok(())
 }
@@ -186,7 +186,7 @@ fn another_groups_follow_ups_do_not_join_a_batch_and_only_its_own_group_runs_the
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(step(), "first").and(batch.seal())?;
     let audit = start("audit")?;
-    shop.reaches("XLEN", "shop:queue", 2);
+    shop.wait_for_count("XLEN", "shop:queue", 2);
     let own = start("shop")?;
     let is_idle =
         |runner: &TaskRunner| runner.stats().is_ok_and(|stats| stats.length == 0 && stats.failing == 1);
@@ -265,11 +265,11 @@ fn a_target_that_refuses_holds_up_only_its_own_messages_and_the_follow_ups_of_it
         step().dispatch(&shop.client, script)?;
     }
     let _runner = shop.instance().workers(1).task(step(), act).start()?;
-    shop.reaches("XLEN", "shop:b", 2);
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 3);
+    shop.wait_for_count("XLEN", "shop:b", 2);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 3);
     assert_eq!(shop.count("XLEN", "shop:a"), 0);
     shop.server.command(&["DEL", "shop:bad"]);
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 0);
     assert_eq!(["shop:a", "shop:b", "shop:bad"].map(|stream| shop.count("XLEN", stream)), [1, 2, 1]);
     assert_eq!(wait_for_counts(&shop.client, batch.id(), [1, 0, 0]).total, Some(2));
     Ok(())

@@ -49,12 +49,12 @@ fn thousands_of_members_end_in_every_place_between_other_tasks_that_stay() -> Ta
         task.dispatch(&shop.client, "fail")?;
     }
     batch.seal()?;
-    shop.reaches("ZCARD", "shop:queue:retries:shop", 1203);
+    shop.wait_for_count("ZCARD", "shop:queue:retries:shop", 1203);
     shop.client.cancel_batch(batch.id())?;
     assert_eq!(shop.finished(batch.id()).cancelled, 3600);
     let [main, other] = [shop.client.stats()?, shop.client.for_queue("unserved")?.stats()?];
     assert_eq!((main.failing, other.waiting, other.limited), (3, 4, 2));
-    shop.reaches("EXISTS", "shop:unserved:cancelled:shop", 0);
+    shop.wait_for_count("EXISTS", "shop:unserved:cancelled:shop", 0);
     Ok(())
 }
 
@@ -99,7 +99,7 @@ fn members_that_are_added_after_the_cancellation_end_when_the_batch_is_sealed() 
     shop.client.cancel_batch(batch.id())?;
     batch.add(step().queue("new"), "ok").and(batch.seal())?;
     assert_eq!(shop.finished(batch.id()).cancelled, 1);
-    shop.reaches("XLEN", "shop:new", 0);
+    shop.wait_for_count("XLEN", "shop:new", 0);
     Ok(())
 }
 
@@ -113,7 +113,7 @@ fn a_task_that_is_handed_back_after_it_was_cancelled_ends_without_a_handler() ->
     assert_eq!(shop.client.cancel(&id)?, taskrunner::runner::Cancellation::Requested);
     let _runner = shop.instance().start()?;
     shop.server.command(&["XCLAIM", "shop:queue", "shop", "shop:unknown:unknown", "0", &id]);
-    shop.reaches("EXISTS", "taskrunner:unique:unknown", 0);
+    shop.wait_for_count("EXISTS", "taskrunner:unique:unknown", 0);
     assert_eq!(shop.count("XLEN", "shop:queue"), 0);
     Ok(())
 }
@@ -125,11 +125,11 @@ fn on_a_cluster_a_unique_task_that_fails_before_it_hears_of_its_cancellation_rel
     let (end, ends) = unbounded::<()>();
     let _runner = shop.instance().task(&task, move |_: &Context, ()| ends.recv_timeout(CAP)).start()?;
     let id = task.dispatch(&shop.client, &())?;
-    shop.has("queue", TaskState::Running, &["null"]);
+    shop.wait_for_payloads("queue", TaskState::Running, &["null"]);
     shop.server.command(&["ZADD", "{shop:queue}:cancelled:shop", "1", &id]);
     drop(end);
-    shop.reaches("EXISTS", "taskrunner:unique:late", 0);
-    shop.reaches("EXISTS", "{shop:queue}:ended-locks:shop", 0);
+    shop.wait_for_count("EXISTS", "taskrunner:unique:late", 0);
+    shop.wait_for_count("EXISTS", "{shop:queue}:ended-locks:shop", 0);
     assert_eq!(shop.client.stats()?.failing, 0);
     Ok(())
 }
@@ -143,10 +143,10 @@ fn a_follow_up_that_is_in_an_outbox_at_the_cancellation_never_reaches_its_new_qu
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(step(), "new>ok").and(batch.seal())?;
     let _runner = shop.instance().task(step(), act).start()?;
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 1);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 1);
     shop.client.cancel_batch(batch.id())?;
     shop.server.command(&["HDEL", super::RECORDS, "forwarder"]);
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 0);
     let info = shop.finished(batch.id());
     assert_eq!((info.succeeded, info.cancelled, shop.count("XLEN", "shop:new")), (1, 1, 0));
     Ok(())
@@ -163,11 +163,11 @@ fn the_unique_follow_up_of_a_rebuilt_batch_waits_for_the_lock_of_the_dropped_one
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(Task::<()>::new("first"), &())?;
     begins.recv_timeout(CAP)?;
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 0);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 0);
     drop(batch);
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(Task::<()>::new("first"), &()).and(batch.seal())?;
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 1);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 1);
     // A pass that has ended has deleted the lease, and left the follow-up.
     shop.server.command(&["HSETNX", super::RECORDS, "forwarder", "expired"]);
     crate::support::eventually(CAP, || {

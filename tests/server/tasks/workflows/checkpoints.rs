@@ -32,7 +32,7 @@ fn a_checkpoint_survives_a_retry_and_a_deploy_and_is_deleted_with_its_task() -> 
     );
     // This version never looks at the checkpoint.
     let _runner = shop.instance().task(step(), act).start()?;
-    shop.reaches("XLEN", "shop:queue", 0);
+    shop.wait_for_count("XLEN", "shop:queue", 0);
     assert_eq!([RECORDS, EXPIRIES].map(|key| shop.count("EXISTS", key)), [0, 0]);
     Ok(())
 }

@@ -61,7 +61,7 @@ fn a_delayed_follow_up_is_listed_and_cancelled_in_the_queue_of_the_task_that_add
     let _runner = shop.instance().task("first", follow).start()?;
     let mut batch = shop.client.batch(last(), &0)?;
     batch.add(Task::<()>::new("first"), &()).and(batch.seal())?;
-    shop.has("queue", TaskState::Delayed, &[r#""ok""#]);
+    shop.wait_for_payloads("queue", TaskState::Delayed, &[r#""ok""#]);
     let listed = shop.client.inspector().list("queue", &TaskQuery::new(TaskState::Delayed))?.tasks.remove(0);
     assert_eq!((listed.batch.as_deref(), shop.client.stats()?.delayed), (Some(batch.id()), 1));
     assert_eq!(shop.client.cancel(&listed.id)?, Cancellation::Removed);
@@ -111,7 +111,7 @@ fn one_that_never_runs_has_its_result_in_its_own_queue_even_if_only_its_workers_
     });
     for purges in [false, true] {
         Task::<()>::new("first").dispatch(&shop.client, &())?;
-        shop.has("queue", TaskState::Delayed, &["null"]);
+        shop.wait_for_payloads("queue", TaskState::Delayed, &["null"]);
         let id =
             shop.client.inspector().list("queue", &TaskQuery::new(TaskState::Delayed))?.tasks.remove(0).id;
         match purges {

@@ -38,7 +38,7 @@ fn only_the_attempt_that_succeeds_has_follow_ups_and_they_inherit_its_headers() 
         .task("next", move |context: &Context, attempt: u32| note.send((attempt, context.headers().clone())))
         .start()?;
     step().prepare(&shop.client).header("tenant", "7").send("")?;
-    shop.reaches("XLEN", "shop:queue", 0);
+    shop.wait_for_count("XLEN", "shop:queue", 0);
     assert_eq!(Vec::from_iter(notes.try_iter()), [(3, [("tenant".into(), "7".into())].into())]);
     Ok(())
 }
@@ -53,7 +53,7 @@ fn a_run_that_was_taken_over_or_cancelled_has_no_follow_ups() -> TaskResult {
     // Without a notification, so that only the script can know.
     gate.hold(|| _ = shop.server.command(&["ZADD", "shop:queue:cancelled:shop", "1", &id]));
     runner.stop(CAP)?;
-    shop.has("queue", TaskState::Running, &[r#""taken over""#]);
+    shop.wait_for_payloads("queue", TaskState::Running, &[r#""taken over""#]);
     assert_eq!(
         [shop.count("XLEN", "shop:queue"), shop.count("XLEN", "shop:other"), shop.count("ZCARD", OUTBOX)],
         [1, 0, 0]
@@ -68,13 +68,13 @@ fn a_lost_reply_repeats_no_follow_up() -> TaskResult {
     let (runner, gate) = start_gated(TaskRunner::builder(shop.url_by(&proxy), "shop").call_limit(CAP))?;
     step().dispatch(&shop.client, "")?;
     gate.hold(|| proxy.delay_replies(Duration::from_millis(300)));
-    shop.reaches("EXISTS", super::RECORDS, 1);
+    shop.wait_for_count("EXISTS", super::RECORDS, 1);
     proxy.reset_all();
     proxy.delay_replies(Duration::from_millis(100));
-    shop.reaches("XLEN", "shop:other", 1);
+    shop.wait_for_count("XLEN", "shop:other", 1);
     proxy.reset_all();
     proxy.pass();
-    shop.reaches("ZCARD", OUTBOX, 0);
+    shop.wait_for_count("ZCARD", OUTBOX, 0);
     runner.stop(CAP)?;
     assert_eq!(["shop:queue", "shop:other"].map(|stream| shop.count("XLEN", stream)), [1, 1]);
     Ok(())
@@ -94,7 +94,7 @@ fn a_missing_permission_is_reported_and_neither_loses_nor_repeats_a_follow_up() 
         });
         expect_report(&reports, "could not acknowledge 1 task");
         set('+');
-        shop.reaches("XLEN", "shop:other", done);
+        shop.wait_for_count("XLEN", "shop:other", done);
         assert_eq!(shop.count("XLEN", "shop:queue"), done, "without {command}");
     }
     Ok(())
@@ -134,7 +134,7 @@ fn a_unique_task_can_follow_itself_and_a_duplicate_counts_as_cancelled() -> Task
         batch.seal()?;
         let info = shop.finished(batch.id());
         assert_eq!((info.succeeded, info.cancelled), (4, 1));
-        shop.has("other", TaskState::Waiting, &["9"]);
+        shop.wait_for_payloads("other", TaskState::Waiting, &["9"]);
         assert_eq!(shop.server.command(&["KEYS", "taskrunner:unique:*"]).list().len(), 1);
     }
     Ok(())
@@ -151,7 +151,7 @@ fn a_task_can_have_10_000_follow_ups_and_no_more() -> TaskResult {
     let _runner = shop.instance().task(step(), run).start()?;
     step().dispatch(&shop.client, "")?;
     assert_eq!(notes.recv_timeout(CAP)?, Some(ErrorKind::Payload));
-    shop.reaches("XLEN", "shop:other", 10_000);
+    shop.wait_for_count("XLEN", "shop:other", 10_000);
     Ok(())
 }
 

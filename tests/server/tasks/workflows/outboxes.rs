@@ -26,7 +26,7 @@ fn they_are_reported_counted_and_purged() -> TaskResult {
         .on_error(move |error| _ = report.send(error.to_string()))
         .start()?;
     Task::<()>::new("first").dispatch(&shop.client, &())?;
-    shop.reaches("ZCARD", "shop:queue:outbox:shop", 601);
+    shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 601);
     runner.stop(CAP)?;
     expect_report(&reports, "follow-ups or batch counts are in the outbox");
     assert_eq!(shop.client.stats()?.outbox, 601);
@@ -49,7 +49,7 @@ fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited()
     let runner =
         TaskRunner::builder(shop.url_by(&proxy), "shop").call_limit(limit).task("first", fan_out).start()?;
     Task::<()>::new("first").dispatch(&shop.client, &())?;
-    shop.reaches("EXISTS", "shop:b", 1);
+    shop.wait_for_count("EXISTS", "shop:b", 1);
     runner.stop(CAP)?;
     assert_eq!(shop.count("EXISTS", "shop:queue:outbox:shop"), 1);
     assert_eq!(shop.server.command(&["HEXISTS", RECORDS, "forwarder"]).int(), 0);

@@ -106,7 +106,7 @@ fn results_are_deleted_after_their_time_with_or_without_an_instance() -> TaskRes
     assert!([RECORDS, EXPIRIES].iter().all(|key| (3500..=3600).contains(&shop.count("TTL", key))));
     eventually(CAP, || shop.client.result_json(&expiring).expect("the server answers").map_or(Ok(()), Err));
     let _runner = shop.instance().start()?;
-    shop.reaches("HLEN", RECORDS, 1);
+    shop.wait_for_count("HLEN", RECORDS, 1);
     assert_eq!(shop.client.result_json(&kept)?, Some(Completion::Cancelled));
     Ok(())
 }
