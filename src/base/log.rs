@@ -77,8 +77,8 @@ pub(crate) use {
 ///
 /// The macros call this at compile time. Code that moves to another folder therefore builds only once its target is named here.
 pub(crate) const fn target_of(module: &'static str) -> &'static str {
-    if is_within(module, WORKER) {
-        worker_target(module)
+    if is_within(module, RUNTIME) || is_within(module, WORKER) {
+        fixed_target(module)
     } else if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
         module
     } else if is_within(module, "taskrunner::redis")
@@ -94,37 +94,49 @@ pub(crate) const fn target_of(module: &'static str) -> &'static str {
     }
 }
 
+const RUNTIME: &str = "taskrunner::election::runtime";
 const WORKER: &str = "taskrunner::runner::worker";
 
-/// Each module within [`WORKER`] that logs, and its target. A released target stays when its code moves.
-const WORKER_TARGETS: &[(&str, &str)] = &[
-    ("intake::fetch", "taskrunner::runner::worker::fetch"),
-    ("intake::state", "taskrunner::runner::worker::queue"),
-    ("holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
-    ("holding::returns", "taskrunner::runner::worker::returns"),
-    ("running::admission", "taskrunner::runner::worker::admission"),
-    ("running::crashes", "taskrunner::runner::worker::crashes"),
-    ("running::expiry", "taskrunner::runner::worker::expiry"),
-    ("running::handler", "taskrunner::runner::worker::handler"),
-    ("running::failure", "taskrunner::runner::worker::process::failure"),
-    ("running::settle", "taskrunner::runner::worker::process::settle"),
-    ("settling::operation", "taskrunner::runner::worker::settler::operation"),
-    ("upkeep", "taskrunner::runner::worker::keeper"),
-    ("upkeep::leader_check", "taskrunner::runner::worker::leader_check"),
-    ("upkeep::poll", "taskrunner::runner::worker::poll"),
+/// A folder, a module within it that logs, and that module's target. A released target stays when its code moves.
+const FIXED_TARGETS: &[(&str, &str, &str)] = &[
+    (RUNTIME, "callbacks::queue", "taskrunner::election::runtime::calls"),
+    (RUNTIME, "driver", "taskrunner::election::runtime::driver"),
+    (RUNTIME, "driver::election", "taskrunner::election::runtime::election"),
+    (RUNTIME, "driver::listener", "taskrunner::election::runtime::listener"),
+    (RUNTIME, "handle", "taskrunner::election::runtime::handle"),
+    (RUNTIME, "settings", "taskrunner::election::runtime::settings"),
+    (RUNTIME, "stop", "taskrunner::election::runtime::stop"),
+    (RUNTIME, "warnings", "taskrunner::election::runtime::warnings"),
+    (WORKER, "intake::fetch", "taskrunner::runner::worker::fetch"),
+    (WORKER, "intake::state", "taskrunner::runner::worker::queue"),
+    (WORKER, "holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
+    (WORKER, "holding::returns", "taskrunner::runner::worker::returns"),
+    (WORKER, "running::admission", "taskrunner::runner::worker::admission"),
+    (WORKER, "running::crashes", "taskrunner::runner::worker::crashes"),
+    (WORKER, "running::expiry", "taskrunner::runner::worker::expiry"),
+    (WORKER, "running::handler", "taskrunner::runner::worker::handler"),
+    (WORKER, "running::failure", "taskrunner::runner::worker::process::failure"),
+    (WORKER, "running::settle", "taskrunner::runner::worker::process::settle"),
+    (WORKER, "settling::operation", "taskrunner::runner::worker::settler::operation"),
+    (WORKER, "upkeep", "taskrunner::runner::worker::keeper"),
+    (WORKER, "upkeep::leader_check", "taskrunner::runner::worker::leader_check"),
+    (WORKER, "upkeep::poll", "taskrunner::runner::worker::poll"),
 ];
 
-const fn worker_target(module: &str) -> &'static str {
-    let (_, path) = module.split_at(WORKER.len() + "::".len());
+const fn fixed_target(module: &str) -> &'static str {
     let mut row = 0;
-    while row < WORKER_TARGETS.len() {
-        let (listed, target) = WORKER_TARGETS[row];
-        if path.len() == listed.len() && is_within(path, listed) {
+    while row < FIXED_TARGETS.len() {
+        let (folder, listed, target) = FIXED_TARGETS[row];
+        let path_begins_at = folder.len() + "::".len();
+        if module.len() == path_begins_at + listed.len()
+            && is_within(module, folder)
+            && is_within(module.split_at(path_begins_at).1, listed)
+        {
             return target;
         }
         row += 1;
     }
-    panic!("this module has no log target; give it one in log::WORKER_TARGETS")
+    panic!("this module has no log target; give it one in log::FIXED_TARGETS")
 }
 
 const fn is_within(module: &str, parent: &str) -> bool {
@@ -244,6 +256,24 @@ impl<K: Eq + Hash> WarningLimit<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_runtime_keeps_its_released_targets() {
+        // When code moves, only the first column changes.
+        let released = [
+            ("callbacks::queue", "calls"),
+            ("driver", "driver"),
+            ("driver::election", "election"),
+            ("driver::listener", "listener"),
+            ("handle", "handle"),
+            ("settings", "settings"),
+            ("stop", "stop"),
+            ("warnings", "warnings"),
+        ];
+        for (module, target) in released {
+            assert_eq!(target_of(format!("{RUNTIME}::{module}").leak()), format!("{RUNTIME}::{target}"));
+        }
+    }
 
     #[test]
     fn the_worker_keeps_its_released_targets() {

@@ -8,45 +8,29 @@
 //! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
 //! no renewal, because a lease always outlasts its term by that much.
 
-mod callback_rules;
 mod callbacks;
-mod calls;
-mod clean_up;
 mod commands;
 mod driver;
-mod election;
-mod events;
 mod handle;
-mod inbox;
-mod late_callbacks;
-mod leader_work;
-mod listener;
-mod reconnects;
-mod reports;
-mod running_call;
-mod send_queue;
-mod service;
 mod settings;
 mod stop;
 mod thread;
 mod warnings;
-mod work_threads;
+mod work;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub(crate) use callback_rules::CallbackWait;
-use calls::CallQueue;
+pub(crate) use callbacks::events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
+use callbacks::queue::CallQueue;
+use callbacks::reports::{Reports, ReportsOpen};
+pub(crate) use callbacks::rules::CallbackWait;
 pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
 pub(crate) use driver::PING_LIMIT;
-use election::Election;
-pub(crate) use events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
+use driver::election::Election;
 pub(crate) use handle::ElectionHandle;
-use leader_work::{LeaderWork, WorkFunction};
-use reports::{Reports, ReportsOpen};
-pub(crate) use service::{ServiceError, StopResult, service_work};
 pub(crate) use settings::{Settings, WorkKind};
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
@@ -54,7 +38,9 @@ use thread::ElectorId;
 pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::ThreadRole;
 use warnings::Warnings;
-use work_threads::WorkThreads;
+pub(crate) use work::service::{ServiceError, StopResult, service_work};
+use work::threads::WorkThreads;
+use work::{LeaderWork, WorkFunction};
 
 use super::leadership::CommonState;
 use super::model::{Error, Group, InstanceId, Timing};

@@ -1,16 +1,23 @@
 //! The thread that calls `on_promote` and `on_demote`, for an elector or for all shards of an instance.
 //!
-//! Calls come in pairs, and in order. `running_call.rs` judges a call that does not return, and `late_callbacks.rs` reports one
+//! Calls come in pairs, and in order. `stuck.rs` judges a call that does not return, and `late.rs` reports one
 //! that has returned too late.
+
+pub(super) mod events;
+pub(super) mod late;
+pub(super) mod queue;
+pub(super) mod reports;
+pub(super) mod rules;
+pub(super) mod stuck;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::callback_rules::{CallbackRules, CallbackWait};
-use super::calls::{Call, CallQueue, TermCall};
-use super::clean_up::CleanUp;
+use self::late::LateCallbacks;
+use self::queue::{Call, CallQueue, TermCall};
+use self::rules::{CallbackRules, CallbackWait};
 use super::commands::Command;
-use super::late_callbacks::LateCallbacks;
+use super::work::clean_up::CleanUp;
 use crate::base::{Instant, caught};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Timing};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::work_threads::WorkThreads;
+use super::work::threads::WorkThreads;
 use crate::election::leadership::{CommonState, DriverLink, Event, IfEnded, SharedState};
 use crate::election::model::{Error, Group, Inspection};
 

@@ -16,6 +16,11 @@
 //! If no reply comes, nothing has to happen for `is_leader()` to turn false: the deadline passes. `tr-driver` wakes then, and the
 //! machine ends the term.
 
+pub(super) mod election;
+mod listener;
+mod messages;
+mod reconnects;
+mod send_queue;
 #[cfg(test)]
 mod tests;
 
@@ -26,15 +31,15 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
-use super::callback_rules::CallbackWait;
-use super::calls::CallQueue;
+use self::election::{Election, StoreOrder};
+use self::listener::ListenerThread;
+use self::messages::{Inbox, Messages, inbox};
+use self::send_queue::{Purpose, QueuedOperation, SendQueue};
+use super::callbacks::queue::CallQueue;
+use super::callbacks::reports::ReportsOpen;
+use super::callbacks::rules::CallbackWait;
+use super::callbacks::stuck::CallProgress;
 use super::commands::{Command, Commands, ElectionId};
-use super::election::{Election, StoreOrder};
-use super::inbox::{Inbox, Messages, inbox};
-use super::listener::ListenerThread;
-use super::reports::ReportsOpen;
-use super::running_call::CallProgress;
-use super::send_queue::{Purpose, QueuedOperation, SendQueue};
 use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::base::{Instant, log};
 use crate::election::model::{Answer, Error, Group, LeaseOperation, inspection};

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use super::callbacks::reports::Reports;
 use super::commands::{Command, Commands, ElectionId};
-use super::leader_work::LeaderWork;
-use super::reports::Reports;
 use super::warnings::{Topic, Warnings};
+use super::work::LeaderWork;
 use crate::base::{Instant, log};
 use crate::election::leadership::SharedState;
 use crate::election::model::{Error, Group};

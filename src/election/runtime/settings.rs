@@ -1,8 +1,8 @@
 //! What both builders collect.
 
 use super::callbacks::Callbacks;
-use super::leader_work::WorkFunction;
-use super::reports::ReportCallbacks;
+use super::callbacks::reports::ReportCallbacks;
+use super::work::WorkFunction;
 use crate::base::log;
 use crate::election::model::{Error, Identity, Options};
 use crate::election::store::LeaseStore;

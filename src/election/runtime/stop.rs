@@ -7,9 +7,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::Runtime;
-use super::callback_rules::CallbackWait;
+use super::callbacks::late::HAS_WAITED_FOR_RELEASE;
+use super::callbacks::rules::CallbackWait;
 use super::driver::PING_LIMIT;
-use super::late_callbacks::HAS_WAITED_FOR_RELEASE;
 use super::thread::{Thread, ThreadRole};
 use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, ErrorKind};

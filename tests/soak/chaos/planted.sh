@@ -50,7 +50,7 @@ plant ignored-guards one_server 'two jobs' src/election/rules/machine.rs \
     'self.is_guarded = is_guarded;' '_ = is_guarded;'
 plant unawaited-callbacks one_server 'two jobs: defaults' src/election/rules/machine.rs \
     'self.has_callbacks = has_callbacks;' '_ = has_callbacks;'
-plant skipped-demotion one_server 'out of order' src/election/runtime/calls.rs \
+plant skipped-demotion one_server 'out of order' src/election/runtime/callbacks/queue.rs \
     'pending.calls.remove(&term.place)' 'pending.calls.remove(&term.place).or(Some(Call::Promote(term.clone(), None)))'
 plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine.rs \
     '// Only a renewal from before the deadline' 'term.overrun_at = None; //'

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use crossbeam_channel::Receiver;
 
-use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::base::locked;
 use crate::election::model::Error;
+use crate::election::runtime::thread::{ElectorId, Thread, ThreadRole};
 
 /// The threads that are not joined yet. Clones share them.
 #[derive(Clone)]
@@ -16,11 +16,11 @@ pub(crate) struct WorkThreads {
 }
 
 impl WorkThreads {
-    pub(super) fn new(owner: ElectorId) -> Self {
+    pub(crate) fn new(owner: ElectorId) -> Self {
         Self { owner, threads: Arc::default() }
     }
 
-    pub(super) fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    pub(crate) fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
         let all = self.clone();
         // Locked first, so that a stop finds the thread however soon it ends.
         let mut threads = locked(&self.threads);
@@ -34,11 +34,11 @@ impl WorkThreads {
     }
 
     /// For each thread, a channel that disconnects when it has ended.
-    pub(super) fn ended(&self) -> Vec<Receiver<()>> {
+    pub(crate) fn ended(&self) -> Vec<Receiver<()>> {
         locked(&self.threads).iter().map(|thread| thread.joinable.ended().clone()).collect()
     }
 
-    pub(super) fn join_ended(&self) {
+    pub(crate) fn join_ended(&self) {
         let ended =
             Vec::from_iter(locked(&self.threads).extract_if(.., |thread| thread.joinable.has_ended()));
         ended.into_iter().for_each(|thread| thread.joinable.join());

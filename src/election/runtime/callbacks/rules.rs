@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::clean_up::SHORTEST_SLOW;
 use crate::election::model::Timing;
+use crate::election::runtime::work::clean_up::SHORTEST_SLOW;
 
 /// No callback counts as stuck sooner, so that a grace period of zero does not report every one.
 const SHORTEST_STUCK: Duration = Duration::from_millis(100);

@@ -1,5 +1,9 @@
 //! Leader work: the user's code that runs only while its instance leads.
 
+pub(super) mod clean_up;
+pub(super) mod service;
+pub(super) mod threads;
+
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,9 +11,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded};
 
+use self::threads::WorkThreads;
 use super::commands::{Command, Commands};
 use super::thread::{ElectorId, ThreadRole};
-use super::work_threads::WorkThreads;
 use crate::base::{Instant, message_of};
 use crate::election::leadership::Leadership;
 use crate::election::model::{Error, WorkResult};

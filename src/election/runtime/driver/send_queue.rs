@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::commands::ElectionId;
 use super::reconnects::Reconnects;
 use crate::base::Instant;
 use crate::election::model::{Action, Error, Inspection, LeaseOperation};
 use crate::election::rules::machine::Moment;
+use crate::election::runtime::commands::ElectionId;
 
 /// The most operations in one pipeline. Each may carry its script, so this bounds the memory of a request.
 const LARGEST_BATCH: usize = 512;

@@ -5,11 +5,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::callback_rules::{CallbackRules, CallbackWait};
-use super::clean_up::{CleanUp, Cleaner};
-use super::handle::ElectionHandle;
-use super::warnings::Topic;
+use super::rules::{CallbackRules, CallbackWait};
 use crate::election::model::Error;
+use crate::election::runtime::handle::ElectionHandle;
+use crate::election::runtime::warnings::Topic;
+use crate::election::runtime::work::clean_up::{CleanUp, Cleaner};
 
 thread_local! {
     /// Whether a callback on this thread has waited for a release, which in turn waited for the callback.

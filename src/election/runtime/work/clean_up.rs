@@ -9,14 +9,14 @@ use crate::election::leadership::SharedState;
 use crate::election::model::{Error, ErrorKind, Reason, Timing, ttl_for};
 
 /// No clean-up counts as slow sooner, so that a grace period of zero does not report every one.
-pub(super) const SHORTEST_SLOW: Duration = Duration::from_millis(20);
+pub(crate) const SHORTEST_SLOW: Duration = Duration::from_millis(20);
 
-pub(super) const STOP_SHARDS_IN_PARALLEL: &str =
+pub(crate) const STOP_SHARDS_IN_PARALLEL: &str =
     "one thread calls the callbacks of all shards in turn, so use service(), which stops them in parallel";
 
 /// The time from the end of a term until the user's code for it has returned.
-pub(super) struct CleanUp {
-    pub(super) token: u64,
+pub(crate) struct CleanUp {
+    pub(crate) token: u64,
     reason: Reason,
     /// When the state machine ended the term. After a process pause, that is long after the term's deadline. A release counts
     /// its wait from here, too.
@@ -29,7 +29,7 @@ pub(super) struct CleanUp {
 
 /// How a lease has ended before its expiry.
 #[derive(Clone, Copy)]
-pub(super) enum LeaseEnd {
+pub(crate) enum LeaseEnd {
     Released,
     /// Redis no longer had it, though it was to last until this time.
     Vanished {
@@ -39,7 +39,7 @@ pub(super) enum LeaseEnd {
 
 /// The code that has finished its clean-up.
 #[derive(Clone, Copy)]
-pub(super) enum Cleaner {
+pub(crate) enum Cleaner {
     /// Leader work, or the holder of a guard.
     Work,
     Callbacks,
@@ -52,7 +52,7 @@ pub(super) enum Cleaner {
 }
 
 impl CleanUp {
-    pub(super) fn begin(token: u64, reason: Reason, began_at: Instant, timing: Timing) -> Self {
+    pub(crate) fn begin(token: u64, reason: Reason, began_at: Instant, timing: Timing) -> Self {
         Self {
             token,
             reason,
@@ -64,12 +64,12 @@ impl CleanUp {
     }
 
     /// Notes how the lease has ended, unless that is known already.
-    pub(super) fn lease_ended(&self, end: LeaseEnd) {
+    pub(crate) fn lease_ended(&self, end: LeaseEnd) {
         self.lease_end.get_or_init(|| end);
     }
 
     /// How long the clean-up has taken, if it has outlasted its lease. Every clean-up may take the safety margin.
-    pub(super) fn late_after(&self, shared: &SharedState) -> Option<Duration> {
+    pub(crate) fn late_after(&self, shared: &SharedState) -> Option<Duration> {
         let took = self.began_at.elapsed();
         let is_slow = took > self.timing.callback_limit().max(SHORTEST_SLOW);
         let is_protected = match self.lease_end.get() {
@@ -81,11 +81,11 @@ impl CleanUp {
     }
 
     /// True only for the first caller, since a job can be late both in its callbacks and in its guards.
-    pub(super) fn take_turn_to_log(&self) -> bool {
+    pub(crate) fn take_turn_to_log(&self) -> bool {
         !self.is_logged.swap(true, Ordering::Relaxed)
     }
 
-    pub(super) fn error(&self, cleaner: Cleaner, took: Duration) -> Error {
+    pub(crate) fn error(&self, cleaner: Cleaner, took: Duration) -> Error {
         let late = format!("took {took:.2?} to finish and outlasted the lease");
         let remedy = self.remedy(cleaner, took);
         let message = match cleaner {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::callback_rules::{CallbackRules, CallbackWait};
-use super::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
-use super::handle::ElectionHandle;
-use super::running_call::{CallProgress, RunningCall};
+use super::rules::{CallbackRules, CallbackWait};
+use super::stuck::{CallProgress, RunningCall};
 use crate::base::{Instant, locked, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason};
+use crate::election::runtime::handle::ElectionHandle;
+use crate::election::runtime::work::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
 
 /// How long the queue can be before whole terms are skipped.
 const BACKLOG: usize = 256;
@@ -30,9 +30,9 @@ pub(super) enum Callback {
 
 /// The term that a call is about.
 #[derive(Clone)]
-pub(super) struct TermCall {
+pub(crate) struct TermCall {
     pub(super) election: Arc<ElectionHandle>,
-    pub(super) leadership: Leadership,
+    pub(crate) leadership: Leadership,
     /// The place of its promotion in the queue.
     pub(super) place: u64,
     pub(super) queued_at: Instant,
@@ -63,7 +63,7 @@ impl CallQueue {
     }
 
     /// Queues a promotion. `previous` is why the election's last term ended.
-    pub(super) fn promote(
+    pub(crate) fn promote(
         &self,
         election: &Arc<ElectionHandle>,
         leadership: &Leadership,
@@ -89,7 +89,7 @@ impl CallQueue {
     }
 
     /// Queues a demotion. Returns false if the callbacks are so far behind that the whole term is skipped instead.
-    pub(super) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
+    pub(crate) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
         let mut pending = locked(&self.pending);
         // The job would start only to be stopped, and the release would wait for all calls ahead of it.
         let is_held_up =
@@ -111,7 +111,7 @@ impl CallQueue {
         true
     }
 
-    pub(super) fn new_leader(&self, election: &Arc<ElectionHandle>, leader: Leader) {
+    pub(crate) fn new_leader(&self, election: &Arc<ElectionHandle>, leader: Leader) {
         let mut pending = locked(&self.pending);
         if pending.calls.len() > BACKLOG {
             pending.calls.retain(|_, call| !matches!(call, Call::NewLeader(..)));
@@ -128,12 +128,12 @@ impl CallQueue {
     }
 
     /// Whether the term's promotion still waits.
-    pub(super) fn is_waiting(&self, term: &TermCall) -> bool {
+    pub(crate) fn is_waiting(&self, term: &TermCall) -> bool {
         locked(&self.pending).calls.contains_key(&term.place)
     }
 
     /// Judges the call in progress.
-    pub(super) fn check_progress(&self) -> CallProgress {
+    pub(crate) fn check_progress(&self) -> CallProgress {
         let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
         let next = calls.values().find_map(Call::term);
         let Some(running) = running else {
@@ -184,7 +184,7 @@ impl CallQueue {
     }
 
     /// Lets the thread end once the queue is empty.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         locked(&self.pending).is_closed = true;
         self.changed.notify_one();
     }

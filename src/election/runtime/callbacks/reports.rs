@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use super::handle::ElectionHandle;
-use super::warnings::{Topic, Warnings};
 use crate::base::{caught, locked};
 use crate::election::model::{Error, Group, Leader};
+use crate::election::runtime::handle::ElectionHandle;
+use crate::election::runtime::warnings::{Topic, Warnings};
 
 /// How many reports wait for slow callbacks.
 const BACKLOG: usize = 256;
@@ -58,7 +58,7 @@ impl ReportCallbacks {
 pub(crate) struct Reports {
     queue: Arc<(Mutex<PendingReports>, Condvar)>,
     wants_errors: bool,
-    pub(super) wants_leaders: bool,
+    pub(crate) wants_leaders: bool,
 }
 
 /// Held by each thread that reports. The queue closes with the last one.

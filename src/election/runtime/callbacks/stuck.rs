@@ -11,20 +11,20 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::callback_rules::CallbackRules;
-use super::calls::{Callback, TermCall};
-use super::handle::ElectionHandle;
+use super::queue::{Callback, TermCall};
+use super::rules::CallbackRules;
 use crate::base::Instant;
 use crate::election::model::Error;
+use crate::election::runtime::handle::ElectionHandle;
 
 /// How the callbacks keep up.
 #[derive(Default)]
-pub(super) struct CallProgress {
+pub(crate) struct CallProgress {
     /// Whether the driver must check again soon.
-    pub(super) is_pending: bool,
+    pub(crate) is_pending: bool,
     /// Whether the instance must yield to others.
-    pub(super) is_stuck: bool,
-    pub(super) report: Option<(Arc<ElectionHandle>, Error)>,
+    pub(crate) is_stuck: bool,
+    pub(crate) report: Option<(Arc<ElectionHandle>, Error)>,
 }
 
 /// What cannot go on until the call in progress has returned.

@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 use std::thread;
 
-use super::leader_work::WorkFunction;
+use super::WorkFunction;
 use crate::base::{message_of, with_causes};
 use crate::election::leadership::Leadership;
 use crate::election::model::WorkResult;

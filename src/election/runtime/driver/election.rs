@@ -5,14 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::callback_rules::CallbackWait;
-use super::calls::{CallQueue, TermCall};
-use super::clean_up::{CleanUp, Cleaner, LeaseEnd};
-use super::commands::{Command, ElectionId};
-use super::events::EventSenders;
-use super::handle::ElectionHandle;
 use super::send_queue::{Purpose, QueuedOperation};
-use super::warnings::Topic;
 use crate::base::{Instant, log};
 use crate::election::leadership::{Event, IfEnded, Leadership, SharedState};
 use crate::election::model::{
@@ -20,6 +13,13 @@ use crate::election::model::{
     LeaseOperation, Operation, Reason, RenewErrorPolicy, Role, Strictness, Timing, look,
 };
 use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
+use crate::election::runtime::callbacks::events::EventSenders;
+use crate::election::runtime::callbacks::queue::{CallQueue, TermCall};
+use crate::election::runtime::callbacks::rules::CallbackWait;
+use crate::election::runtime::commands::{Command, ElectionId};
+use crate::election::runtime::handle::ElectionHandle;
+use crate::election::runtime::warnings::Topic;
+use crate::election::runtime::work::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use crate::election::store::CallError;
 use crate::redis::shortened;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
 use super::reconnects::Reconnects;
-use super::thread::{ElectorId, Thread, ThreadRole};
 use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, Group};
+use crate::election::runtime::thread::{ElectorId, Thread, ThreadRole};
 use crate::election::store::{Listener, ListenerEvent};
 use crate::redis::{CallError, Deadline, ErrorClass, Waker};
 
