@@ -13,6 +13,12 @@ const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 const SUPPORT_ADVICE: &str =
     "the refusal does not come from an ACL, so check what your server or proxy supports";
+/// A server that starts with `appendonly yes` ignores its snapshot, so the append-only file must be complete by then.
+const PERSISTENCE_ADVICE: &str = "on each running server, run `CONFIG SET appendonly yes`; wait until `INFO persistence` \
+    shows aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; only then \
+    set appendonly to yes in its configuration (if you do that first, Redis restarts without its data)";
+const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, but first move any cache to another server, because a \
+    full server then refuses every program's writes";
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///
@@ -273,7 +279,7 @@ fn judge_for_queues(info: &str, findings: &mut [Finding]) {
     for finding in findings {
         if finding.subject == "persistence" && field(info, "aof_enabled") == Some("0") {
             let text = "a restart can lose tasks and the lease: the append-only file is off";
-            *finding = Finding::problem("persistence", text, "set appendonly to yes");
+            *finding = Finding::problem("persistence", text, PERSISTENCE_ADVICE);
         }
         if let ("replicas", Some(advice)) = (finding.subject, &mut finding.advice) {
             finding.text =
@@ -347,7 +353,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
         problems.push(Finding::problem(
             "min_replicas",
             text,
-            "restore the missing replicas, or lower that setting",
+            "restore the missing replicas, or lower that setting and accept that a failover can lose more of every program's writes",
         ));
     }
     problems
@@ -363,7 +369,8 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
             "nobody can lead group {name}: --strict {configured} allows at most {most} replicas, and finds {attached}"
         );
         let advice: String = format!(
-            "detach {}, or use --strict {attached} (a replica that has reconnected can count twice until repl-timeout)",
+            "use --strict {attached}, or shut down {} that no program uses (a replica that has reconnected can count \
+             twice until repl-timeout)",
             attached - most
         );
         return Some(Finding::problem("quorum", text, advice));
@@ -392,7 +399,7 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
         (_, "noeviction") | ("0", _) => Finding::good("eviction", "Redis deletes no lease to free memory"),
         _ => {
             let text = format!("{policy} can delete the lease when memory is full");
-            Finding::problem("eviction", text, "set maxmemory-policy to noeviction")
+            Finding::problem("eviction", text, EVICTION_ADVICE)
         }
     };
     let persistence = match append_only {
@@ -400,7 +407,7 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
         _ if is_strict => Finding::good("persistence", "strict mode prevents two leaders after a restart"),
         _ => {
             let text = "a restart can lose the lease: the append-only file is off";
-            let advice = format!("set appendonly to yes, or use strict mode (--strict {replicas})");
+            let advice = format!("{PERSISTENCE_ADVICE}; or use strict mode (--strict {replicas})");
             Finding::problem("persistence", text, advice)
         }
     };

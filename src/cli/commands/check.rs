@@ -49,7 +49,7 @@ fn print_lease(group: &str, found: Vec<Finding>, format: Format) -> Result<usize
     let (problems, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| it.advice.is_some());
     let lines = match format {
         Format::Json => problems.iter().chain(&others).map(|finding| json(group, finding)).collect(),
-        Format::Text => lease_text(group, &problems, &others),
+        Format::Text => lease_text(group, &problems, &others, Layout::of_stdout()),
     };
     lines.into_iter().try_for_each(print)?;
     Ok(problems.len())
@@ -91,13 +91,15 @@ fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
     lines
 }
 
-fn lease_text(group: &str, problems: &[Finding], others: &[Finding]) -> Vec<String> {
+fn lease_text(group: &str, problems: &[Finding], others: &[Finding], layout: Layout) -> Vec<String> {
     let count =
         if problems.is_empty() { "no problem".to_owned() } else { counted(problems.len(), "problem") };
     let mut lines = vec![format!("found {count} for the lease of group {group}")];
     for finding in problems {
         lines.push(format!("  {:<11}  {}", finding.subject, finding.text));
-        lines.extend(finding.advice.iter().map(|advice| format!("  {:<11}  -> {advice}", "")));
+        if let Some(advice) = &finding.advice {
+            lines.extend(layout.paragraph(&format!("  {:<11}  -> ", ""), advice));
+        }
     }
     if !problems.is_empty() && !others.is_empty() {
         lines.push("also looked at".to_owned());

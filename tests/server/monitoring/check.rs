@@ -60,7 +60,10 @@ fn each_setting_that_endangers_a_lease_is_found_with_what_to_do() {
     let cases: [(&[&str], &[&str]); 4] = [
         (&["--appendonly", "no"], &["persistence: ", "appendonly to yes", "--strict 0"]),
         (&["--appendonly", "no", "--save", "60 1"], &["persistence: "]),
-        (&[&SAFE[..], &limit, &["volatile-ttl"]].concat(), &["eviction: volatile-ttl", "noeviction"]),
+        (
+            &[&SAFE[..], &limit, &["volatile-ttl"]].concat(),
+            &["eviction: volatile-ttl", "noeviction", "cache"],
+        ),
         (&[&SAFE[..], &["--min-replicas-to-write", "1"]].concat(), &["writes: ", "NOREPLICAS"]),
     ];
     for (args, parts) in cases {
@@ -177,7 +180,9 @@ found no problem for the lease of group example
     let endangered = "\
 found 1 problem for the lease of group example
   persistence  a restart can lose the lease: the append-only file is off
-               -> set appendonly to yes, or use strict mode (--strict 0)
+               -> on each running server, run `CONFIG SET appendonly yes`; wait until `INFO persistence` shows \
+aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; only then set \
+appendonly to yes in its configuration (if you do that first, Redis restarts without its data); or use strict mode (--strict 0)
 also looked at
   rights       this user has all that an election needs
   eviction     Redis deletes no lease to free memory
@@ -238,7 +243,7 @@ fn a_process_warns_once_for_each_server_that_evicts() {
         assert_eq!(elect(&volatile.url().replace("//", "//svc:svc@")), [""; 0], "this user may not ask");
         let found = elect(&volatile.url());
         assert!(
-            matches!(&found[..], [it] if ["volatile-lru", "batches", "noeviction"].iter().all(|word| it.contains(word))),
+            matches!(&found[..], [it] if ["volatile-lru", "batches", "noeviction", "cache"].iter().all(|word| it.contains(word))),
             "{found:?}"
         );
 

@@ -1,5 +1,6 @@
 //! What an operator sees.
 
+mod advice;
 mod check;
 mod check_tasks;
 pub(crate) mod dashboard;

@@ -15,7 +15,8 @@ pub(super) fn take_policy(group: &str, reply: &mut Value) {
         if REPORTED.is_first(&server) {
             log::warn!(
                 "the Redis server of group {group:?} has maxmemory-policy {}: when its memory is full it can evict \
-                 {}; set maxmemory-policy to noeviction",
+                 {}; set maxmemory-policy to noeviction, but first move any cache to another server, because a full \
+                 server then refuses every program's writes",
                 shortened(&policy).escape_debug(),
                 endangered(&policy),
             );

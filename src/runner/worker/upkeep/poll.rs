@@ -148,7 +148,7 @@ impl PollState {
             log::warn!(
                 "group {:?} shares the stream {:?} with {groups:?}, so delete_on_ack loses tasks: it deletes them before \
                  the other groups have read them; set delete_on_ack(false) in all groups, give each its own queue, or \
-                 remove an unused group with XGROUP DESTROY",
+                 use XGROUP DESTROY on a group that no program will read again",
                 store.keys.group,
                 store.keys.stream,
             );

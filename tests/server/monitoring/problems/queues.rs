@@ -536,7 +536,8 @@ fn strict_mode_does_not_excuse_a_queue_without_an_append_only_file() {
     shop.wait_until(|stats| stats.leader.is_some());
     shop.has_no_problem();
     shop.server.command(&["CONFIG", "SET", "appendonly", "no"]);
-    assert_eq!(shop.reports("server", &["warning", "can lose tasks"])["advice"], "Set appendonly to yes.");
+    let problem = shop.reports("server", &["warning", "can lose tasks", "CONFIG SET appendonly yes"]);
+    assert!(!problem["advice"].to_string().contains("strict"), "{problem}");
     shop.server.command(&["CONFIG", "SET", "appendonly", "yes"]);
     shop.recovers();
 }

@@ -111,7 +111,7 @@ impl StrictMode {
         if last.is_some_and(|(last, at)| last != *data_set && now < at + strict.longest * 10) {
             log::warn!(
                 "group {:?}: strict mode has parked the lease again, after another restart, failover or full sync; if a \
-                 replica keeps restarting its sync, repair or detach it",
+                 replica keeps restarting its sync, repair it or shut it down",
                 follow_up.group.name()
             );
         }

@@ -46,7 +46,7 @@ local function acquire(lease, term_key, caller, holder, park)
   -- Lua's numbers are exact up to 2^53 - 1. Tokens above that could repeat.
   if not string.find(last_token, '^%d+$') or tonumber(last_token) >= 9007199254740991 then
     return redis.error_reply('INVALID field token of ' .. term_key .. ' is not a number below 2^53 - 1; '
-      .. 'set it to the last token in use, or delete the key if that is lost')
+      .. 'set it to the last token in use, or delete the field if that is lost')
   end
   local now_us = server_micros()
   local now_ms = math.floor(now_us / 1000)

@@ -15,7 +15,7 @@ local function read_data_set(replicas)
   local most = replicas == 0 and 0 or replicas + 1
   if count > most then
     local problem = 'this server has ' .. count .. ' replicas, but strict mode is configured for ' .. replicas
-      .. ' and is safe with at most ' .. most .. '; detach the others, or configure the right number'
+      .. ' and is safe with at most ' .. most .. '; configure the right number, or shut down unused ones'
     if addresses > most then return redis.error_reply('INVALID ' .. problem) end
     -- This error is transient, because the server drops a dead connection after its repl-timeout.
     return redis.error_reply('ERR ' .. problem .. ' (some share an address or have none, so this may pass)')
