@@ -23,7 +23,8 @@ impl SharedServer {
         let configuration = NamedTempFile::new().expect("a file");
         // The file comes last, so it overrides the harness's arguments.
         let path = configuration.path().to_str().expect("UTF-8");
-        let server = Server::with(&["--save", "3600 1", "--include", path]);
+        // A restart kills the server, which by default may still have its last write in a buffer.
+        let server = Server::with(&["--save", "3600 1", "--appendfsync", "always", "--include", path]);
 
         let client = Client::builder(server.url(), "shop").task("mail").connect().expect("a client");
         for number in 0..TASKS {
