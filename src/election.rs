@@ -10,8 +10,21 @@
 //! | spread many leases, or run once per period | [`Shards`], [`once_per`] |
 //! | watch an election | [`Status`], [`Event`], [`Observer`], [`inspect`], [`resign`] |
 
+// A map of the code. A pure state machine decides, threads carry its decisions out, and a deadline proves leadership.
+//
+// | To find                             | Open, in `election/`                                                    |
+// |-------------------------------------|-------------------------------------------------------------------------|
+// | the loop, and its one sleep         | `EventLoop::run` in `runtime/driver/event_loop.rs`                      |
+// | when to acquire, renew and release  | `following.rs`, `leading.rs` and `releasing.rs` in `rules/machine/`     |
+// | those three operations in Redis     | `acquire.lua`, `renew.lua` and `release.lua` in `store/redis/scripts/`  |
+// | what a promotion or a demotion does | `promote` and `demote` in `runtime/driver/election/effects.rs`          |
+// | the three channels                  | `runtime/callbacks/channels.rs`; `Elector` hands them out               |
+// | the callbacks, and the leader work  | `runtime/callbacks.rs` and `runtime/work.rs`                            |
+// | what `is_leader()` reads            | `SharedState` in `leadership/state.rs`                                  |
+// | `start()` and `stop()`              | `elector/builder.rs`, which calls `runtime.rs`, and `runtime/stop.rs`   |
+//
 // From the bottom up, the layers are `model`, `rules`, `store`, `leadership`, `runtime`, and then `elector` and `shards`.
-// Each imports only from those before it, and from the Redis client.
+// Each imports only from those before it, and from the Redis client. `src/README.md` follows one acquire through them.
 
 mod deprecated;
 mod elector;

@@ -100,8 +100,9 @@ const WORKER: &str = "taskrunner::runner::worker";
 /// A folder, a module within it that logs, and that module's target. A released target stays when its code moves.
 const FIXED_TARGETS: &[(&str, &str, &str)] = &[
     (RUNTIME, "callbacks::queue", "taskrunner::election::runtime::calls"),
-    (RUNTIME, "driver", "taskrunner::election::runtime::driver"),
+    (RUNTIME, "driver::event_loop", "taskrunner::election::runtime::driver"),
     (RUNTIME, "driver::election", "taskrunner::election::runtime::election"),
+    (RUNTIME, "driver::election::effects", "taskrunner::election::runtime::election"),
     (RUNTIME, "driver::listener", "taskrunner::election::runtime::listener"),
     (RUNTIME, "handle", "taskrunner::election::runtime::handle"),
     (RUNTIME, "settings", "taskrunner::election::runtime::settings"),
@@ -262,8 +263,9 @@ mod tests {
         // When code moves, only the first column changes.
         let released = [
             ("callbacks::queue", "calls"),
-            ("driver", "driver"),
+            ("driver::event_loop", "driver"),
             ("driver::election", "election"),
+            ("driver::election::effects", "election"),
             ("driver::listener", "listener"),
             ("handle", "handle"),
             ("settings", "settings"),

@@ -210,19 +210,30 @@ impl Elector {
                     return Err(error);
                 }
             };
+
             match self.election.leader_work.run_here(leadership.clone(), &mut work) {
-                Err(error) if error.kind() != ErrorKind::NotLeading => return Err(error),
-                // The work has returned, or its term had ended before it could start. The channel disconnects when the term ends.
-                _ => _ = leadership.lost().recv(),
+                Ok(()) => {}
+                // The term ended before the work could start.
+                Err(error) if error.kind() == ErrorKind::NotLeading => {}
+                Err(error) => return Err(error),
             }
+
+            // The work runs once in each term, so wait until this one ends.
+            leadership.lost().recv().ok();
         }
     }
 
     /// The present state of this instance. Never blocks.
     #[must_use]
     pub fn status(&self) -> Status {
-        let status = self.election.shared.status();
-        Status { overrun: status.overrun.or_else(|| self.runtime.calls.as_ref()?.overrun()), ..status }
+        let mut status = self.election.shared.status();
+        // A stuck callback is an overrun too, but only the callbacks' queue knows of it.
+        if status.overrun.is_none()
+            && let Some(calls) = &self.runtime.calls
+        {
+            status.overrun = calls.overrun();
+        }
+        status
     }
 
     /// Whether this process should go on, for a liveness probe. Blocks for at most two seconds, usually for microseconds.
@@ -242,7 +253,9 @@ impl Elector {
     ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), its end is known, and the instance recovers.
     pub fn health(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
-        if !self.runtime.driver.ping(PING_LIMIT) && self.election.shared.outcome().is_none() {
+        let responds = self.runtime.driver.ping(PING_LIMIT);
+        // A driver that has ended does not respond either, but it does not hang.
+        if !responds && self.election.shared.outcome().is_none() {
             return Err(Error::hangs(self.election.group.name()));
         }
         self.runtime.check_health()
@@ -270,11 +283,16 @@ impl Elector {
         self.runtime.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.election.commands.send(Command::Look { done });
+
         match answer.recv_timeout(self.runtime.timing.call_limit * 2 + SLACK) {
-            Ok(outcome) => outcome.map(|mut found| {
-                found.leader.take_if(|leader| leader.id == self.id() && !self.is_leader());
-                found
-            }),
+            Ok(outcome) => {
+                let mut inspection = outcome?;
+                let is_own_lease = inspection.leader.as_ref().is_some_and(|leader| leader.id == self.id());
+                if is_own_lease && !self.is_leader() {
+                    inspection.leader = None;
+                }
+                Ok(inspection)
+            }
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
                 let message =
@@ -327,9 +345,12 @@ impl Elector {
         self.wait_for_release(&answer)
     }
 
+    /// Waits until the driver answers that the lease is released, or why it is not.
     fn wait_for_release(&self, answer: &Receiver<Result<(), Error>>) -> Result<(), Error> {
         match self.runtime.wait_for_release(answer, self.runtime.timing.release_limit()) {
-            Ok(outcome) => outcome.unwrap_or(Ok(())),
+            Ok(Some(outcome)) => outcome,
+            // The release waits for the calling thread, so it comes later.
+            Ok(None) => Ok(()),
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
                 let message = format!(
@@ -365,6 +386,7 @@ impl Elector {
     /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
     pub fn stop(&self) -> Result<(), Error> {
+        // Another job may use the group from now on, without a warning.
         locked(&self.listing).take();
         self.stopper.stop()
     }
@@ -387,6 +409,7 @@ impl Elector {
         self.election.group.lease()
     }
 
+    /// The error for a call that got no answer because the driver has ended.
     fn end_error(&self) -> Error {
         if self.election.shared.has_stopped() { Error::stopped() } else { Error::crashed() }
     }

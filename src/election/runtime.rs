@@ -1,7 +1,17 @@
 //! One instance at run time: its threads and its elections. An [`Elector`](super::Elector) has a single election, and
-//! [`Shards`](super::Shards) has one for each shard. Both start here, and end in `stop`.
+//! [`Shards`](super::Shards) has one for each shard.
 //!
-//! This folder carries out what `rules` decides. It builds no Redis command.
+//! This folder carries out what `rules` decides. It builds no Redis command. It has three parts, and each begins with a
+//! list of its files:
+//!
+//! | part | job | start reading at |
+//! |---|---|---|
+//! | `driver` | sleeps, runs the machine, and talks to the store | `EventLoop::run` in `driver/event_loop.rs` |
+//! | `work` | runs the user's leader work | `LeaderWork::start` in `work.rs` |
+//! | `callbacks` | tells the user, by callbacks and channels | `Callbacks::run` in `callbacks.rs`, and `callbacks/channels.rs` |
+//!
+//! This file starts them from `settings.rs`, and `stop.rs` ends them. The driver calls the other two parts, which answer
+//! through `commands.rs`. They share `handle.rs` (one election, seen from any thread), `thread.rs` and `warnings.rs`.
 //!
 //! Leader work, guards and awaited callbacks hold a release back in the same way: the term ends, and the lease is
 //! renewed until they are done. A guard is counted under the lock that the driver holds while it ends the term, so it is
@@ -22,15 +32,19 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub(crate) use callbacks::events::{EventReceivers, EventSenders, SUBSCRIPTION_CAPACITY};
+use callbacks::Callbacks;
+pub(crate) use callbacks::channels::{EventReceivers, elector_channels};
+pub(crate) use callbacks::events::{EventSenders, SUBSCRIPTION_CAPACITY};
 use callbacks::queue::CallQueue;
-use callbacks::reports::{Reports, ReportsOpen};
+use callbacks::reports::{ReportCallbacks, Reports, ReportsOpen};
 pub(crate) use callbacks::rules::CallbackWait;
 pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
 pub(crate) use driver::PING_LIMIT;
 use driver::election::Election;
+pub(crate) use driver::election::{ElectionSetup, Participant};
 pub(crate) use handle::ElectionHandle;
+use handle::new_shared_state;
 pub(crate) use settings::{Settings, WorkKind};
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
@@ -92,17 +106,19 @@ impl Runtime {
         let owner = ElectorId::new();
         let calls = callbacks.rules(timing).map(CallQueue::new).map(Arc::new);
         let (reports, reports_open) = Reports::new(&report_callbacks);
+
         let (session, listener) = store.open_with_listener().map_err(Error::session)?;
         let lookups = session.lookups();
         let (driver, threads) = Driver::start(owner, session, listener, calls.clone(), reports_open.clone())?;
+
         let runtime = Arc::new(Self {
             owner,
             group: group.in_memory(matches!(store.backend(), Backend::Memory(_))),
             id,
             timing,
             driver,
-            calls: calls.clone(),
-            reports: reports.clone(),
+            calls,
+            reports,
             warnings: Warnings::new(timing.wait),
             common: Arc::default(),
             work,
@@ -112,58 +128,75 @@ impl Runtime {
             elections: Mutex::default(),
         });
 
+        // If a later thread cannot start, dropping the stopper ends the earlier ones.
         let mut stopper = Stopper::new(Arc::clone(&runtime), threads, lookups);
-        if let Some(calls) = calls {
-            let reports_open = reports_open.clone();
-            stopper.spawn(ThreadRole::Callback, "tr-callbacks", move || {
-                callbacks.run(&calls);
-                drop(reports_open);
-            })?;
-        }
-        if !report_callbacks.is_empty() {
-            let group = runtime.group.clone();
-            let warnings = runtime.warnings.clone();
-            stopper.spawn(ThreadRole::Callback, "tr-reports", move || {
-                report_callbacks.run(&group, &reports, &warnings);
-            })?;
-        }
+        runtime.spawn_callback_thread(&mut stopper, callbacks, reports_open.clone())?;
+        runtime.spawn_report_thread(&mut stopper, report_callbacks)?;
         Ok(Started { runtime, stopper, store, reports_open })
     }
 
-    /// Begins an election. `shard` is empty for an elector, and `configure` sets what only its kind of election has.
-    pub(crate) fn add(
+    /// Starts the thread of `on_promote` and `on_demote`, if either is set.
+    fn spawn_callback_thread(
         &self,
-        group: Group,
-        shard: Arc<str>,
-        events: EventSenders,
-        configure: impl FnOnce(Election) -> Election,
-    ) -> Arc<ElectionHandle> {
+        stopper: &mut Stopper,
+        callbacks: Callbacks,
+        reports_open: ReportsOpen,
+    ) -> Result<(), Error> {
+        let Some(calls) = self.calls.clone() else { return Ok(()) };
+        stopper.spawn(ThreadRole::Callback, "tr-callbacks", move || {
+            callbacks.run(&calls);
+            // The thread of `on_error` must outlive this one.
+            drop(reports_open);
+        })?;
+        Ok(())
+    }
+
+    /// Starts the thread of `on_error` and `on_new_leader`, if either is set.
+    fn spawn_report_thread(&self, stopper: &mut Stopper, callbacks: ReportCallbacks) -> Result<(), Error> {
+        if callbacks.is_empty() {
+            return Ok(());
+        }
+        let group = self.group.clone();
+        let reports = self.reports.clone();
+        let warnings = self.warnings.clone();
+        stopper
+            .spawn(ThreadRole::Callback, "tr-reports", move || callbacks.run(&group, &reports, &warnings))?;
+        Ok(())
+    }
+
+    /// Begins an election on the driver's thread, and returns the handle through which other threads reach it.
+    pub(crate) fn add(&self, setup: ElectionSetup) -> Arc<ElectionHandle> {
+        let handle = Arc::new(self.new_handle(&setup));
+        self.elections().insert(Arc::clone(&setup.shard), Arc::clone(&handle));
+
+        let election =
+            Election::new(setup, Arc::clone(&handle), self.id.clone(), self.timing, self.calls.clone());
+        self.driver.add(election);
+        handle
+    }
+
+    fn new_handle(&self, setup: &ElectionSetup) -> ElectionHandle {
         let number = self.last_election.fetch_add(1, Ordering::Relaxed);
         let commands = self.driver.commands(number);
-        let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);
         let threads = WorkThreads::new(self.owner);
-        let handle = Arc::new(ElectionHandle {
+        let shared =
+            new_shared_state(setup.group.clone(), &commands, threads.clone(), Arc::clone(&self.common));
+
+        let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);
+        let leader_work =
+            LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote, threads);
+
+        ElectionHandle {
             number,
-            shared: commands.shared_state(group.clone(), Arc::clone(&self.common), threads.clone()),
-            leader_work: LeaderWork::new(
-                self.owner,
-                commands.clone(),
-                self.work.clone(),
-                has_on_promote,
-                threads,
-            ),
+            group: setup.group.clone(),
+            shard: Arc::clone(&setup.shard),
+            shared,
+            commands,
+            leader_work,
             ignores_late_work: self.ignores_late_work,
             reports: self.reports.clone(),
             warnings: self.warnings.clone(),
-            shard: Arc::clone(&shard),
-            group,
-            commands,
-        });
-        self.elections().insert(shard, Arc::clone(&handle));
-        let election =
-            Election::new(Arc::clone(&handle), self.id.clone(), self.timing, events, self.calls.clone());
-        self.driver.add(configure(election));
-        handle
+        }
     }
 
     pub(crate) fn elections(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<ElectionHandle>>> {
@@ -173,16 +206,22 @@ impl Runtime {
     /// Fails if a thread has panicked, or if the user's code has outlived its grace period or may have done so.
     pub(crate) fn check_health(&self) -> Result<(), Error> {
         for (shard, election) in self.elections().iter() {
-            election.shared.check_health().map_err(|error| match shard.is_empty() {
-                true => error,
-                false => Error::new(error.kind(), format!("shard {shard:?}: {error}")),
-            })?;
+            match election.shared.check_health() {
+                Ok(()) => {}
+                Err(error) if shard.is_empty() => return Err(error),
+                Err(error) => return Err(Error::new(error.kind(), format!("shard {shard:?}: {error}"))),
+            }
         }
+
         self.check_crashed()?;
+        // A clean-up has panicked, so its job may still be running.
         if let Some(error) = self.common.unstopped_job.get() {
             return Err(error.clone());
         }
-        self.calls.as_ref().map_or(Ok(()), |calls| calls.check_health())
+        if let Some(calls) = &self.calls {
+            calls.check_health()?;
+        }
+        Ok(())
     }
 
     pub(crate) fn set_crashed(&self) {

@@ -48,6 +48,13 @@ const ELECTION_LAYERS: [&[&str]; 7] = [
     &["deprecated"],
 ];
 
+/// Each part of `election::runtime`, and what it may import from the other parts.
+const RUNTIME_IMPORTS: [(&str, &[&str]); 3] =
+    [("driver", &["callbacks", "work"]), ("callbacks", &["work::clean_up"]), ("work", &[])];
+
+/// The files beside those parts that all of them may import.
+const RUNTIME_SHARED: [&str; 4] = ["commands", "handle", "thread", "warnings"];
+
 /// The layers of `runner`, from the lowest to the highest. Only in the first and the last may modules use each other.
 const RUNNER_LAYERS: [&[&str]; 9] = [
     &["backoff", "error", "text", "threads"],
@@ -338,6 +345,29 @@ fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
 #[test]
 fn imports_in_the_election_follow_its_layers() {
     check_layers("election", &ELECTION_LAYERS);
+}
+
+#[test]
+fn imports_between_the_parts_of_the_runtime_point_one_way() {
+    let in_runtime =
+        |module: &ModulePath| Some(module.join("::").strip_prefix("election::runtime::")?.to_owned());
+    let mut parts = BTreeSet::new();
+
+    for (module, needed) in Modules::of_library().needs() {
+        let Some(file) = in_runtime(module) else { continue };
+        if RUNTIME_SHARED.contains(&&*file) || file == "settings" || file == "stop" {
+            continue;
+        }
+        let row = RUNTIME_IMPORTS.iter().find(|(part, _)| *part == module[2]);
+        let (part, allowed) = row.unwrap_or_else(|| panic!("move {file} into a part of the runtime"));
+        parts.insert(*part);
+
+        for other in needed.iter().filter_map(in_runtime).filter(|other| !other.starts_with(part)) {
+            let is_allowed = allowed.iter().chain(&RUNTIME_SHARED).any(|path| other.starts_with(path));
+            assert!(is_allowed, "{file} imports from {other}");
+        }
+    }
+    assert_eq!(parts.len(), RUNTIME_IMPORTS.len());
 }
 
 /// A lower layer could call such a method without an import that shows it.

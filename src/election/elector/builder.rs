@@ -11,7 +11,8 @@ use crate::election::model::{
     Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult,
 };
 use crate::election::runtime::{
-    CallbackWait, EventSenders, Runtime, ServiceError, Settings, Started, StopResult, WorkKind, service_work,
+    CallbackWait, ElectionSetup, Participant, Runtime, ServiceError, Settings, Started, StopResult, WorkKind,
+    elector_channels, service_work,
 };
 use crate::election::store::LeaseStore;
 
@@ -202,7 +203,7 @@ impl Builder {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(move |_, leadership| work(leadership))));
+        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(move |_shard, leadership| work(leadership))));
         self
     }
 
@@ -268,8 +269,8 @@ impl Builder {
         E: ServiceError<StartKind>,
         R: StopResult<StopKind>,
     {
-        self.settings
-            .add_work(WorkKind::Service, Ok(service_work(move |_, leadership| start(leadership), stop)));
+        let work = service_work(move |_shard, leadership| start(leadership), stop);
+        self.settings.add_work(WorkKind::Service, Ok(work));
         self
     }
 
@@ -359,7 +360,7 @@ impl Builder {
     /// ```
     pub fn on_promote(mut self, mut callback: impl FnMut(Leadership) + Send + 'static) -> Self {
         self.settings.note_setter("on_promote");
-        self.settings.callbacks.on_promote = Some(Box::new(move |_, leadership| callback(leadership)));
+        self.settings.callbacks.on_promote = Some(Box::new(move |_shard, leadership| callback(leadership)));
         self
     }
 
@@ -379,7 +380,7 @@ impl Builder {
     /// Defaults to no callback.
     pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
         self.settings.note_setter("on_demote");
-        self.settings.callbacks.on_demote = Some(Box::new(move |_, demotion| callback(demotion)));
+        self.settings.callbacks.on_demote = Some(Box::new(move |_shard, demotion| callback(demotion)));
         self
     }
 
@@ -426,7 +427,7 @@ impl Builder {
     /// Defaults to no callback.
     pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
         self.settings.note_setter("on_error");
-        self.settings.report_callbacks.on_error = Some(Box::new(move |_, error| callback(error)));
+        self.settings.report_callbacks.on_error = Some(Box::new(move |_shard, error| callback(error)));
         self
     }
 
@@ -438,12 +439,17 @@ impl Builder {
     where
         W: Fn(Leadership) -> WorkResult + Send + Sync + 'static,
     {
-        let store = self.settings.store.as_ref().map_err(Error::clone);
-        match store.and_then(|store| make(&**store, &self.settings.group)) {
+        let made = match &self.settings.store {
+            Ok(store) => make(store.as_ref(), &self.settings.group),
+            Err(error) => Err(error.clone()),
+        };
+        match made {
             Ok((work, setup)) => {
-                self.settings.add_work(WorkKind::Every, Ok(Arc::new(move |_, leadership| work(leadership))));
+                self.settings
+                    .add_work(WorkKind::Every, Ok(Arc::new(move |_shard, leadership| work(leadership))));
                 self.every = Some(setup);
             }
+            // A setter cannot fail, so `start` returns the error.
             Err(error) => self.settings.add_work(WorkKind::Every, Err(error)),
         }
         self
@@ -453,6 +459,7 @@ impl Builder {
         Self { retry_backoff: Some(backoff), ..self }
     }
 
+    /// Fails if the leader work is invalid, or its setters contradict each other.
     fn check_work(&self) -> Result<(), Error> {
         self.settings.work()?;
         if self.retry_backoff.is_some() && self.every.is_none() {
@@ -463,6 +470,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Sets what the group is used for, which monitoring tools show.
     #[cfg(feature = "runner")]
     pub(crate) fn kind(self, kind: GroupKind) -> Self {
         Self { kind, ..self }
@@ -502,21 +510,30 @@ impl Builder {
     /// - [`System`](crate::election::ErrorKind::System) if the system refuses a thread or a file descriptor.
     pub fn start(self) -> Result<Elector, Error> {
         self.check_work()?;
-        let is_candidate = self.settings.is_candidate;
+        let participant =
+            Participant::Elector { is_candidate: self.settings.is_candidate, priority: self.priority };
         let has_work = self.settings.work_kind().is_some();
         if let (Some(every), Some(backoff)) = (&self.every, self.retry_backoff) {
+            // The job of `every` was built before its backoff was known.
             every.backoff.get_or_init(|| backoff);
         }
 
         let Started { runtime, stopper, store, .. } = Runtime::start(self.settings)?;
+
+        // The listing warns if this process has a different job in the same group.
         let signature = self.every.map(|every| every.signature);
         let listing =
             has_work.then(|| JobListing::new(GroupAddress::new(&*store, runtime.group.name()), signature));
 
         let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
-        let (senders, receivers) = EventSenders::new();
-        let election = runtime
-            .add(group, Arc::default(), senders, |it| it.candidate(is_candidate).priority(self.priority));
+        let (events, receivers) = elector_channels();
+        let election = runtime.add(ElectionSetup {
+            group,
+            shard: Arc::default(),
+            participant,
+            events,
+            on_activity: None,
+        });
         Ok(Elector { stopper, runtime, election, receivers, listing: Mutex::new(listing) })
     }
 }

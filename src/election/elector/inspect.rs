@@ -54,6 +54,7 @@ pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<In
 /// # Ok::<(), taskrunner::election::Error>(())
 /// ```
 pub fn resign(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Option<Leader>, Error> {
+    // An empty id names no successor.
     resign_to(store, group, "")
 }
 
@@ -73,10 +74,13 @@ pub fn resign_to(
     let group = Group::new(group)?;
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
-    let question = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
-    let answer = session.execute_one(question, &deadline);
+
+    let request = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
+    let answer = session.execute_one(request, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
+
     match inspection(&group, Ok(answer))?.leader {
+        // Only the Go version holds a lease without a token.
         Some(Leader { id, token: None, .. }) => {
             let message = format!(
                 "{id}, which leads group {:?}, is an instance of the Go version and cannot be asked to step down; \

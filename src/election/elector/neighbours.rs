@@ -58,16 +58,7 @@ impl GroupAddress {
 
     /// Warns of a job in this group that differs from the first, unless it has done so before.
     pub(crate) fn warn_if_shared(&self) {
-        let mut jobs = locked(&JOBS);
-        let Some([first, others @ ..]) = jobs.get_mut(self).map(Vec::as_mut_slice) else { return };
-        let now = Instant::now();
-        let Some(other) = others.iter_mut().find(|job| !job.has_warned && job.differs_from(first, now))
-        else {
-            return;
-        };
-        other.has_warned = true;
-        let both = format!("{} and {}", first.description(), other.description());
-        drop(jobs);
+        let Some(both) = self.take_new_conflict() else { return };
 
         // A blocked logger must not hold up the next run.
         let _defers = defer_on_this_thread();
@@ -77,9 +68,21 @@ impl GroupAddress {
             self.group
         );
     }
+
+    /// Finds a job that differs from the group's first and has had no warning yet. Marks it, and describes the two.
+    fn take_new_conflict(&self) -> Option<String> {
+        let mut jobs = locked(&JOBS);
+        let (first, others) = jobs.get_mut(self)?.split_first_mut()?;
+        let now = Instant::now();
+        let other = others.iter_mut().find(|job| !job.has_warned && job.differs_from(first, now))?;
+
+        other.has_warned = true;
+        Some(format!("{} and {}", first.description(), other.description()))
+    }
 }
 
 impl JobListing {
+    /// Lists a job, and warns if its group already has a different one.
     pub(super) fn new(address: GroupAddress, signature: Option<JobSignature>) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
@@ -93,9 +96,9 @@ impl JobListing {
 impl Drop for JobListing {
     fn drop(&mut self) {
         let mut jobs = locked(&JOBS);
-        let Some(of_group) = jobs.get_mut(&self.address) else { return };
-        of_group.retain(|job| job.id != self.id);
-        if of_group.is_empty() {
+        let Some(group_jobs) = jobs.get_mut(&self.address) else { return };
+        group_jobs.retain(|job| job.id != self.id);
+        if group_jobs.is_empty() {
             jobs.remove(&self.address);
         }
     }
@@ -106,9 +109,12 @@ impl ListedJob {
         self.signature.as_ref().map_or("other leader work", |job| &job.schedule)
     }
 
+    /// Whether these are two different jobs, rather than two instances of one.
     fn differs_from(&self, earlier: &Self, now: Instant) -> bool {
         match (&self.signature, &earlier.signature) {
+            // Only the jobs of `every` can be told apart.
             (None, None) => false,
+            // A test may write one job as two closures, so that counts only after a while.
             (Some(one), Some(other)) if one.schedule == other.schedule => {
                 one.function != other.function && now >= self.since + LONGER_THAN_A_TEST
             }

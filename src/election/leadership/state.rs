@@ -639,6 +639,11 @@ impl SharedState {
     pub(crate) fn uses_guards(&self) -> bool {
         self.lock().guards.is_used
     }
+
+    /// Whether a guard holds the release back now.
+    pub(crate) fn is_guarded(&self) -> bool {
+        self.lock().guards.hold_release()
+    }
 }
 
 impl fmt::Debug for SharedState {

@@ -1,14 +1,22 @@
-//! The thread that calls `on_promote` and `on_demote`, for an elector or for all shards of an instance.
+//! How the user hears of an election: callbacks and channels. Nothing here makes the driver wait.
 //!
-//! Calls come in pairs, and in order. `stuck.rs` judges a call that does not return, and `late.rs` reports one
-//! that has returned too late.
+//! This file is `tr-callbacks`, which calls `on_promote` and `on_demote` in pairs and in order, for an elector or for all
+//! shards of an instance. In `callbacks/`:
+//!
+//! - `channels.rs` has the three channels of `Elector::on_promote`, `on_demote` and `on_error`.
+//! - `events.rs` sends each event to those, and to the subscriptions of `Elector::events`.
+//! - `reports.rs` is `tr-reports`, which calls `on_error` and `on_new_leader`.
+//! - `queue.rs` carries the calls from the driver to `tr-callbacks`.
+//! - `rules.rs` says how long a release waits for them.
+//! - `stuck.rs` judges a call that does not return, and `late.rs` reports one that has returned too late.
 
+pub(super) mod channels;
 pub(super) mod events;
 pub(super) mod late;
 pub(super) mod queue;
 pub(super) mod reports;
 pub(super) mod rules;
-pub(super) mod stuck;
+mod stuck;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +42,7 @@ pub(crate) struct Callbacks {
 }
 
 impl Callbacks {
-    /// `None` if there is no callback.
+    /// The rules for these callbacks, or `None` if neither is set.
     pub(crate) fn rules(&self, timing: Timing) -> Option<CallbackRules> {
         let rules = CallbackRules { wait: self.wait, has_on_promote: self.on_promote.is_some(), timing };
         (rules.has_on_promote || self.on_demote.is_some()).then_some(rules)
@@ -42,33 +50,40 @@ impl Callbacks {
 
     /// Calls the callbacks until the queue is closed and empty.
     pub(crate) fn run(self, queue: &CallQueue) {
-        let mut caller =
-            Caller { callbacks: self, queue, started: BTreeMap::new(), late: LateCallbacks::default() };
+        let mut thread = CallbackThread {
+            callbacks: self,
+            queue,
+            started: BTreeMap::new(),
+            late: LateCallbacks::default(),
+        };
         while let Some(call) = queue.pop() {
             match call {
-                Call::Promote(term, guard) => caller.promote(&term, guard),
-                Call::Demote(term, demotion, clean_up) => caller.demote(&term, demotion, &clean_up),
+                Call::Promote(term, guard) => thread.promote(&term, guard),
+                Call::Demote(term, demotion, clean_up) => thread.demote(&term, demotion, &clean_up),
                 Call::NewLeader(election, leader) => {
                     election.reports.new_leader(Arc::clone(&election), leader);
                 }
             }
 
-            if caller.late.is_pending() && !queue.has_demotion() {
-                caller.late.report();
+            // Shards that end together get one report, after the last of their demotions.
+            if thread.late.is_pending() && !queue.has_demotion() {
+                thread.late.report();
             }
         }
     }
 }
 
-struct Caller<'a> {
+/// What the callbacks' thread owns.
+struct CallbackThread<'a> {
     callbacks: Callbacks,
     queue: &'a CallQueue,
-    /// The terms whose clean-up has not finished, by their place in the queue.
+    /// The terms whose clean-up has not finished, by their place in the queue. With awaited callbacks, each has a guard.
     started: BTreeMap<u64, Option<ReleaseGuard>>,
     late: LateCallbacks,
 }
 
-impl Caller<'_> {
+impl CallbackThread<'_> {
+    /// Calls `on_promote`, unless it is too late for that. `guard` holds the release back until the term's last callback returns.
     fn promote(&mut self, term: &TermCall, guard: Option<ReleaseGuard>) {
         if self.must_skip(term) {
             return self.finish(term);
@@ -83,6 +98,7 @@ impl Caller<'_> {
         }
     }
 
+    /// Calls `on_demote`, notes whether it was late, and lets the release go ahead.
     fn demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
         // Calls come in pairs, and this term's promotion was skipped.
         if !self.started.contains_key(&term.place) {
@@ -95,21 +111,27 @@ impl Caller<'_> {
         self.finish(term);
     }
 
-    /// Whether the job would start only to be stopped, or while another instance may already run it.
+    /// Whether it is too late to call `on_promote` for this term.
     fn must_skip(&self, term: &TermCall) -> bool {
         let rules = &self.queue.rules;
-        // Its term ended before the calls ahead of it had turned out to be slow.
-        let is_outdated = term.election.group.is_shard()
+        if !rules.starts_job() {
+            return false;
+        }
+
+        // The job would start only to be stopped, and would delay the other shards even more.
+        let has_ended_in_backlog = term.election.group.is_shard()
             && !term.leadership.is_valid()
             && term.queued_at.elapsed() > rules.slow_after();
-        rules.starts_job() && (is_outdated || !term.leadership.is_protected())
+        // Without the protection of the lease, another instance may already run the job.
+        has_ended_in_backlog || !term.leadership.is_protected()
     }
 
-    /// A panic fails the term.
+    /// Calls `on_promote`, and then lets the leader work begin. A panic fails the term.
     fn call_on_promote(&mut self, term: &TermCall) {
         let Some(on_promote) = &mut self.callbacks.on_promote else { return };
         let TermCall { election, leadership, .. } = term;
 
+        // A heartbeat gives this call the grace period before it expects signs of life.
         let grace_period = self.queue.rules.timing.grace_period;
         leadership.with_heartbeat(|heartbeat| heartbeat.begin_start(grace_period));
         match caught(|| on_promote(&election.shard, leadership.clone())) {
@@ -118,26 +140,31 @@ impl Caller<'_> {
         }
     }
 
-    /// A panic is reported. If the call is awaited, it also holds back the release and fails `health()`.
+    /// Calls `on_demote`, and reports a panic. If the call is awaited, a panic also holds back the release and fails `health()`.
     fn call_on_demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
         let Some(on_demote) = &mut self.callbacks.on_demote else { return };
         let ended_at = demotion.at;
         let is_awaited = self.queue.rules.is_awaited();
+
         let call = || on_demote(&term.election.shard, demotion);
-        let returned =
-            caught(|| if is_awaited { term.leadership.stop_job("on_demote", call) } else { call() });
+        let returned = if is_awaited {
+            // An awaited call is what stops the job.
+            caught(|| term.leadership.stop_job("on_demote", call))
+        } else {
+            caught(call)
+        };
         let Err(panic) = returned else { return };
 
         if is_awaited {
             term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
             // The release now waits out the grace period, which must not be logged as a slow clean-up.
-            clean_up.take_turn_to_log();
+            clean_up.claim_warning();
         }
         let panic = format!("{panic}; if it was to stop a job, that may still run");
         term.election.callback_panicked("on_demote", &panic);
     }
 
-    /// Lets the term's release go ahead.
+    /// Drops the term's guard, and tells the driver that its callbacks are done. The release can then go ahead.
     fn finish(&mut self, term: &TermCall) {
         self.queue.call_returned();
         self.started.remove(&term.place);

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::work::threads::WorkThreads;
-use crate::election::leadership::{CommonState, DriverLink, Event, IfEnded, SharedState};
-use crate::election::model::{Error, Group, Inspection};
+use crate::election::leadership::{Event, IfEnded, SharedState};
+use crate::election::model::{Error, Inspection};
 
 /// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
@@ -35,10 +34,10 @@ pub(crate) enum Command {
     WorkReturned { token: u64, failure: Option<Error>, noted: Option<Sender<()>> },
     /// The last callback of this term has returned.
     CallbacksReturned { token: u64 },
-    /// Report this error.
-    Report(Error),
+    /// Report that the leader work is held up. The term goes on.
+    ReportDelay(Error),
     /// Send this error as an event. The caller has logged and recorded it.
-    Announce(Error),
+    SendErrorEvent(Error),
     /// Renew the lease at once, because it seems to be gone.
     RenewNow,
     /// Ask the store who leads.
@@ -60,12 +59,13 @@ impl Subscriber {
         Self { sender: Some(sender), shared }
     }
 
-    pub(super) fn take(mut self) -> Option<Sender<Event>> {
+    pub(super) fn into_sender(mut self) -> Option<Sender<Event>> {
         self.sender.take()
     }
 }
 
 impl Drop for Subscriber {
+    /// Ends a subscription that never reached its election.
     fn drop(&mut self) {
         if let Some(sender) = self.sender.take()
             && self.shared.has_stopped()
@@ -78,46 +78,26 @@ impl Drop for Subscriber {
 
 /// Sends commands to one election.
 #[derive(Clone)]
-pub(crate) struct Commands(Arc<SendFunction>);
+pub(crate) struct Commands {
+    send_within: Arc<SendFunction>,
+}
 
 /// Sends a command, or drops it if there is no room for it within the time limit.
 type SendFunction = dyn Fn(Command, Duration) + Send + Sync;
 
 impl Commands {
     pub(super) fn new(send: impl Fn(Command, Duration) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(send))
+        Self { send_within: Arc::new(send) }
     }
 
     /// Sends a command. If the driver has ended or is held up, the command is dropped, and with it the channel for its
     /// answer.
     pub(crate) fn send(&self, command: Command) {
-        (self.0)(command, SEND_LIMIT);
+        (self.send_within)(command, SEND_LIMIT);
     }
 
-    /// Sends a command that must not be lost, however long the driver is held up.
-    ///
-    /// This ends, for a driver that ends closes its inbox.
+    /// Sends a command that must not be lost. Blocks until the driver has room for it, or has ended.
     pub(crate) fn send_surely(&self, command: Command) {
-        (self.0)(command, Duration::MAX);
-    }
-
-    /// The shared state of this election, through which its terms reach the driver.
-    pub(super) fn shared_state(
-        &self,
-        group: Group,
-        common: Arc<CommonState>,
-        threads: WorkThreads,
-    ) -> Arc<SharedState> {
-        let (terms, looks, failures, reports) = (self.clone(), self.clone(), self.clone(), self.clone());
-        let look = Box::new(move |done| looks.send(Command::Look { done }));
-        let fail = Box::new(move |token, error, if_ended| {
-            failures.send_surely(Command::Fail { token, error, if_ended });
-        });
-        let report = Box::new(move |error| reports.send(Command::Report(error)));
-        let renewals = self.clone();
-        let renew_now = Box::new(move || renewals.send(Command::RenewNow));
-        let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
-        let shared = SharedState::new(move |token| terms.send_surely(Command::EndTerm { token }));
-        Arc::new(shared.with_link(DriverLink { group, look, fail, report, renew_now, spawn, common }))
+        (self.send_within)(command, Duration::MAX);
     }
 }

@@ -7,8 +7,9 @@ use super::callbacks::reports::Reports;
 use super::commands::{Command, Commands, ElectionId};
 use super::warnings::{Topic, Warnings};
 use super::work::LeaderWork;
+use super::work::threads::WorkThreads;
 use crate::base::{Instant, log};
-use crate::election::leadership::SharedState;
+use crate::election::leadership::{CommonState, DriverLink, SharedState};
 use crate::election::model::{Error, Group};
 
 pub(crate) struct ElectionHandle {
@@ -27,30 +28,32 @@ pub(crate) struct ElectionHandle {
 }
 
 impl ElectionHandle {
-    /// Logs and announces the panic of a callback.
+    /// Logs and publishes the panic of a callback.
     pub(super) fn callback_panicked(self: &Arc<Self>, callback: &'static str, panic: &str) {
         let error = Error::panicked(callback, panic);
         self.log_counted(Topic::Panic(callback), &error);
-        self.announce(error);
+        self.publish_error(error);
     }
 
-    /// Reports an error from a thread other than the driver's. Only the event needs the driver, which may have ended.
-    pub(super) fn announce(self: &Arc<Self>, error: Error) {
-        self.record(&error);
-        self.commands.send(Command::Announce(error));
+    /// Passes an error to the status, the `on_error` callback and the channels, from a thread other than the driver's.
+    /// Only the channels need the driver, which may have ended.
+    pub(super) fn publish_error(self: &Arc<Self>, error: Error) {
+        self.record_error(&error);
+        self.commands.send(Command::SendErrorEvent(error));
     }
 
+    /// Logs a warning with the group's name.
     pub(super) fn log(&self, error: &Error) {
         log::warn!("group {:?}: {error}", self.group.name());
     }
 
-    /// Logs what can happen in every term, or to every shard. Repetitions are only counted.
+    /// Logs a warning that can recur in every term, or for every shard. Repetitions are only counted.
     pub(super) fn log_counted(&self, topic: Topic, message: &impl Display) {
         self.warnings.log_as(topic, &format_args!("group {:?}: {message}", self.group.name()));
     }
 
     /// Shows an error in the status, and passes it to `on_error`.
-    pub(super) fn record(self: &Arc<Self>, error: &Error) {
+    pub(super) fn record_error(self: &Arc<Self>, error: &Error) {
         let last = (error.clone(), Instant::now());
         self.shared.update_status(|status| {
             status.counters.errors += 1;
@@ -58,4 +61,33 @@ impl ElectionHandle {
         });
         self.reports.error(Some(Arc::clone(self)), error.clone());
     }
+}
+
+/// The state behind an election's `Leadership` values. That layer cannot import the runtime, so it gets a function for
+/// each command that it sends.
+pub(super) fn new_shared_state(
+    group: Group,
+    commands: &Commands,
+    threads: WorkThreads,
+    common: Arc<CommonState>,
+) -> Arc<SharedState> {
+    let driver = commands.clone();
+    let step_down = move |token| driver.send_surely(Command::EndTerm { token });
+
+    let driver = commands.clone();
+    let fail =
+        Box::new(move |token, error, if_ended| driver.send_surely(Command::Fail { token, error, if_ended }));
+
+    let driver = commands.clone();
+    let look = Box::new(move |done| driver.send(Command::Look { done }));
+
+    let driver = commands.clone();
+    let report = Box::new(move |error| driver.send(Command::ReportDelay(error)));
+
+    let driver = commands.clone();
+    let renew_now = Box::new(move || driver.send(Command::RenewNow));
+
+    let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
+    let link = DriverLink { group, look, fail, report, renew_now, spawn, common };
+    Arc::new(SharedState::new(step_down).with_link(link))
 }

@@ -19,7 +19,7 @@ pub(crate) struct Settings {
     pub(crate) ignores_late_work: bool,
     /// The leader work. More than one is an error.
     works: Vec<(WorkKind, Result<WorkFunction, Error>)>,
-    /// The name of each setter that was given a function which replaces an earlier one, once for each call.
+    /// The setter's name for each call of `lead`, `on_promote` and the like. A second call replaces the function.
     setters: Vec<&'static str>,
 }
 
@@ -47,6 +47,7 @@ impl Settings {
         }
     }
 
+    /// Adds leader work. Setters cannot fail, so [`work`](Self::work) reports any conflict later.
     pub(crate) fn add_work(&mut self, kind: WorkKind, work: Result<WorkFunction, Error>) {
         // Programs rely on a second `lead` replacing the first.
         if kind == WorkKind::Lead {
@@ -54,10 +55,11 @@ impl Settings {
             self.note_setter(kind.setter());
         }
         self.works.push((kind, work));
+        // The error for a conflict does not depend on the order of the calls.
         self.works.sort_by_key(|(kind, _)| *kind);
     }
 
-    /// Notes a call of a setter whose function replaces any earlier one.
+    /// Counts a call of `lead`, `on_promote` or the like, so that the start can warn if it was repeated.
     pub(crate) fn note_setter(&mut self, setter: &'static str) {
         self.setters.push(setter);
     }
@@ -67,26 +69,16 @@ impl Settings {
         self.works.first().map(|(kind, _)| *kind)
     }
 
-    /// The leader work, if there is any.
+    /// The leader work, if there is any. Fails if it is invalid, or if more than one is set.
     pub(crate) fn work(&self) -> Result<Option<WorkFunction>, Error> {
-        let (first, second) = match self.works.as_slice() {
-            [] => return Ok(None),
-            [(_, work)] => return work.clone().map(Some),
-            [(first, _), (second, _), ..] => (*first, *second),
-        };
-        let conflict = match first == second {
-            true => format!("{}() is set more than once", first.setter()),
-            false => format!("{}() and {}() are both set", first.setter(), second.setter()),
-        };
-        let remedy = match second {
-            WorkKind::Every => "give each job an elector and a group of its own",
-            _ if first == second => "let one call start and stop all services",
-            _ => "start the work of one from the other",
-        };
-        Err(Error::options(format!("{conflict}, but a term has only one job; {remedy}")))
+        match self.works.as_slice() {
+            [] => Ok(None),
+            [(_, work)] => work.clone().map(Some),
+            [(first, _), (second, _), ..] => Err(conflict_error(*first, *second)),
+        }
     }
 
-    /// Warns of functions that will never be called.
+    /// Warns of each setter that was called more than once, since only its last function is used.
     pub(super) fn log_replaced_functions(&mut self) {
         self.setters.sort_unstable();
         for calls in self.setters.chunk_by(PartialEq::eq).filter(|calls| calls.len() > 1) {
@@ -100,6 +92,7 @@ impl Settings {
 }
 
 impl WorkKind {
+    /// The name of the builder's method.
     fn setter(self) -> &'static str {
         match self {
             Self::Lead => "lead",
@@ -107,4 +100,19 @@ impl WorkKind {
             Self::Every => "every",
         }
     }
+}
+
+/// The error for a builder that was given two jobs.
+fn conflict_error(first: WorkKind, second: WorkKind) -> Error {
+    let conflict = if first == second {
+        format!("{}() is set more than once", first.setter())
+    } else {
+        format!("{}() and {}() are both set", first.setter(), second.setter())
+    };
+    let remedy = match (first, second) {
+        (_, WorkKind::Every) => "give each job an elector and a group of its own",
+        (WorkKind::Service, WorkKind::Service) => "let one call start and stop all services",
+        _ => "start the work of one from the other",
+    };
+    Error::options(format!("{conflict}, but a term has only one job; {remedy}"))
 }

@@ -40,7 +40,7 @@ impl ElectorId {
         Self { number: LAST.fetch_add(1, Ordering::Relaxed), process: process::id() }
     }
 
-    /// Fails in the child of a fork, where any wait for the elector's threads would be in vain.
+    /// Fails in the child of a fork, where any wait for the elector's threads would never end.
     pub(crate) fn check_process(self) -> Result<(), Error> {
         let process = process::id();
         #[cfg(test)]
@@ -50,7 +50,8 @@ impl ElectorId {
 
     /// The calling thread's role, if the thread belongs to this elector.
     pub(crate) fn role_of_caller(self) -> Option<ThreadRole> {
-        CURRENT.get().filter(|(owner, _)| *owner == self).map(|(_, role)| role)
+        let (owner, role) = CURRENT.get()?;
+        (owner == self).then_some(role)
     }
 
     /// Runs `body` with the calling thread in this role.
@@ -62,7 +63,9 @@ impl ElectorId {
                 CURRENT.set(self.0);
             }
         }
+
         let _restore = Restore(CURRENT.replace(Some((self, role))));
+        // A blocked logger or waker must not hold this thread up, so other threads call those.
         let _defers = defer_on_this_thread();
         body()
     }

@@ -48,7 +48,7 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    /// While the store is unreachable, errors come at most `wait` apart.
+    /// `wait` is the longest time between the errors of one outage. After a clearly longer gap, an error counts as new.
     pub(crate) fn new(wait: Duration) -> Self {
         let topics = WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * wait));
         Self { topics: Arc::new(Mutex::new(topics)), causes: Arc::default() }
@@ -59,6 +59,7 @@ impl Warnings {
         self.log_as(Topic::Store(error.operation(), error.kind()), error);
     }
 
+    /// Logs a warning, or only a debug message if the topic has had a warning recently.
     pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
         let warning = locked(&self.topics).count(topic, Instant::now());
         log::repeated!(warning, message);
@@ -68,12 +69,18 @@ impl Warnings {
     pub(super) fn log_failed_job(&self, group: &str, error: &Error) {
         let now = Instant::now();
         let text = error.full_text();
-        let is_new = self.is_new_cause(shortened(text).into_owned(), now);
-        let warning = locked(&self.topics).count(Topic::FailedJob(error.kind()), now);
-        log::repeated!(warning.or(is_new.then_some(0)), format_args!("group {group:?}: {text}"));
+        let is_new = self.remember_cause(shortened(text).into_owned(), now);
+
+        let mut warning = locked(&self.topics).count(Topic::FailedJob(error.kind()), now);
+        if is_new && warning.is_none() {
+            // Warn anyway, without a count of earlier errors.
+            warning = Some(0);
+        }
+        log::repeated!(warning, format_args!("group {group:?}: {text}"));
     }
 
-    fn is_new_cause(&self, cause: String, now: Instant) -> bool {
+    /// Remembers an error's text, and returns whether it is new. While the list is full, no text counts as new.
+    fn remember_cause(&self, cause: String, now: Instant) -> bool {
         let mut causes = locked(&self.causes);
         causes.retain(|_, last_at| now < *last_at + CAUSE_LIFETIME);
         let has_room = causes.len() < MOST_CAUSES || causes.contains_key(&cause);

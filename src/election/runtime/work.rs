@@ -1,4 +1,10 @@
 //! Leader work: the user's code that runs only while its instance leads.
+//!
+//! This file runs it, on `tr-lead` or on the caller of `Elector::run`. It reaches the driver only through commands. In `work/`:
+//!
+//! - `service.rs` makes leader work from a start and a stop.
+//! - `threads.rs` keeps the threads of leader work and spawned jobs, so that a stop can join them.
+//! - `clean_up.rs` finds out whether the user's code has outlasted its lease.
 
 pub(super) mod clean_up;
 pub(super) mod service;
@@ -9,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{RecvError, Sender, bounded};
 
 use self::threads::WorkThreads;
 use super::commands::{Command, Commands};
@@ -37,6 +43,13 @@ pub(crate) struct LeaderWork {
     pub(super) threads: WorkThreads,
 }
 
+/// What [`LeaderWork::start`] has done.
+pub(super) enum WorkStart {
+    Spawned,
+    /// The builder was given no work.
+    NoWork,
+}
+
 impl LeaderWork {
     pub(crate) fn new(
         owner: ElectorId,
@@ -45,10 +58,12 @@ impl LeaderWork {
         has_on_promote: bool,
         threads: WorkThreads,
     ) -> Self {
-        let (is_used, is_abandoned) = (AtomicBool::new(work.is_some()), AtomicBool::new(false));
+        let is_used = AtomicBool::new(work.is_some());
+        let is_abandoned = AtomicBool::new(false);
         Self { owner, commands, work, has_on_promote, is_used, is_abandoned, threads }
     }
 
+    /// Whether the builder was given leader work, or `Elector::run` was ever called.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Acquire)
     }
@@ -64,98 +79,137 @@ impl LeaderWork {
         self.is_abandoned.store(true, Ordering::Release);
     }
 
-    /// Starts the builder's work for a term, on a new thread. Returns false if the builder was given none.
-    pub(super) fn start(&self, shard: &Arc<str>, leadership: Leadership) -> Result<bool, Error> {
+    /// Starts the builder's work for a term, on a new thread.
+    pub(super) fn start(&self, shard: &Arc<str>, leadership: Leadership) -> Result<WorkStart, Error> {
         let Some(work) = self.work.clone() else {
-            return if self.is_abandoned.load(Ordering::Acquire) {
-                Err(Error::run_abandoned())
-            } else {
-                Ok(false)
-            };
+            if self.is_abandoned.load(Ordering::Acquire) {
+                return Err(Error::run_abandoned());
+            }
+            return Ok(WorkStart::NoWork);
         };
-        let (shard, commands, has_on_promote) =
-            (Arc::clone(shard), self.commands.clone(), self.has_on_promote);
+
+        let shard = Arc::clone(shard);
+        let commands = self.commands.clone();
+        let has_on_promote = self.has_on_promote;
         self.threads.spawn("tr-lead", move || {
-            // Created on this thread: if the thread cannot be spawned, the driver drops this closure, and the driver must
-            // not wait for room in its own inbox.
-            let mut guard = WorkGuard::new(commands.clone(), leadership.clone());
-            if has_on_promote && !wait_for_on_promote(&commands, &leadership) {
+            // Created on the new thread. Otherwise a failed spawn would make the driver send itself a command, which can block.
+            let mut running = RunningWork::new(commands.clone(), leadership.clone());
+            if has_on_promote && wait_for_on_promote(&commands, &leadership).is_err() {
                 return;
             }
+
             leadership.set_working(true);
-            guard.failure = leadership.failure_of(|leadership| work(&shard, leadership));
+            running.failure = leadership.failure_of(|leadership| work(&shard, leadership));
         })?;
-        Ok(true)
+        Ok(WorkStart::Spawned)
     }
 
-    /// Runs `work` for a term on the calling thread, unless the driver refuses it.
+    /// Runs `work` for one term on the calling thread.
+    ///
+    /// Fails only if the driver refuses, because the term has ended or other work is running. An error of `work` goes to
+    /// the driver, which ends the term.
     pub(crate) fn run_here(
         &self,
         leadership: Leadership,
         work: impl FnOnce(Leadership) -> WorkResult,
     ) -> Result<(), Error> {
-        let token = leadership.token();
         let (reply, permission) = bounded(1);
-        self.commands.send(Command::StartWork { token, reply });
-        // Without an answer the driver has ended. The caller finds out how when it next waits for leadership.
-        let Ok(permission) = permission.recv() else { return Ok(()) };
-        permission?;
-        let mut guard = WorkGuard::new(self.commands.clone(), leadership.clone());
-        let is_callback = self.owner.role_of_caller() == Some(ThreadRole::Callback);
-        if self.has_on_promote && !is_callback && !wait_for_on_promote(&self.commands, &leadership) {
+        self.commands.send(Command::StartWork { token: leadership.token(), reply });
+        match permission.recv() {
+            Ok(Ok(())) => {}
+            Ok(Err(refusal)) => return Err(refusal),
+            // The driver has ended. The caller learns why when it next waits for leadership.
+            Err(RecvError) => return Ok(()),
+        }
+
+        let mut running = RunningWork::new(self.commands.clone(), leadership.clone());
+        if self.must_wait_for_on_promote() && wait_for_on_promote(&self.commands, &leadership).is_err() {
             return Ok(());
         }
+
         leadership.set_working(true);
-        let work = AssertUnwindSafe(|| guard.leadership.as_failure(work(leadership).err()?));
-        match self.owner.run_as(ThreadRole::LeaderWork, || catch_unwind(work)) {
-            Ok(failure) => guard.failure = failure,
+        self.call_work(work, &mut running);
+        running.finish();
+        Ok(())
+    }
+
+    /// Work begins after `on_promote`, unless the caller is a callback, which could wait for itself.
+    fn must_wait_for_on_promote(&self) -> bool {
+        self.has_on_promote && self.owner.role_of_caller() != Some(ThreadRole::Callback)
+    }
+
+    /// Calls `work`, and stores its error or panic in `running`. A panic then continues to unwind.
+    fn call_work(&self, work: impl FnOnce(Leadership) -> WorkResult, running: &mut RunningWork) {
+        let leadership = &running.leadership;
+        let call = AssertUnwindSafe(|| match work(leadership.clone()) {
+            Ok(()) => None,
+            Err(error) => leadership.as_failure(error),
+        });
+
+        // The role keeps a `stop()` inside the work from waiting for that work.
+        match self.owner.run_as(ThreadRole::LeaderWork, || catch_unwind(call)) {
+            Ok(failure) => running.failure = failure,
             Err(panic) => {
                 self.abandon();
-                guard.failure = Some(Error::panicked("the leader work", &message_of(&*panic)));
+                running.failure = Some(Error::panicked("the leader work", &message_of(&*panic)));
                 resume_unwind(panic);
             }
         }
-        guard.wait();
-        Ok(())
     }
 }
 
-/// Returns false if the term ends before `on_promote` has returned.
-fn wait_for_on_promote(commands: &Commands, leadership: &Leadership) -> bool {
-    leadership.wait_until_started(Instant::now() + LONG_CALLBACK).unwrap_or_else(|| {
-        commands.send(Command::Report(Error::callback_blocks("the leader work begins", LONG_CALLBACK)));
-        leadership.wait_until_started(Instant::NEVER) == Some(true)
-    })
+/// The term ended before `on_promote` returned.
+struct TermEndedFirst;
+
+/// Waits until `on_promote` has returned, and reports it once if that takes long.
+fn wait_for_on_promote(commands: &Commands, leadership: &Leadership) -> Result<(), TermEndedFirst> {
+    let mut report_at = Instant::now() + LONG_CALLBACK;
+    loop {
+        match leadership.wait_until_started(report_at) {
+            Some(true) => return Ok(()),
+            Some(false) => return Err(TermEndedFirst),
+            // The wait has timed out.
+            None => {
+                let error = Error::callback_blocks("the leader work begins", LONG_CALLBACK);
+                commands.send(Command::ReportDelay(error));
+                report_at = Instant::NEVER;
+            }
+        }
+    }
 }
 
-/// Reports to the driver that leader work has returned or panicked, when it is dropped.
-struct WorkGuard {
+/// Leader work that the driver waits for. Dropping this tells the driver that it has returned or panicked.
+struct RunningWork {
     commands: Commands,
     leadership: Leadership,
     /// Why the work failed, if it did.
     failure: Option<Error>,
+    /// The driver drops this once it knows that the work has returned.
     noted: Option<Sender<()>>,
 }
 
-impl WorkGuard {
+impl RunningWork {
     fn new(commands: Commands, leadership: Leadership) -> Self {
         Self { commands, leadership, failure: None, noted: None }
     }
 
-    /// Reports it, and waits until the election has noted it, so that the caller's next request finds no work running.
-    fn wait(mut self) {
-        let (noted, wait) = bounded(0);
+    /// Tells the driver that the work has returned, and waits until it knows. The caller can then start new work at once.
+    fn finish(mut self) {
+        let (noted, until_noted) = bounded(0);
         self.noted = Some(noted);
         drop(self);
-        wait.recv().expect_err("nothing is sent");
+        until_noted.recv().expect_err("the driver only drops the sender");
     }
 }
 
-impl Drop for WorkGuard {
+impl Drop for RunningWork {
     fn drop(&mut self) {
         // First, so that the work does not count as silent while the driver is busy.
         self.leadership.set_working(false);
-        let (token, failure, noted) = (self.leadership.token(), self.failure.take(), self.noted.take());
-        self.commands.send_surely(Command::WorkReturned { token, failure, noted });
+        self.commands.send_surely(Command::WorkReturned {
+            token: self.leadership.token(),
+            failure: self.failure.take(),
+            noted: self.noted.take(),
+        });
     }
 }

@@ -14,7 +14,7 @@ use crate::base::Instant;
 use crate::election::leadership::Event;
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::election::rules::machine::ElectionActivity;
-use crate::election::runtime::{Command, EventSenders, Runtime};
+use crate::election::runtime::{Command, ElectionSetup, EventSenders, Participant, Runtime};
 use crate::election::store::CallError;
 use crate::election::store::membership::{MembershipReply, MembershipRequest, MembershipSession};
 
@@ -274,7 +274,14 @@ impl Coordinator {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
         });
         let (group, uptime) = (self.runtime.group.shard(&name), self.started_at.elapsed());
-        self.runtime.add(group, name, events, |it| it.shard(uptime, report));
+        let participant = Participant::Shard { uptime };
+        self.runtime.add(ElectionSetup {
+            group,
+            shard: name,
+            participant,
+            events,
+            on_activity: Some(report),
+        });
     }
 
     fn report(&self, error: Error) {

@@ -1,40 +1,34 @@
-//! The channels that events are sent on. Sending never waits for a receiver.
+//! Sends the events of one election to its subscriptions, and to the three channels of `channels.rs`. Sending never waits for a receiver.
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use crossbeam_channel::Sender;
 
-use crate::election::leadership::{Event, Leadership};
-use crate::election::model::{Demotion, Error, Leader};
+use crate::election::leadership::Event;
+use crate::election::model::Leader;
 
 /// How many events a subscription holds for a slow receiver.
 const EVENTS: usize = 256;
 /// Room for the events that end a subscription: `Missed`, the two that show the present state, and `Stopped`.
-const RESERVE: usize = 4;
+const ROOM_TO_END: usize = 4;
 /// A subscription that has dropped this many events is sent `Missed`, and again whenever the number has doubled: only
 /// sending shows whether its receiver was dropped.
 const FIRST_REPORT: u64 = 1 << 12;
 /// Room for these reports.
-const REPORTS: usize = u64::BITS as usize - FIRST_REPORT.trailing_zeros() as usize;
+const ROOM_FOR_REPORTS: usize = u64::BITS as usize - FIRST_REPORT.trailing_zeros() as usize;
+/// The room that ordinary events must leave free.
+const RESERVED: usize = ROOM_FOR_REPORTS + ROOM_TO_END;
+/// Catching up takes as many events as ending does, with the next event in place of `Stopped`.
+const ROOM_TO_CATCH_UP: usize = RESERVED + ROOM_TO_END;
 /// The capacity of a subscription's channel.
-pub(crate) const SUBSCRIPTION_CAPACITY: usize = EVENTS + REPORTS + RESERVE;
+pub(crate) const SUBSCRIPTION_CAPACITY: usize = EVENTS + RESERVED;
 /// With this many subscriptions, and whenever their number has doubled, the dropped ones are removed.
 const FIRST_CLEANUP: usize = 16;
-/// How many errors `on_error` holds.
-const ERRORS: usize = 16;
-
-/// The receivers of the three channels that every elector has.
-#[derive(Clone, Debug)]
-pub(crate) struct EventReceivers {
-    pub(crate) promote: Receiver<Leadership>,
-    pub(crate) demote: Receiver<Demotion>,
-    pub(crate) error: Receiver<Error>,
-}
 
 /// The senders of all channels of one election.
 pub(crate) struct EventSenders {
     subscriptions: Vec<EventQueue>,
     /// How many subscriptions cause the next removal of dropped ones.
     cleanup_at: usize,
-    /// Receives every event, and never waits.
+    /// Feeds an elector's three channels, or the shards' coordinator.
     forward: Box<dyn FnMut(&Event) + Send>,
     /// The last `Promoted` or `Demoted`.
     last_change: Option<Event>,
@@ -42,34 +36,15 @@ pub(crate) struct EventSenders {
 }
 
 impl EventSenders {
-    pub(crate) fn new() -> (Self, EventReceivers) {
-        let (promote, demote, error) =
-            (LatestEntries::new(1), LatestEntries::new(1), LatestEntries::new(ERRORS));
-        let receivers = EventReceivers {
-            promote: promote.receiver.clone(),
-            demote: demote.receiver.clone(),
-            error: error.receiver.clone(),
-        };
-        let senders = Self::forwarding(move |event| match event {
-            // A promotion outdates an unread demotion, and vice versa.
-            Event::Promoted(leadership) => {
-                demote.clear();
-                promote.push(leadership.clone());
-            }
-            Event::Demoted(demotion) => {
-                promote.clear();
-                demote.push(demotion.clone());
-            }
-            Event::Error(reported) => error.push(reported.clone()),
-            _ => {}
-        });
-        (senders, receivers)
-    }
-
-    /// Passes events to a function instead of an elector's three channels.
+    /// Senders without a subscription. `forward` gets every event on the driver's thread, so it must not block.
     pub(crate) fn forwarding(forward: impl FnMut(&Event) + Send + 'static) -> Self {
-        let (subscriptions, cleanup_at) = (Vec::new(), FIRST_CLEANUP);
-        Self { subscriptions, cleanup_at, forward: Box::new(forward), last_change: None, leader: None }
+        Self {
+            subscriptions: Vec::new(),
+            cleanup_at: FIRST_CLEANUP,
+            forward: Box::new(forward),
+            last_change: None,
+            leader: None,
+        }
     }
 
     /// Adds a subscription, which begins with the present state.
@@ -79,6 +54,7 @@ impl EventSenders {
             subscription.push(promoted.clone());
         }
         subscription.push(Event::LeaderChanged(self.leader.clone()));
+
         self.subscriptions.push(subscription);
         if self.subscriptions.len() >= self.cleanup_at {
             self.remove_disconnected();
@@ -101,11 +77,14 @@ impl EventSenders {
         // Subscriptions that are behind get the state from before this event first.
         self.catch_up();
         (self.forward)(event);
+
+        // New and lagging subscriptions need the present state.
         match event {
             Event::Promoted(_) | Event::Demoted(_) => self.last_change = Some(event.clone()),
             Event::LeaderChanged(leader) => self.leader.clone_from(leader),
             Event::Error(_) | Event::Missed { .. } | Event::Stopped => {}
         }
+
         for subscription in &mut self.subscriptions {
             subscription.offer(event);
         }
@@ -116,31 +95,33 @@ impl EventSenders {
         self.subscriptions.iter().any(|subscription| subscription.dropped > 0)
     }
 
-    /// Sends lagging subscriptions that have room again what they missed, and removes disconnected ones.
+    /// Sends the present state to lagging subscriptions that have room again, and removes disconnected ones.
     pub(crate) fn catch_up(&mut self) {
-        self.send_present_state(REPORTS + 2 * RESERVE);
+        self.send_present_state(ROOM_TO_CATCH_UP);
         self.subscriptions.retain(|subscription| !subscription.is_disconnected);
     }
 
     /// Sends the last event, for which every subscription has room.
     pub(crate) fn send_stopped(&mut self) {
-        self.send_present_state(RESERVE);
+        self.send_present_state(ROOM_TO_END);
         for subscription in &mut self.subscriptions {
             subscription.push(Event::Stopped);
         }
     }
 
     /// Sends `Missed` and the present state to lagging subscriptions with at least this much room.
-    fn send_present_state(&mut self, room: usize) {
-        let present = [self.last_change.clone(), Some(Event::LeaderChanged(self.leader.clone()))];
+    fn send_present_state(&mut self, needed_room: usize) {
         for subscription in &mut self.subscriptions {
-            if subscription.dropped > 0 && subscription.room() >= room {
-                subscription.dropped = 0;
-                subscription.report_missed();
-                for event in present.iter().flatten() {
-                    subscription.push(event.clone());
-                }
+            if subscription.dropped == 0 || subscription.room() < needed_room {
+                continue;
             }
+
+            subscription.dropped = 0;
+            subscription.report_missed();
+            if let Some(last_change) = &self.last_change {
+                subscription.push(last_change.clone());
+            }
+            subscription.push(Event::LeaderChanged(self.leader.clone()));
         }
     }
 }
@@ -158,16 +139,20 @@ struct EventQueue {
 impl EventQueue {
     /// Sends an event, or drops it if there is no room or an earlier one was dropped.
     fn offer(&mut self, event: &Event) {
-        if self.dropped == 0 && self.room() > REPORTS + RESERVE {
-            return self.push(event.clone());
+        if self.dropped == 0 && self.room() > RESERVED {
+            self.push(event.clone());
+            return;
         }
+
         self.dropped = self.dropped.saturating_add(1);
         self.unreported = self.unreported.saturating_add(1);
+        // Only a send shows whether the receiver still exists, so send something now and then.
         if self.dropped >= FIRST_REPORT && self.dropped.is_power_of_two() {
             self.report_missed();
         }
     }
 
+    /// Sends `Missed` with the number of events that were dropped since the last one.
     fn report_missed(&mut self) {
         let count = std::mem::take(&mut self.unreported);
         if count > 0 {
@@ -175,47 +160,26 @@ impl EventQueue {
         }
     }
 
-    /// How many events can be sent at least: nobody else sends any.
+    /// The free space in the channel. Nobody else sends, so it can only grow.
     fn room(&self) -> usize {
         SUBSCRIPTION_CAPACITY.saturating_sub(self.sender.len())
     }
 
     /// Sends an event that there is room for. It fails only if the receiver was dropped.
     fn push(&mut self, event: Event) {
-        self.is_disconnected |= self.sender.try_send(event).is_err();
-    }
-}
-
-/// A channel that drops its oldest entry when it is full.
-struct LatestEntries<T> {
-    sender: Sender<T>,
-    receiver: Receiver<T>,
-}
-
-impl<T> LatestEntries<T> {
-    fn new(capacity: usize) -> Self {
-        let (sender, receiver) = bounded(capacity);
-        Self { sender, receiver }
-    }
-
-    fn push(&self, mut entry: T) {
-        while let Err(TrySendError::Full(refused)) = self.sender.try_send(entry) {
-            // Makes room, unless a receiver has just taken the oldest entry itself.
-            self.receiver.try_recv().ok();
-            entry = refused;
+        if self.sender.try_send(event).is_err() {
+            self.is_disconnected = true;
         }
-    }
-
-    fn clear(&self) {
-        while self.receiver.try_recv().is_ok() {}
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use crossbeam_channel::{Receiver, bounded};
+
     use super::*;
     use crate::base::Instant;
-    use crate::election::model::Reason;
+    use crate::election::model::{Demotion, Reason};
 
     fn demoted(token: u64) -> Event {
         let at = Instant::from_millis(0);
@@ -242,7 +206,7 @@ mod tests {
     }
 
     fn subscribed() -> (EventSenders, Receiver<Event>) {
-        let (mut senders, _) = EventSenders::new();
+        let mut senders = EventSenders::forwarding(|_| {});
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         senders.subscribe(sender);
         assert_eq!(received(&receiver), ["leader None"], "it begins with the present state");
@@ -280,7 +244,7 @@ mod tests {
         senders.send_stopped();
         drop(senders);
         let events = received(&receiver);
-        assert_eq!(events.len(), EVENTS + RESERVE);
+        assert_eq!(events.len(), EVENTS + ROOM_TO_END);
         assert_eq!(events[EVENTS..], ["missed 744", "demoted 1000", "leader None", "stopped"]);
         assert!(receiver.recv().is_err(), "nothing follows");
     }
@@ -339,14 +303,5 @@ mod tests {
         }
         assert!(senders.subscriptions.len() <= FIRST_CLEANUP, "{} are kept", senders.subscriptions.len());
         assert!(received(&kept).iter().all(|event| event == "leader None"), "nothing but the present state");
-    }
-
-    #[test]
-    fn the_newest_entries_stay_and_nobody_waits() {
-        let newest = LatestEntries::new(3);
-        for entry in 0..100 {
-            newest.push(entry);
-        }
-        assert_eq!(newest.receiver.try_iter().collect::<Vec<_>>(), [97, 98, 99]);
     }
 }

@@ -19,12 +19,12 @@ thread_local! {
 /// The late clean-ups since the last report.
 #[derive(Default)]
 pub(super) struct LateCallbacks {
-    slowest: Option<Slowest>,
+    slowest: Option<LateCleanUp>,
     /// Whether any of them is an error, and not only worth a warning.
     reaches_on_error: bool,
 }
 
-struct Slowest {
+struct LateCleanUp {
     election: Arc<ElectionHandle>,
     took: Duration,
     error: Error,
@@ -41,36 +41,37 @@ impl LateCallbacks {
         in_on_demote: Duration,
         rules: &CallbackRules,
     ) {
-        let Some(took) = clean_up.late_after(&election.shared) else { return };
-        let reaches_on_error = match rules.wait {
-            CallbackWait::Never => return,
-            // Otherwise nothing says that the callbacks run the job.
-            CallbackWait::SafetyMargin => rules.has_on_promote && !election.leader_work.is_used(),
-            // After the grace period, the machine has reported an overrun.
-            CallbackWait::GracePeriod => took < rules.timing.grace_period,
-        };
-        self.reaches_on_error |= reaches_on_error;
+        let Some(took) = clean_up.duration_if_late(&election.shared) else { return };
+        if rules.wait == CallbackWait::Never {
+            return;
+        }
 
-        let must_log = clean_up.take_turn_to_log();
+        let reaches_on_error = is_error(election, took, rules);
+        self.reaches_on_error |= reaches_on_error;
+        let must_log = clean_up.claim_warning();
+
+        // Only the slowest clean-up is reported.
         if self.slowest.as_ref().is_some_and(|slowest| slowest.took >= took) {
             return;
         }
 
+        // The likely cause decides which remedy the message offers.
         let in_queue = took.saturating_sub(in_on_demote);
+        let has_queued_long = in_queue > rules.slow_after() && in_queue > in_on_demote / 2;
         let cleaner = if HAS_WAITED_FOR_RELEASE.get() {
             Cleaner::ReleasingCallbacks
         } else if !rules.is_awaited() && !reaches_on_error {
             Cleaner::Notifications
-        } else if election.group.is_shard() && in_queue > rules.slow_after().max(in_on_demote / 2) {
+        } else if election.group.is_shard() && has_queued_long {
             Cleaner::QueuedCallbacks
         } else {
             Cleaner::Callbacks
         };
         let error = clean_up.error(cleaner, took);
-        self.slowest = Some(Slowest { election: Arc::clone(election), took, error, must_log });
+        self.slowest = Some(LateCleanUp { election: Arc::clone(election), took, error, must_log });
     }
 
-    /// Whether [`report`](Self::report) has anything to do.
+    /// Whether [`report`](Self::report) has a late clean-up to report, or a flag to reset.
     pub(super) fn is_pending(&self) -> bool {
         self.slowest.is_some() || HAS_WAITED_FOR_RELEASE.get()
     }
@@ -78,13 +79,25 @@ impl LateCallbacks {
     /// Reports the slowest clean-up, and forgets all of them.
     pub(super) fn report(&mut self) {
         HAS_WAITED_FOR_RELEASE.set(false);
-        let Self { slowest: Some(slowest), reaches_on_error } = std::mem::take(self) else { return };
+        let Self { slowest, reaches_on_error } = std::mem::take(self);
+        let Some(slowest) = slowest else { return };
 
         if slowest.must_log {
             slowest.election.log_counted(Topic::LateCallbacks, &slowest.error);
         }
         if reaches_on_error {
-            slowest.election.announce(slowest.error);
+            slowest.election.publish_error(slowest.error);
         }
+    }
+}
+
+/// Whether callbacks that have outlasted their lease are an error for `on_error`, rather than only a warning.
+fn is_error(election: &ElectionHandle, took: Duration, rules: &CallbackRules) -> bool {
+    if rules.is_awaited() {
+        // After the grace period, the machine has already reported an overrun.
+        took < rules.timing.grace_period
+    } else {
+        // Only then do the callbacks seem to run the job.
+        rules.has_on_promote && !election.leader_work.is_used()
     }
 }

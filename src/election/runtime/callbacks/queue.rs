@@ -38,6 +38,13 @@ pub(crate) struct TermCall {
     pub(super) queued_at: Instant,
 }
 
+/// What [`CallQueue::demote`] has done.
+pub(crate) enum DemoteOutcome {
+    Queued,
+    /// The term's promotion was still queued, and was removed. Neither callback is called.
+    TermSkipped,
+}
+
 pub(crate) struct CallQueue {
     pub(crate) rules: CallbackRules,
     pending: Mutex<PendingCalls>,
@@ -72,8 +79,8 @@ impl CallQueue {
         let guard = self.rules.is_awaited().then(|| ReleaseGuard::on_promotion(leadership));
         let mut pending = locked(&self.pending);
 
-        // A job cannot hang before it has started, unless it still hangs from the last term.
-        let still_hangs = previous == Some(Reason::Silent) && pending.runs_for(election);
+        // The heartbeat is suspended until `on_promote` starts the job, unless the last term's call still hangs.
+        let still_hangs = previous == Some(Reason::Silent) && pending.is_running_for(election);
         if self.rules.starts_job() && !still_hangs {
             leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
         }
@@ -88,29 +95,42 @@ impl CallQueue {
         term
     }
 
-    /// Queues a demotion. Returns false if the callbacks are so far behind that the whole term is skipped instead.
-    pub(crate) fn demote(&self, term: &TermCall, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
+    /// Queues a demotion. If the callbacks are far behind and have not seen the promotion yet, skips the whole term instead.
+    pub(crate) fn demote(
+        &self,
+        term: &TermCall,
+        demotion: Demotion,
+        clean_up: Arc<CleanUp>,
+    ) -> DemoteOutcome {
         let mut pending = locked(&self.pending);
-        // The job would start only to be stopped, and the release would wait for all calls ahead of it.
-        let is_held_up =
-            self.rules.starts_job() && pending.has_slow_calls_before(term, self.rules.slow_after());
-        // A guarded election starts no further term, so it needs no limit.
-        let is_full = !self.rules.is_awaited() && pending.calls.len() > BACKLOG;
-        if (is_held_up || is_full)
+        if self.is_far_behind(&pending, term)
             && let Some(Call::Promote(_, guard)) = pending.calls.remove(&term.place)
         {
             drop(pending);
             if let Some(guard) = guard {
                 guard.drop_on_driver();
             }
-            return false;
+            return DemoteOutcome::TermSkipped;
         }
 
-        let call = Call::Demote(TermCall { queued_at: Instant::now(), ..term.clone() }, demotion, clean_up);
-        self.push(pending, term.place + 1, call);
-        true
+        // The promotion has reserved the place after its own.
+        let place = term.place + 1;
+        let term = TermCall { queued_at: Instant::now(), ..term.clone() };
+        self.push(pending, place, Call::Demote(term, demotion, clean_up));
+        DemoteOutcome::Queued
     }
 
+    /// Whether the callbacks are so far behind that they should skip this ended term.
+    fn is_far_behind(&self, pending: &PendingCalls, term: &TermCall) -> bool {
+        // The job would start only to be stopped, and the release would wait for all calls ahead of it.
+        let is_held_up =
+            self.rules.starts_job() && pending.has_slow_calls_before(term, self.rules.slow_after());
+        // Awaited calls cannot pile up, because an election begins no new term until they have returned.
+        let is_full = !self.rules.is_awaited() && pending.calls.len() > BACKLOG;
+        is_held_up || is_full
+    }
+
+    /// Queues a new leader. If the queue is full, it replaces the earlier ones, which are outdated.
     pub(crate) fn new_leader(&self, election: &Arc<ElectionHandle>, leader: Leader) {
         let mut pending = locked(&self.pending);
         if pending.calls.len() > BACKLOG {
@@ -127,23 +147,23 @@ impl CallQueue {
         self.changed.notify_one();
     }
 
-    /// Whether the term's promotion still waits.
-    pub(crate) fn is_waiting(&self, term: &TermCall) -> bool {
+    pub(crate) fn is_promotion_queued(&self, term: &TermCall) -> bool {
         locked(&self.pending).calls.contains_key(&term.place)
     }
 
-    /// Judges the call in progress.
+    /// Checks whether the running callback has kept something waiting for too long.
     pub(crate) fn check_progress(&self) -> CallProgress {
         let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
-        let next = calls.values().find_map(Call::term);
+        let next_call = calls.values().find_map(Call::term);
         let Some(running) = running else {
-            return CallProgress { is_pending: next.is_some(), ..CallProgress::default() };
+            return CallProgress { is_pending: next_call.is_some(), ..CallProgress::default() };
         };
 
-        if let Some(held_up) = running.holds_up(next) {
+        if let Some(held_up) = running.holds_up(next_call) {
             return running.judge(held_up, &self.rules);
         }
 
+        // Nothing waits for this `on_promote`. The driver keeps checking only until it has warned once.
         if !*has_warned {
             *has_warned = running.log_if_slow(&self.rules);
         }
@@ -179,8 +199,10 @@ impl CallQueue {
 
     /// Fails while a callback is stuck.
     pub(crate) fn check_health(&self) -> Result<(), Error> {
-        let error = locked(&self.pending).running.as_ref().and_then(RunningCall::overrun_error);
-        error.map_or(Ok(()), Err)
+        match locked(&self.pending).running.as_ref().and_then(RunningCall::overrun_error) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Lets the thread end once the queue is empty.
@@ -205,6 +227,7 @@ impl CallQueue {
         Some(call)
     }
 
+    /// Notes that no callback is running any more.
     pub(super) fn call_returned(&self) {
         // It may be the last owner of the user's leader work, which must not be dropped under the lock.
         let returned = locked(&self.pending).running.take();
@@ -218,6 +241,7 @@ impl CallQueue {
 }
 
 impl PendingCalls {
+    /// The place at the end of the queue. The one after it stays free for a matching demotion.
     fn next_place(&mut self) -> u64 {
         self.last_place += 2;
         self.last_place
@@ -225,25 +249,28 @@ impl PendingCalls {
 
     /// Whether the term's promotion would wait behind slow calls. Quick callbacks see even the shortest term.
     fn has_slow_calls_before(&self, term: &TermCall, slow_after: Duration) -> bool {
-        // The election's last release has already waited in vain for this call.
-        if self.runs_for(&term.election) {
+        // A call for an earlier term of this election has already outlasted that term's release.
+        if self.is_running_for(&term.election) {
             return true;
         }
 
-        let running = self.running.iter().map(|running| &running.term);
-        let waiting =
-            self.calls.range(..term.place).filter_map(|(_, call)| call.term()).map(|(ahead, _)| ahead);
-        running.chain(waiting).any(|ahead| ahead.queued_at.min(term.queued_at).elapsed() > slow_after)
+        let running = self.running.as_ref().map(|running| &running.term);
+        let queued = self.calls.range(..term.place).filter_map(|(_, call)| call.term()).map(|(term, _)| term);
+        let mut calls_ahead = running.into_iter().chain(queued);
+
+        // A demotion ahead can be newer than this promotion, so the wait of either one counts.
+        let has_waited_long = |call: &TermCall| call.queued_at.elapsed() > slow_after;
+        calls_ahead.any(|ahead| has_waited_long(ahead) || has_waited_long(term))
     }
 
     /// Whether the call in progress belongs to this election.
-    fn runs_for(&self, election: &ElectionHandle) -> bool {
+    fn is_running_for(&self, election: &ElectionHandle) -> bool {
         self.running.as_ref().is_some_and(|running| running.term.election.number == election.number)
     }
 }
 
 impl Call {
-    /// Its term and its callback, unless it is only passed on.
+    /// The term and the callback of a promotion or a demotion.
     fn term(&self) -> Option<(&TermCall, Callback)> {
         match self {
             Self::Promote(term, _) => Some((term, Callback::OnPromote)),

@@ -30,25 +30,38 @@ impl ReportCallbacks {
     /// Calls the callbacks until `reports` is closed and empty.
     pub(crate) fn run(mut self, group: &Group, reports: &Reports, warnings: &Warnings) {
         while let Some(report) = reports.pop() {
-            let (name, result, election) = match report {
-                Report::Error(election, error) => {
-                    let shard = election.as_ref().map(|it| &*it.shard);
-                    (ON_ERROR, caught(|| self.on_error.as_mut().map(|it| it(shard, error))), election)
-                }
-                Report::NewLeader(election, leader) => (
-                    "on_new_leader",
-                    caught(|| self.on_new_leader.as_mut().map(|it| it(leader))),
-                    Some(election),
-                ),
-            };
-            match (result, election) {
-                (Ok(_), _) => {}
-                (Err(panic), Some(election)) => election.callback_panicked(name, &panic),
-                (Err(panic), None) => {
-                    let message = format!("group {:?}: {}", group.name(), Error::panicked(name, &panic));
-                    warnings.log_as(Topic::Panic(name), &message);
-                }
+            match report {
+                QueuedReport::Error(election, error) => self.call_on_error(election, error, group, warnings),
+                QueuedReport::NewLeader(election, leader) => self.call_on_new_leader(&election, leader),
             }
+        }
+    }
+
+    /// Calls `on_error`, and reports a panic. An error without an election concerns all shards of `group`.
+    fn call_on_error(
+        &mut self,
+        election: Option<Arc<ElectionHandle>>,
+        error: Error,
+        group: &Group,
+        warnings: &Warnings,
+    ) {
+        let Some(on_error) = &mut self.on_error else { return };
+        let shard = election.as_ref().map(|election| &*election.shard);
+        let Err(panic) = caught(|| on_error(shard, error)) else { return };
+
+        match election {
+            Some(election) => election.callback_panicked(ON_ERROR, &panic),
+            None => {
+                let message = format!("group {:?}: {}", group.name(), Error::panicked(ON_ERROR, &panic));
+                warnings.log_as(Topic::Panic(ON_ERROR), &message);
+            }
+        }
+    }
+
+    fn call_on_new_leader(&mut self, election: &Arc<ElectionHandle>, leader: Leader) {
+        let Some(on_new_leader) = &mut self.on_new_leader else { return };
+        if let Err(panic) = caught(|| on_new_leader(leader)) {
+            election.callback_panicked("on_new_leader", &panic);
         }
     }
 }
@@ -57,8 +70,8 @@ impl ReportCallbacks {
 #[derive(Clone)]
 pub(crate) struct Reports {
     queue: Arc<(Mutex<PendingReports>, Condvar)>,
-    wants_errors: bool,
-    pub(crate) wants_leaders: bool,
+    has_on_error: bool,
+    pub(crate) has_on_new_leader: bool,
 }
 
 /// Held by each thread that reports. The queue closes with the last one.
@@ -74,64 +87,79 @@ impl Drop for CloseReports {
 
 #[derive(Default)]
 struct PendingReports {
-    reports: VecDeque<Report>,
+    reports: VecDeque<QueuedReport>,
     dropped_errors: u64,
     is_closed: bool,
 }
 
-enum Report {
+enum QueuedReport {
     /// Without an election, it concerns a whole sharded group.
     Error(Option<Arc<ElectionHandle>>, Error),
     NewLeader(Arc<ElectionHandle>, Leader),
 }
 
 impl Reports {
+    /// An empty queue, and the value that keeps it open.
     pub(crate) fn new(callbacks: &ReportCallbacks) -> (Self, ReportsOpen) {
-        let (wants_errors, wants_leaders) = (callbacks.on_error.is_some(), callbacks.on_new_leader.is_some());
-        let reports = Self { queue: Arc::default(), wants_errors, wants_leaders };
-        (reports.clone(), Arc::new(CloseReports(reports)))
+        let reports = Self {
+            queue: Arc::default(),
+            has_on_error: callbacks.on_error.is_some(),
+            has_on_new_leader: callbacks.on_new_leader.is_some(),
+        };
+        let open = Arc::new(CloseReports(reports.clone()));
+        (reports, open)
     }
 
+    /// Queues a call of `on_error`, if there is such a callback.
     pub(crate) fn error(&self, election: Option<Arc<ElectionHandle>>, error: Error) {
         // Reporting a panic of the error callback to itself would never end.
-        if self.wants_errors && !error.is_panic_of(ON_ERROR) {
-            self.push(Report::Error(election, error));
+        if self.has_on_error && !error.is_panic_of(ON_ERROR) {
+            self.push(QueuedReport::Error(election, error));
         }
     }
 
+    /// Queues a call of `on_new_leader`.
     pub(crate) fn new_leader(&self, election: Arc<ElectionHandle>, leader: Leader) {
-        self.push(Report::NewLeader(election, leader));
+        self.push(QueuedReport::NewLeader(election, leader));
     }
 
     /// How many errors found the queue full.
     pub(crate) fn dropped_errors(&self) -> u64 {
-        locked(&self.queue.0).dropped_errors
+        let (pending, _) = &*self.queue;
+        locked(pending).dropped_errors
     }
 
-    /// Ignores further reports.
+    /// Ignores further reports, and lets the thread end once the queue is empty.
     pub(crate) fn close(&self) {
         let (pending, changed) = &*self.queue;
         locked(pending).is_closed = true;
         changed.notify_one();
     }
 
-    fn push(&self, report: Report) {
+    fn push(&self, report: QueuedReport) {
         let (pending, changed) = &*self.queue;
         let mut pending = locked(pending);
-        match report {
-            _ if pending.is_closed => return,
-            _ if pending.reports.len() < BACKLOG => {}
-            Report::Error(..) => return pending.dropped_errors += 1,
-            // The present leader must get through, and it outdates the others.
-            Report::NewLeader(..) => pending.reports.retain(|it| matches!(it, Report::Error(..))),
+        if pending.is_closed {
+            return;
+        }
+
+        if pending.reports.len() >= BACKLOG {
+            if matches!(report, QueuedReport::Error(..)) {
+                pending.dropped_errors += 1;
+                return;
+            }
+            // The present leader must get through, and it outdates the earlier ones.
+            pending.reports.retain(|queued| !matches!(queued, QueuedReport::NewLeader(..)));
         }
         pending.reports.push_back(report);
         changed.notify_one();
     }
 
-    fn pop(&self) -> Option<Report> {
+    /// Waits for the next report. `None` once the queue is closed and empty.
+    fn pop(&self) -> Option<QueuedReport> {
         let (pending, changed) = &*self.queue;
-        let waited = changed.wait_while(locked(pending), |it| it.reports.is_empty() && !it.is_closed);
+        let waited =
+            changed.wait_while(locked(pending), |pending| pending.reports.is_empty() && !pending.is_closed);
         waited.unwrap_or_else(PoisonError::into_inner).reports.pop_front()
     }
 }

@@ -49,7 +49,7 @@ impl CallbackRules {
         self.is_awaited() || self.starts_job()
     }
 
-    /// Every callback may take this long: the safety margin.
+    /// A callback counts as slow after this time, which is usually the safety margin.
     pub(super) fn slow_after(&self) -> Duration {
         self.timing.callback_limit().max(SHORTEST_SLOW)
     }

@@ -24,6 +24,7 @@ pub(crate) struct CallProgress {
     pub(crate) is_pending: bool,
     /// Whether the instance must yield to others.
     pub(crate) is_stuck: bool,
+    /// An error that the driver must report, and the election that it concerns.
     pub(crate) report: Option<(Arc<ElectionHandle>, Error)>,
 }
 
@@ -42,6 +43,14 @@ pub(super) struct EndedTerm {
     pub(super) ended_at: Instant,
 }
 
+impl EndedTerm {
+    /// The term of a demotion, which was queued when that term ended.
+    fn of(demotion: &TermCall) -> Self {
+        Self { token: demotion.leadership.token(), ended_at: demotion.queued_at }
+    }
+}
+
+/// The call of `on_promote` or `on_demote` that is in progress.
 pub(super) struct RunningCall {
     pub(super) term: TermCall,
     callback: Callback,
@@ -57,20 +66,19 @@ impl RunningCall {
         Self { term: term.clone(), callback, since: Instant::now(), overrun: None, is_reported: false }
     }
 
-    /// What this call holds up, if `next` is the first call in the queue. `on_demote` holds up its own clean-up.
+    /// What is waiting for this call to return. `next` is the first call in the queue.
     pub(super) fn holds_up(&self, next: Option<(&TermCall, Callback)>) -> Option<HeldUp> {
-        let (term, callback) = match self.callback {
-            Callback::OnDemote => (&self.term, Callback::OnDemote),
-            Callback::OnPromote => next?,
-        };
-        Some(match callback {
-            Callback::OnDemote => {
-                HeldUp::CleanUp(EndedTerm { token: term.leadership.token(), ended_at: term.queued_at })
-            }
-            Callback::OnPromote => HeldUp::Start { queued_at: term.queued_at },
-        })
+        // A running `on_demote` is itself the clean-up of its term.
+        if self.callback == Callback::OnDemote {
+            return Some(HeldUp::CleanUp(EndedTerm::of(&self.term)));
+        }
+        match next? {
+            (term, Callback::OnDemote) => Some(HeldUp::CleanUp(EndedTerm::of(term))),
+            (term, Callback::OnPromote) => Some(HeldUp::Start { queued_at: term.queued_at }),
+        }
     }
 
+    /// Decides whether this call is stuck, and what to report, by the table at the top of this file.
     pub(super) fn judge(&mut self, held_up: HeldUp, rules: &CallbackRules) -> CallProgress {
         let error = match held_up {
             HeldUp::CleanUp(term) => self.check_clean_up(term, rules),
@@ -83,8 +91,9 @@ impl RunningCall {
         }
     }
 
-    /// Logs an `on_promote` that holds up nothing yet, if it is slow, and returns whether it is. It may be a job that
-    /// returns when its term ends, so this is no error.
+    /// Warns if this `on_promote` has run for longer than the grace period, and returns whether it has.
+    ///
+    /// That is no error while nothing waits for it: it may be a job that returns when its term ends.
     pub(super) fn log_if_slow(&self, rules: &CallbackRules) -> bool {
         let took = self.since.elapsed();
         let is_slow = took > rules.stuck_after();
@@ -100,11 +109,12 @@ impl RunningCall {
         Some(Error::callback_stuck(self.callback.name(), term.token, term.ended_at.elapsed()))
     }
 
-    /// Returns an error to report.
+    /// Marks this call as an overrun once the term's clean-up has waited beyond the grace period. Returns the error to report.
     fn check_clean_up(&mut self, term: EndedTerm, rules: &CallbackRules) -> Option<Error> {
-        let waited = self.newly_stuck_for(term.ended_at, rules)?;
+        let waited = self.excessive_wait(term.ended_at, rules)?;
         if !rules.can_overrun() {
-            if self.take_turn_to_report() {
+            // Neither a release nor an `on_promote` depends on this call, so one warning is enough.
+            if self.claim_report() {
                 self.term.election.log(&Error::on_demote_blocks(waited));
             }
             return None;
@@ -115,28 +125,32 @@ impl RunningCall {
         if rules.is_awaited() { None } else { self.overrun_error() }
     }
 
-    /// Returns an error to report.
+    /// Returns an error, once, if another shard's `on_promote` has waited for this call beyond the grace period.
     fn check_start(&mut self, queued_at: Instant, rules: &CallbackRules) -> Option<Error> {
-        let waited = self.newly_stuck_for(queued_at, rules)?;
-        if rules.can_overrun() && self.take_turn_to_report() {
+        let waited = self.excessive_wait(queued_at, rules)?;
+        if rules.can_overrun() && self.claim_report() {
             return Some(Error::callback_blocks("the other shards start", waited));
         }
         None
     }
 
-    /// How long something that was queued at this time has waited for this call. `None` if that is within the grace period,
-    /// or the call is an overrun already.
-    fn newly_stuck_for(&self, queued_at: Instant, rules: &CallbackRules) -> Option<Duration> {
+    /// How long a call that was queued at `queued_at` has waited for this one, if that exceeds the grace period. `None` once
+    /// this call is an overrun, since that is reported only once.
+    fn excessive_wait(&self, queued_at: Instant, rules: &CallbackRules) -> Option<Duration> {
+        if self.overrun.is_some() {
+            return None;
+        }
         let waited = self.since.max(queued_at).elapsed();
-        (waited > rules.stuck_after() && self.overrun.is_none()).then_some(waited)
+        (waited > rules.stuck_after()).then_some(waited)
     }
 
-    /// True only the first time.
-    fn take_turn_to_report(&mut self) -> bool {
+    /// Returns true only the first time, so that a slow call is reported once.
+    fn claim_report(&mut self) -> bool {
         !mem::replace(&mut self.is_reported, true)
     }
 
-    /// Whether this call of `on_promote` has held up other shards for too long. Only a heartbeat says how long that is.
+    /// Whether this is an `on_promote` that holds up other shards, and has run for the grace period plus the heartbeat.
+    /// Without a heartbeat, nothing says how long a start may take.
     fn has_missed_heartbeat(&self, rules: &CallbackRules) -> bool {
         let Some(max_silence) = rules.timing.max_silence else { return false };
         self.callback == Callback::OnPromote

@@ -1,4 +1,9 @@
-//! One election within a driver: its machine, and what carries out the machine's effects.
+//! One election, on the driver's thread. [`Election::handle`] gives the machine an input, and carries out its effects.
+//!
+//! `election/inputs.rs` has what comes before the machine's decision, and `election/effects.rs` what comes after it.
+
+mod effects;
+mod inputs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,70 +12,117 @@ use crossbeam_channel::Sender;
 
 use super::send_queue::{Purpose, QueuedOperation};
 use crate::base::{Instant, log};
-use crate::election::leadership::{Event, IfEnded, Leadership, SharedState};
+use crate::election::leadership::{Event, SharedState};
 use crate::election::model::{
-    Action, Answer, Demotion, EndReason, Error, ErrorKind, Group, Inspection, InstanceId, Leader,
-    LeaseOperation, Operation, Reason, RenewErrorPolicy, Role, Strictness, Timing, look,
+    Demotion, Error, ErrorKind, Group, Inspection, InstanceId, Leader, Operation, Reason, Timing, look,
 };
-use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment, UnreleasedLease};
+use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment};
 use crate::election::runtime::callbacks::events::EventSenders;
 use crate::election::runtime::callbacks::queue::{CallQueue, TermCall};
 use crate::election::runtime::callbacks::rules::CallbackWait;
-use crate::election::runtime::commands::{Command, ElectionId};
+use crate::election::runtime::commands::ElectionId;
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::warnings::Topic;
 use crate::election::runtime::work::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use crate::election::store::CallError;
-use crate::redis::shortened;
+
+/// What differs between the elections of one runtime.
+pub(crate) struct ElectionSetup {
+    pub(crate) group: Group,
+    /// Empty for an elector.
+    pub(crate) shard: Arc<str>,
+    pub(crate) participant: Participant,
+    pub(crate) events: EventSenders,
+    /// `None` for an elector.
+    pub(crate) on_activity: Option<Box<OnActivity>>,
+}
+
+/// How an instance takes part in an election.
+pub(crate) enum Participant {
+    Elector { is_candidate: bool, priority: i64 },
+    Shard { uptime: Duration },
+}
+
+/// Called when a shard's activity changes. It runs on the driver's thread, so it must not block.
+type OnActivity = dyn Fn(ElectionActivity) + Send;
 
 /// One election of one instance.
 pub(crate) struct Election {
     handle: Arc<ElectionHandle>,
+    shared: Arc<SharedState>,
     id: InstanceId,
     timing: Timing,
     machine: Machine,
-    shared: Arc<SharedState>,
+    stage: ElectionStage,
+
+    // The user's job.
+    term: AnnouncedTerm,
+    /// Whether leader work is running, even if its term has ended.
+    is_work_running: bool,
+    /// Set while a rebalanced shard's service is still starting. Its grace period is postponed until then at most.
+    starting_until: Option<Instant>,
+
+    // The store.
+    /// When the machine's last operation was sent.
+    sent_at: Instant,
+    /// The token of the last release that named this instance as the successor.
+    successor_of: Option<u64>,
+    /// The other instance that holds the lease, and when that lease expires. Its release clears this.
+    awaited_lease: Option<(InstanceId, Instant)>,
+    /// How the last release ended.
+    release_outcome: Result<(), Error>,
+
+    // Those who listen.
     events: EventSenders,
+    /// `None` without `on_promote` and `on_demote`.
     calls: Option<Arc<CallQueue>>,
     /// The latest term, until its callbacks have returned.
-    called: Option<TermCall>,
+    pending_callbacks: Option<TermCall>,
     /// The last leader that `on_new_leader` was given.
-    announced: Option<Leader>,
-    /// The token of the present term.
-    term: Option<u64>,
-    /// The error that is about to end that term.
-    failure: Option<Error>,
-    /// The last term that ended, and why. Its release records the reason.
-    ended: Option<(u64, Reason)>,
-    /// The clean-up after that term, until the next one begins.
-    clean_up: Option<Arc<CleanUp>>,
-    /// The last term whose successor this instance was named.
-    named_after: Option<u64>,
-    /// The last lease of another instance that the store has shown, and when it was to expire. Cleared by its release.
-    awaited_lease: Option<(InstanceId, Instant)>,
-    /// Callers of `step_down()`, who wait until the lease is released.
-    waiting: Vec<Sender<Result<(), Error>>>,
-    /// When the last request to the store was sent.
-    sent_at: Instant,
-    /// Whether leader work runs, of this term or an earlier one.
-    work_runs: bool,
-    /// See [`Machine::await_start`].
-    awaits_start_until: Option<Instant>,
-    /// Whether a guard existed at the last input.
-    is_guarded: bool,
-    /// How the last release ended.
-    outcome: Result<(), Error>,
-    /// For a shard: its last activity, and the function that reports a new one.
-    activity: Option<(ElectionActivity, Box<ActivityReport>)>,
-    has_begun: bool,
-    has_stopped: bool,
+    reported_leader: Option<Leader>,
+    /// The callers of `step_down()` and `set_candidate(false)` that wait for the release.
+    release_waiters: Vec<Sender<Result<(), Error>>>,
+    on_activity: Option<Box<OnActivity>>,
+    /// The last activity that `on_activity` was given.
+    reported_activity: ElectionActivity,
 }
 
-type ActivityReport = dyn Fn(ElectionActivity) + Send;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ElectionStage {
+    /// It is on its way to the driver.
+    New,
+    Running,
+    Stopped,
+}
+
+/// The latest term that the user has heard of. It pairs each promotion with one demotion, even after a crash or a stop.
+///
+/// It does not say whether this instance leads. Only [`SharedState`] does.
+enum AnnouncedTerm {
+    None,
+    Promoted {
+        token: u64,
+        /// The error that is about to end the term.
+        failure: Option<Error>,
+    },
+    Demoted {
+        clean_up: Arc<CleanUp>,
+        /// Whether the clean-up of leader work or guards has yet to be finished.
+        awaits_work: bool,
+    },
+}
+
+/// What the machine has decided after one input.
+struct MachineStep {
+    decided_at: Instant,
+    /// Whether a guard existed at that moment.
+    is_guarded: bool,
+    effects: Vec<Effect>,
+}
 
 /// What an election asks of the threads that talk to the store.
-#[allow(clippy::large_enum_variant, reason = "nearly every order is the large one")]
-pub(super) enum StoreOrder {
+#[allow(clippy::large_enum_variant, reason = "nearly every request is the large one")]
+pub(super) enum IoRequest {
     /// Send this operation with the next batch.
     Send(QueuedOperation),
     /// End this operation by `until` at the latest.
@@ -81,59 +133,176 @@ pub(super) enum StoreOrder {
 
 impl Election {
     pub(crate) fn new(
+        setup: ElectionSetup,
         handle: Arc<ElectionHandle>,
         id: InstanceId,
         timing: Timing,
-        events: EventSenders,
         calls: Option<Arc<CallQueue>>,
     ) -> Self {
-        let now = Moment { at: Instant::now(), dice: rand::random() };
-        let machine = Machine::new(id.clone(), timing, now);
+        let now = present_moment();
+        let mut machine = Machine::new(id.clone(), timing, now);
+        match setup.participant {
+            Participant::Elector { is_candidate, priority } => {
+                machine.start_as_candidate(is_candidate);
+                machine.set_priority(priority);
+            }
+            Participant::Shard { uptime } => machine.start_as_shard(uptime),
+        }
+
         Self {
             shared: Arc::clone(&handle.shared),
             handle,
             id,
             timing,
             machine,
-            events,
-            calls,
-            called: None,
-            announced: None,
-            term: None,
-            failure: None,
-            ended: None,
-            clean_up: None,
-            named_after: None,
-            awaited_lease: None,
-            waiting: Vec::new(),
+            stage: ElectionStage::New,
+            term: AnnouncedTerm::None,
+            is_work_running: false,
+            starting_until: None,
             sent_at: now.at,
-            work_runs: false,
-            awaits_start_until: None,
-            is_guarded: false,
-            outcome: Ok(()),
-            activity: None,
-            has_begun: false,
-            has_stopped: false,
+            successor_of: None,
+            awaited_lease: None,
+            release_outcome: Ok(()),
+            events: setup.events,
+            calls,
+            pending_callbacks: None,
+            reported_leader: None,
+            release_waiters: Vec::new(),
+            on_activity: setup.on_activity,
+            reported_activity: ElectionActivity::Idle,
         }
     }
 
-    pub(crate) fn candidate(mut self, is_candidate: bool) -> Self {
-        self.machine.start_as_candidate(is_candidate);
-        self
+    /// Gives the machine an input, and carries out its effects. Those that need I/O are appended to `requests`.
+    pub(super) fn handle(&mut self, now: Moment, input: Input, requests: &mut Vec<IoRequest>) {
+        if self.stage == ElectionStage::New {
+            self.stage = ElectionStage::Running;
+        }
+        let is_answer = matches!(input, Input::Answer { .. });
+        self.note_input(&input);
+
+        let step = self.decide(now, input);
+        self.finish_clean_up_if_done(step.is_guarded);
+        if is_answer && !self.machine.needs_intervention() {
+            // Any permanent error, such as a wrong password, has been fixed.
+            self.shared.set_obstacle(None);
+        }
+
+        // An effect can lead to another input. A promotion starts the leader work, for example.
+        for next_input in self.apply(step, requests) {
+            self.handle(Moment { at: Instant::now(), ..now }, next_input, requests);
+        }
+
+        if self.machine.holds_no_lease() {
+            self.answer_release_waiters(&Ok(()));
+        }
+        self.report_activity(now.at);
     }
 
-    pub(crate) fn priority(mut self, priority: i64) -> Self {
-        self.machine.set_priority(priority);
-        self
+    /// Runs the machine on an input and on the present state of the user's job.
+    fn decide(&mut self, now: Moment, input: Input) -> MachineStep {
+        let alive_at = self.check_heartbeat(now.at);
+        let has_callbacks = self.has_unguarded_callbacks();
+        self.forget_finished_start();
+        let was_in_use = self.machine.is_in_use();
+
+        // No guard can be added during this call, so the machine never releases a lease that a guard relies on.
+        let mut effects = Vec::new();
+        let is_guarded = self.shared.decide(|is_guarded| {
+            self.machine.work_was_alive(alive_at);
+            self.machine.set_guarded(is_guarded);
+            self.machine.set_has_callbacks(has_callbacks);
+            self.machine.await_start(self.starting_until);
+            self.machine.handle(now, input, &mut effects);
+            self.machine.is_leading()
+        });
+
+        // A caller that waits for a release counts its timeout from the end of the clean-up.
+        match (was_in_use, self.machine.is_in_use()) {
+            (false, true) => self.shared.set_cleaned_up_at(Instant::NEVER),
+            (true, false) => self.shared.set_cleaned_up_at(now.at),
+            _ => {}
+        }
+        MachineStep { decided_at: now.at, is_guarded, effects }
     }
 
-    /// Makes this the election of a shard. `report` is called on the driver's thread, so it must not wait.
-    pub(crate) fn shard(mut self, uptime: Duration, report: Box<ActivityReport>) -> Self {
-        self.machine.start_as_shard(uptime);
-        self.activity = Some((ElectionActivity::Idle, report));
-        self
+    /// Returns when the job last gave a sign of life. Warns if the job seems to misuse its heartbeat.
+    fn check_heartbeat(&self, now: Instant) -> Instant {
+        let Some(max_silence) = self.timing.max_silence else { return now };
+        // A job that sleeps or is not watched counts as alive now, so that the machine checks again later.
+        let alive_at = self.shared.alive_at().unwrap_or(now).min(now);
+
+        let has_leader_work = self.handle.leader_work.is_used();
+        if let Some(warning) = self.shared.take_heartbeat_warning(max_silence, has_leader_work) {
+            log::warn!("group {:?}: {}", self.group().name(), warning.message(max_silence));
+        }
+        alive_at
     }
 
+    /// Whether callbacks have yet to return that may delay the release by the safety margin. Awaited callbacks hold a
+    /// guard instead.
+    fn has_unguarded_callbacks(&self) -> bool {
+        let Some(calls) = &self.calls else { return false };
+        self.pending_callbacks.is_some() && calls.rules.wait == CallbackWait::SafetyMargin
+    }
+
+    /// Stops waiting for a service's start, once that start or the whole leader work has returned.
+    fn forget_finished_start(&mut self) {
+        if self.starting_until.is_some() && (!self.is_work_running || self.shared.has_service_started()) {
+            self.starting_until = None;
+        }
+    }
+
+    /// Once an ended term has neither leader work nor guards left, clears their overrun, and warns if they outlasted the lease.
+    fn finish_clean_up_if_done(&mut self, is_guarded: bool) {
+        let AnnouncedTerm::Demoted { clean_up, awaits_work } = &mut self.term else { return };
+        if !*awaits_work || self.is_work_running || is_guarded {
+            return;
+        }
+        *awaits_work = false;
+        self.shared.update_status(|status| status.overrun = None);
+
+        if !self.handle.ignores_late_work
+            && let Some(took) = clean_up.duration_if_late(&self.shared)
+            && clean_up.claim_warning()
+        {
+            let error = self.shared.with_advice_for_run(clean_up.error(Cleaner::Work, took));
+            self.handle.log_counted(Topic::LateWork, &error);
+        }
+    }
+
+    /// Notes that this instance no longer has the lease. A clean-up that is still running is unprotected from now on.
+    fn note_lease_end(&self, end: LeaseEnd) {
+        if let Some(clean_up) = self.term.clean_up() {
+            let remaining = self.shared.lease_remaining(clean_up.token);
+            if !remaining.is_zero() {
+                clean_up.lease_ended_early(end, Instant::now() + remaining);
+            }
+        }
+        self.shared.set_lease_until(None);
+    }
+
+    /// Lets the blocked calls of `step_down()` and `set_candidate(false)` return.
+    fn answer_release_waiters(&mut self, outcome: &Result<(), Error>) {
+        for waiter in self.release_waiters.drain(..) {
+            // The caller may have timed out.
+            waiter.try_send(outcome.clone()).ok();
+        }
+    }
+
+    /// Tells the shards' coordinator what this election is doing, if that has changed.
+    fn report_activity(&mut self, now: Instant) {
+        let Some(on_activity) = &self.on_activity else { return };
+        let activity = self.machine.activity(now);
+        if activity != self.reported_activity {
+            self.reported_activity = activity;
+            on_activity(activity);
+        }
+    }
+}
+
+/// What the driver's loop asks.
+impl Election {
     pub(super) fn number(&self) -> ElectionId {
         self.handle.number
     }
@@ -143,20 +312,21 @@ impl Election {
     }
 
     /// How long this instance waits after a permanent error before it tries again.
-    pub(super) fn wait(&self) -> Duration {
+    pub(super) fn retry_after(&self) -> Duration {
         self.timing.wait
     }
 
-    /// The operation that reads who leads.
+    /// The operation that asks the store who leads. Its answer goes to `done`.
     pub(super) fn look(&self, done: Sender<Result<Inspection, Error>>) -> QueuedOperation {
-        let until = Instant::now() + self.timing.look_limit();
-        self.queued(Purpose::Look { done }, look(&self.handle.group), until)
+        QueuedOperation {
+            election: self.number(),
+            purpose: Purpose::Look { done },
+            operation: look(self.group()),
+            until: Instant::now() + self.timing.look_limit(),
+        }
     }
 
-    pub(super) fn subscribe_failed(&mut self, error: CallError) {
-        self.report(Error::store(Operation::Subscribe, self.handle.group.name(), error));
-    }
-
+    /// When the machine needs its next tick.
     pub(super) fn wake_at(&self) -> Instant {
         self.machine.wake_at()
     }
@@ -167,556 +337,116 @@ impl Election {
     }
 
     pub(super) fn has_stopped(&self) -> bool {
-        self.has_stopped
+        self.stage == ElectionStage::Stopped
     }
 
-    pub(super) fn is_lagging(&self) -> bool {
+    /// Whether a receiver of `events()` has fallen behind, and still needs the present state.
+    pub(super) fn has_lagging_subscriber(&self) -> bool {
         self.events.is_lagging()
     }
 
-    /// Sends subscriptions that are behind what they missed. Returns whether one still is behind.
-    pub(super) fn catch_up(&mut self) -> bool {
+    /// Sends the present state to the lagging receivers of `events()` that have room again.
+    pub(super) fn catch_up_subscribers(&mut self) {
         self.events.catch_up();
-        self.events.is_lagging()
+    }
+}
+
+/// Errors. Each is logged, and then published.
+impl Election {
+    /// Reports that the store has refused to send release notifications.
+    pub(super) fn report_refused_subscription(&mut self, error: CallError) {
+        self.report_store_error(Error::store(Operation::Subscribe, self.group().name(), error));
     }
 
-    /// Takes a command. Returns the input for the machine that follows from it, if one does.
-    pub(super) fn command(&mut self, command: Command) -> Option<Input> {
-        match command {
-            Command::Subscribe(subscriber) => {
-                if let Some(sender) = subscriber.take() {
-                    self.events.subscribe(sender);
-                }
-                None
-            }
-            Command::StepDown { pause, failure, done } => {
-                self.waiting.push(done);
-                self.failure = failure.filter(|_| self.term.is_some());
-                Some(if self.failure.is_some() {
-                    Input::StepDownFailed { pause }
-                } else {
-                    Input::StepDown { pause }
-                })
-            }
-            Command::SetCandidate { is_candidate, done } => {
-                match done {
-                    // The caller may have timed out.
-                    Some(done) if is_candidate => _ = done.try_send(Ok(())),
-                    done => self.waiting.extend(done),
-                }
-                Some(Input::SetCandidate(is_candidate))
-            }
-            Command::Rebalance { longest_start } => {
-                if let Some(term) = self.shared.leadership() {
-                    self.awaits_start_until = Some(term.since() + longest_start);
-                }
-                Some(Input::SetCandidate(false))
-            }
-            Command::EndTerm { token } if self.term == Some(token) => {
-                Some(Input::StepDown { pause: self.timing.wait })
-            }
-            // Its last guard may be gone, or its service's start may have returned.
-            Command::EndTerm { .. } => Some(Input::Tick),
-            Command::Fail { token, if_ended: IfEnded::Ignore, .. } if self.term != Some(token) => None,
-            Command::Fail { token, error, .. } => {
-                self.job_failed(token, error);
-                Some(Input::JobFailed { token })
-            }
-            Command::StartWork { token, reply } => self.start_work(token, &reply),
-            Command::WorkReturned { token, failure, noted } => {
-                self.work_runs = false;
-                self.work_ended();
-                drop(noted);
-                let has_failed = failure.is_some();
-                if let Some(error) = failure {
-                    self.job_failed(token, error);
-                }
-                Some(Input::WorkReturned { token, has_failed })
-            }
-            Command::CallbacksReturned { token } => {
-                self.called.take_if(|term| term.leadership.token() == token).map(|_| Input::Tick)
-            }
-            Command::Report(error) => {
-                self.warn(Topic::WorkHeldUp, error);
-                None
-            }
-            Command::Announce(error) => {
-                self.events.send(&Event::Error(error));
-                None
-            }
-            Command::RenewNow => Some(Input::RenewNow),
-            Command::Stop => Some(Input::Stop),
-            // The driver takes it.
-            Command::Look { .. } => None,
-        }
-    }
-
-    /// Gives up a term whose job cannot start because a callback is stuck. A job that has started keeps its lease, since
-    /// nothing could stop it.
-    pub(super) fn yield_unstarted_term(&mut self) -> Option<Input> {
-        let (calls, term) = self.calls.as_ref().zip(self.called.as_ref())?;
-        let has_started = !calls.is_waiting(term) || self.work_runs && !calls.rules.has_on_promote;
-        self.term.filter(|_| !has_started)?;
-        self.failure = Some(Error::new(
-            ErrorKind::Failed,
-            "the job could not start, because an earlier callback has not returned",
-        ));
-        Some(Input::StepDownFailed { pause: Duration::ZERO })
-    }
-
-    /// Reports the failure of a job, however it was started. The end of its term must follow.
-    fn job_failed(&mut self, token: u64, error: Error) {
-        if self.term == Some(token) {
-            self.failure = Some(error.clone());
-        }
-        self.handle.warnings.log_failed_job(self.handle.group.name(), &error);
-        self.send_error(error);
-    }
-
-    /// Tells the machine when the job last gave a sign of life.
-    fn watch_job(&mut self, now: Instant, max_silence: Duration) {
-        // A job that sleeps or is not watched counts as alive now, so that the machine checks again.
-        self.machine.work_was_alive(self.shared.alive_at().map_or(now, |at| at.min(now)));
-        if let Some(warning) =
-            self.shared.take_heartbeat_warning(max_silence, self.handle.leader_work.is_used())
-        {
-            log::warn!("group {:?}: {}", self.handle.group.name(), warning.message(max_silence));
-        }
-    }
-
-    /// The leader work has returned, or the guards have changed. Once neither is left, their clean-up is over.
-    fn work_ended(&self) {
-        if self.work_runs || self.is_guarded {
-            return;
-        }
-        self.shared.update_status(|status| status.overrun = None);
-
-        if !self.handle.ignores_late_work
-            && let Some(clean_up) = &self.clean_up
-            && let Some(took) = clean_up.late_after(&self.shared)
-            && clean_up.take_turn_to_log()
-        {
-            let error = self.shared.with_advice_for_run(clean_up.error(Cleaner::Work, took));
-            self.handle.log_counted(Topic::LateWork, &error);
-        }
-    }
-
-    /// Notes that the lease no longer protects anything. `end` gets the time until which it was to last.
-    fn lease_ended(&self, end: impl FnOnce(Instant) -> LeaseEnd) {
-        if let Some(clean_up) = &self.clean_up {
-            let remaining = self.shared.lease_remaining(clean_up.token);
-            if !remaining.is_zero() {
-                clean_up.lease_ended(end(Instant::now() + remaining));
-            }
-        }
-        self.shared.set_lease_until(None);
-    }
-
-    /// Permits leader work on a caller's thread, if this instance leads in that term and no other work runs.
-    fn start_work(&mut self, token: u64, reply: &Sender<Result<(), Error>>) -> Option<Input> {
-        let permission = match self.term == Some(token) && self.shared.is_leader() {
-            true if self.work_runs => Err(Error::work_runs_already(token)),
-            true => Ok(()),
-            false => Err(Error::not_leading(token)),
-        };
-        let is_permitted = permission.is_ok();
-        // A caller that no longer waits for the reply runs nothing.
-        let starts = reply.try_send(permission).is_ok() && is_permitted;
-        self.work_runs |= starts;
-        starts.then_some(Input::WorkStarted { token })
-    }
-
-    /// Gives the machine an input and carries out what follows, except for the returned orders.
-    pub(super) fn handle(&mut self, now: Moment, input: Input) -> Vec<StoreOrder> {
-        self.has_begun = true;
-        let (mut effects, mut orders) = (Vec::new(), Vec::new());
-        if self.is_new_notification(&input) {
-            self.shared.update_status(|status| status.counters.count_notification());
-        }
-        self.track_awaited_lease(&input);
-        let is_answer = matches!(input, Input::Answer { .. });
-        if let Input::Answer { result, .. } = &input {
-            self.note_answer(result);
-        }
-        if let Some(max_silence) = self.timing.max_silence {
-            self.watch_job(now.at, max_silence);
-        }
-        if matches!(input, Input::CleanUpFailed) {
-            self.shared.clear_failed_clean_up();
-        }
-        let wait = self.calls.as_ref().map(|calls| calls.rules.wait);
-        self.machine.set_has_callbacks(self.called.is_some() && wait == Some(CallbackWait::SafetyMargin));
-        self.awaits_start_until.take_if(|_| !self.work_runs || self.shared.has_service_started());
-        self.machine.await_start(self.awaits_start_until);
-        let was_in_use = self.machine.is_in_use();
-        let is_guarded = self.shared.decide(|is_guarded| {
-            self.machine.set_guarded(is_guarded);
-            self.machine.handle(now, input, &mut effects);
-            self.machine.is_leading()
-        });
-        if self.machine.is_in_use() != was_in_use {
-            self.shared.set_cleaned_up_at(if was_in_use { now.at } else { Instant::NEVER });
-        }
-        if std::mem::replace(&mut self.is_guarded, is_guarded) != is_guarded {
-            self.work_ended();
-        }
-        if is_answer && !self.machine.needs_intervention() {
-            self.shared.set_obstacle(None);
-        }
-        let inputs: Vec<_> =
-            effects.into_iter().filter_map(|effect| self.apply(now.at, effect, &mut orders)).collect();
-        for input in inputs {
-            orders.extend(self.handle(Moment { at: Instant::now(), ..now }, input));
-        }
-        if self.machine.holds_no_lease() {
-            self.answer_waiting(&Ok(()));
-        }
-        if let Some((last, report)) = &mut self.activity {
-            let activity = self.machine.activity(now.at);
-            if std::mem::replace(last, activity) != activity {
-                report(activity);
-            }
-        }
-        orders
-    }
-
-    /// Whether the input tells of a release for the first time. A successor hears of each one twice.
-    fn is_new_notification(&mut self, input: &Input) -> bool {
-        match *input {
-            Input::NamedSuccessor { token } => self.named_after.replace(token) != Some(token),
-            Input::ReleaseNotified { token } => {
-                self.named_after != Some(token) && !self.machine.is_outdated(token)
-            }
-            _ => false,
-        }
-    }
-
-    fn track_awaited_lease(&mut self, input: &Input) {
-        match input {
-            Input::Answer { result: Ok(Answer::Held(held)), .. } if !held.is_parked() => {
-                let expiry =
-                    held.remaining.filter(|_| held.holder != self.id).map(|left| self.sent_at + left);
-                self.awaited_lease = expiry.map(|expiry| (held.holder.clone(), expiry));
-            }
-            Input::ReleaseNotified { .. } | Input::NamedSuccessor { .. } | Input::SetCandidate(_) => {
-                self.awaited_lease = None;
-            }
-            _ => {}
-        }
-    }
-
-    /// Says why the group was without a leader, if this instance had to wait out a lease.
-    fn log_promotion(&mut self, token: u64, sent_at: Instant) {
-        let group = self.handle.group.name();
-        match self.awaited_lease.take().filter(|(_, expiry)| sent_at >= *expiry) {
-            Some((holder, _)) => log::info!(
-                "group {group:?}: promoted, token {token}, after the lease of {} had expired; no release was announced",
-                shortened(holder.as_str())
-            ),
-            None => log::info!("group {group:?}: promoted, token {token}"),
-        }
-    }
-
-    /// Notes how a request to the store has ended, for the status, the metrics and the log.
-    fn note_answer(&mut self, result: &Result<Answer, CallError>) {
-        let (now, sent_at) = (Instant::now(), self.sent_at);
-        let error = match result {
-            Ok(answer) => {
-                match answer {
-                    // The lease is still renewed during the grace period.
-                    Answer::Renewed { .. } if self.term.is_none() => {
-                        self.shared.update_status(|status| status.renewed_at = Some(sent_at));
-                        self.shared
-                            .set_lease_until(Some(sent_at + (self.timing.ttl - self.timing.safety_margin)));
-                    }
-                    Answer::Renewed { .. } => {}
-                    _ => self.lease_ended(|until| LeaseEnd::Vanished { until }),
-                }
-                self.shared.measure(|it| it.answered(now.saturating_duration_since(sent_at)));
-                return self.shared.update_status(|status| status.failing_since = None);
-            }
-            Err(error) => error,
-        };
-        self.shared.measure(|it| it.failed(error.class()));
-        // The term goes on, so no event says this. But it ends if nobody repairs what is wrong.
-        let goes_on = self.term.is_some() && self.timing.renew_error == RenewErrorPolicy::Retry;
-        let retried =
-            goes_on.then(|| Error::store(Operation::Renew, self.handle.group.name(), error.clone()));
-        if let Some(error) = &retried {
-            self.handle.warnings.log(error);
-        }
-        self.shared.update_status(|status| {
-            status.failing_since.get_or_insert(sent_at);
-            status.last_error = retried.map(|error| (error, now)).or_else(|| status.last_error.take());
-        });
-    }
-
-    /// Carries out one effect. Returns the input that follows from it, if one does.
-    fn apply(&mut self, decided_at: Instant, effect: Effect, orders: &mut Vec<StoreOrder>) -> Option<Input> {
-        let group = self.handle.group.name();
-        match effect {
-            Effect::Send { op, action, until } => {
-                self.sent_at = Instant::now();
-                let limit = until.saturating_duration_since(self.sent_at);
-                log::trace!("group {group:?}: {action:?} within {limit:?}");
-                match action {
-                    Action::Acquire { .. } => {
-                        self.shared.update_status(|status| status.counters.attempts += 1);
-                    }
-                    Action::Release { .. } => self.lease_ended(|_| LeaseEnd::Released),
-                    _ => {}
-                }
-                let ended = self.ended.filter(|(token, _)| action == Action::Release { token: *token });
-                let reason =
-                    ended.map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() });
-                let operation = self.operation(action, reason);
-                orders.push(StoreOrder::Send(self.queued(Purpose::Machine { op }, operation, until)));
-            }
-            Effect::Shorten { op, until } => orders.push(StoreOrder::Shorten { op, until }),
-            Effect::Promoted { token, sent_at, deadline } => {
-                // If `stop()` has returned without this driver, the term does not begin, and no event is sent.
-                let leadership = self.shared.begin_term(token, sent_at, deadline)?;
-                self.term = Some(token);
-                self.clean_up = None;
-                self.events.send(&Event::Promoted(leadership.clone()));
-                self.log_promotion(token, sent_at);
-                let previous = self.ended.map(|(_, reason)| reason);
-                self.called =
-                    self.calls.as_ref().map(|calls| calls.promote(&self.handle, &leadership, previous));
-                // A step down was requested during this attempt, and its pause is over.
-                self.answer_waiting(&Ok(()));
-                return self.start_leader_work(token, leadership);
-            }
-            Effect::Renewed { sent_at, deadline, left } => {
-                // The deadline may have passed since the machine compared it with the clock, and a reader may have seen that.
-                let is_in_time = self.shared.renew_term(sent_at, deadline);
-                self.shared.measure(|it| it.renewed(left, self.timing.ttl));
-                log::trace!("group {group:?}: renewed");
-                if !is_in_time {
-                    return Some(Input::RenewedTooLate);
-                }
-            }
-            Effect::Demoted { token, reason } => {
-                orders.extend(self.record_failure(token, reason));
-                let demotion = self.demoted(token, reason)?;
-                let clean_up = Arc::new(CleanUp::begin(token, reason, decided_at, self.timing));
-                if reason == Reason::Lost {
-                    clean_up.lease_ended(LeaseEnd::Vanished { until: demotion.deadline });
-                }
-                self.clean_up = Some(Arc::clone(&clean_up));
-                // The release need not wait for callbacks that skip the term.
-                return self.call_on_demote(demotion, clean_up).then_some(Input::Tick);
-            }
-            Effect::LeaderChanged(leader) => {
-                self.shared.update_status(|status| status.leader.clone_from(&leader));
-                let event = Event::LeaderChanged(leader.clone());
-                self.events.send(&event);
-                log::debug!("group {group:?}: {event:?}");
-                self.call_on_new_leader(leader?);
-            }
-            Effect::Failed { operation, error } => self.report(Error::store(operation, group, error)),
-            Effect::LeaseWithoutExpiry { operation, holder } => {
-                let message = format!(
-                    "the lease of group {group:?} is held by {holder} without an expiry, so it never ends; \
-                     delete the key {} if nobody needs it",
-                    self.handle.group.lease(),
-                );
-                self.report(Error::misconfigured(operation, message));
-            }
-            Effect::StrictMismatch { operation, holder, strict } => {
-                let shown = |strict: Option<Strictness>| match strict {
-                    Some(Strictness { replicas, longest }) => {
-                        format!("strict with {replicas} replicas and a longest ttl of {longest:?}")
-                    }
-                    None => "not strict".to_owned(),
-                };
-                let message = format!(
-                    "{holder}, which leads group {group:?}, is {}, and this instance is {}; \
-                     all instances of a group must be alike, except that replica counts above 0 may differ by one, \
-                     and longest ttls may differ if no instance's ttl exceeds any of them",
-                    shown(strict),
-                    shown(self.timing.strict),
-                );
-                self.report(Error::misconfigured(operation, message));
-            }
-            Effect::TokenFarAhead { token, by } => {
-                let message =
-                    format!("token {token} is {by:?} ahead of the store's time; a clock was wrong once");
-                self.handle.log_counted(Topic::TokenFarAhead, &message);
-            }
-            Effect::Resubscribe => orders.push(StoreOrder::Resubscribe),
-            Effect::WorkOverran { token, .. } if self.shared.has_failed_clean_up() => {
-                self.warn(Topic::UnfinishedCleanUp, Error::clean_up_unfinished(token));
-                return Some(Input::CleanUpFailed);
-            }
-            Effect::WorkOverran { token, ended_at } => {
-                self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-                let overrun = Error::overrun(token, ended_at.elapsed(), self.is_guarded);
-                self.warn(Topic::Overrun, self.shared.with_advice_for_run(overrun));
-            }
-            Effect::ReleaseFinished { unreleased } => self.release_finished(unreleased),
-            Effect::Stopped => {
-                self.has_stopped = true;
-                self.events.send_stopped();
-                // A guard can outlive a lease that is already gone. `stop()` finds leader work by its thread.
-                let overrun = if self.is_guarded { self.shared.check_health() } else { Ok(()) };
-                self.shared.end_elector(self.outcome.clone().and(overrun));
-            }
-        }
-        None
-    }
-
-    fn operation(&self, action: Action, reason: Option<EndReason>) -> LeaseOperation {
-        let Timing { ttl, strict, .. } = self.timing;
-        LeaseOperation { id: self.id.clone(), ttl, action, strict, reason, ..look(&self.handle.group) }
-    }
-
-    fn queued(&self, purpose: Purpose, operation: LeaseOperation, until: Instant) -> QueuedOperation {
-        QueuedOperation { election: self.number(), purpose, operation, until }
-    }
-
-    /// If the job has ended this term, counts that and returns the order that records it. The release cannot do so,
-    /// because none is sent while a job hangs.
-    fn record_failure(&mut self, token: u64, reason: Reason) -> Option<StoreOrder> {
-        if let (Reason::Silent, Some(max_silence)) = (reason, self.timing.max_silence) {
-            self.job_failed(token, Error::silent(max_silence));
-        }
-        let error = self.failure.take().filter(|_| reason.is_failure())?;
-        self.shared.measure(|it| it.term_failed(reason == Reason::Silent));
-        let reason = EndReason { name: reason.as_str(), error: shortened(&error.to_string()).into_owned() };
-        let operation = self.operation(Action::RecordFailure { token }, Some(reason));
-        let until = Instant::now() + self.timing.look_limit();
-        Some(StoreOrder::Send(self.queued(Purpose::Record, operation, until)))
-    }
-
-    /// Starts the leader work of a new term. If that fails, the term ends.
-    fn start_leader_work(&mut self, token: u64, leadership: Leadership) -> Option<Input> {
-        match self.handle.leader_work.start(&self.handle.shard, leadership) {
-            Ok(has_started) => {
-                self.work_runs |= has_started;
-                has_started.then_some(Input::WorkStarted { token })
-            }
-            Err(error) => {
-                self.job_failed(token, error);
-                Some(Input::JobFailed { token })
-            }
-        }
-    }
-
-    /// Ends the term: first `is_leader()` turns false, then `lost()` disconnects, then the event is sent.
-    fn demoted(&mut self, token: u64, reason: Reason) -> Option<Demotion> {
-        self.term.take().filter(|term| *term == token)?;
-        self.ended = Some((token, reason));
-        let deadline = self.shared.deadline();
-        self.shared.note_demotion(reason);
-        let at = self.shared.end_term();
-        let demotion = Demotion { token, reason, at, deadline: deadline.unwrap_or(at) };
-        self.events.send(&Event::Demoted(demotion.clone()));
-        self.log_demotion(token, reason);
-        Some(demotion)
-    }
-
-    fn log_demotion(&self, token: u64, reason: Reason) {
-        let group = self.handle.group.name();
-        let message = format!("demoted, token {token}: {reason}");
-        match reason {
-            Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
-                log::info!("group {group:?}: {message}");
-            }
-            // An outage demotes all shards at once.
-            _ if self.handle.group.is_shard() => {
-                let by_job = reason.is_failure();
-                self.handle.log_counted(Topic::DemotionOfShard { by_job }, &message);
-            }
-            _ => {
-                log::warn!("group {group:?}: {message}");
-                // An elector logs the cause of each such demotion.
-                self.handle.warnings.reset();
-            }
-        }
-    }
-
-    /// Returns whether the callbacks skip the term instead.
-    fn call_on_demote(&mut self, demotion: Demotion, clean_up: Arc<CleanUp>) -> bool {
-        let Some(calls) = &self.calls else { return false };
-        self.called.take_if(|term| !calls.demote(term, demotion, clean_up)).is_some()
-    }
-
-    fn call_on_new_leader(&mut self, leader: Leader) {
-        if self.handle.reports.wants_leaders && self.announced.replace(leader.clone()) != self.announced {
-            match &self.calls {
-                Some(calls) => calls.new_leader(&self.handle, leader),
-                None => self.handle.reports.new_leader(Arc::clone(&self.handle), leader),
-            }
-        }
-    }
-
-    fn release_finished(&mut self, unreleased: Option<UnreleasedLease>) {
-        self.shared.update_status(|status| status.role = Role::Follower);
-        let outcome = unreleased.map_or(Ok(()), |lease| {
-            let UnreleasedLease { token, expires_at, work_runs, error } = lease;
-            let expires_in = expires_at.time_left();
-            Err(Error::unreleased(
-                self.handle.group.name(),
-                token,
-                expires_in,
-                work_runs,
-                self.is_guarded,
-                error,
-            ))
-        });
-        if let Err(error) = &outcome {
-            self.report(error.clone());
-        }
-        self.answer_waiting(&outcome);
-        self.outcome = outcome;
-    }
-
-    fn answer_waiting(&mut self, outcome: &Result<(), Error>) {
-        for done in self.waiting.drain(..) {
-            // A caller that no longer waits needs no answer.
-            done.try_send(outcome.clone()).ok();
-        }
-    }
-
-    /// Reports an error of the store.
-    fn report(&mut self, error: Error) {
+    /// Reports an error of the store. One that a person must fix also ends `wait_for_leadership(None)`.
+    fn report_store_error(&mut self, error: Error) {
         if self.machine.needs_intervention() && error.kind() == ErrorKind::Permanent {
             self.shared.set_obstacle(Some(error.clone()));
         }
         self.handle.warnings.log(&error);
-        self.send_error(error);
+        self.publish_error(error);
     }
 
-    /// Reports an error of the user's code.
-    fn warn(&mut self, topic: Topic, error: Error) {
+    /// Reports that the job of a term has failed. The caller must then end that term.
+    fn report_failed_job(&mut self, token: u64, error: Error) {
+        if self.term.is_promoted_with(token) {
+            self.term.set_failure(error.clone());
+        }
+        self.handle.warnings.log_failed_job(self.group().name(), &error);
+        self.publish_error(error);
+    }
+
+    /// Reports that the user's code is late with its start or its clean-up.
+    fn report_delay(&mut self, topic: Topic, error: Error) {
         self.handle.log_counted(topic, &error);
-        self.send_error(error);
+        self.publish_error(error);
     }
 
-    fn send_error(&mut self, error: Error) {
-        self.handle.record(&error);
+    /// Passes an error to the status, the `on_error` callback and the channels.
+    fn publish_error(&mut self, error: Error) {
+        self.handle.record_error(&error);
         self.events.send(&Event::Error(error));
     }
 }
 
 impl Drop for Election {
-    /// An election that is dropped before it has stopped has lost a thread, unless it reached the driver after a stop.
+    /// Wakes all callers that wait for this election. If it was still running, one of our threads has panicked.
     fn drop(&mut self) {
-        if !self.has_begun {
-            return self.shared.end_elector(Ok(()));
+        if self.stage == ElectionStage::New {
+            // It reached the driver after a stop.
+            self.shared.end_elector(Ok(()));
+            return;
         }
+
+        // This changes nothing after a stop, because the first outcome stays.
         self.shared.end_elector(Err(Error::crashed()));
-        if let Some(token) = self.term {
+        if let AnnouncedTerm::Promoted { token, .. } = self.term {
             let at = Instant::now();
             let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, at, self.timing));
-            self.call_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
+            self.queue_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
         }
-        if !self.has_stopped {
+        if self.stage == ElectionStage::Running {
             log::error!(
                 "group {:?}: a thread of the elector has panicked, so this instance never leads again",
-                self.handle.group.name()
+                self.group().name()
             );
         }
     }
+}
+
+impl AnnouncedTerm {
+    fn is_promoted(&self) -> bool {
+        matches!(self, Self::Promoted { .. })
+    }
+
+    fn is_promoted_with(&self, wanted: u64) -> bool {
+        matches!(self, Self::Promoted { token, .. } if *token == wanted)
+    }
+
+    /// Keeps the error that is about to end the term, so that the demotion can record it in the store.
+    fn set_failure(&mut self, error: Error) {
+        if let Self::Promoted { failure, .. } = self {
+            *failure = Some(error);
+        }
+    }
+
+    fn take_failure(&mut self) -> Option<Error> {
+        match self {
+            Self::Promoted { failure, .. } => failure.take(),
+            Self::None | Self::Demoted { .. } => None,
+        }
+    }
+
+    /// The term's clean-up, from its demotion until the next promotion.
+    fn clean_up(&self) -> Option<&CleanUp> {
+        match self {
+            Self::Demoted { clean_up, .. } => Some(clean_up),
+            Self::None | Self::Promoted { .. } => None,
+        }
+    }
+}
+
+/// The present time and a random number, since the machine reads neither by itself.
+pub(super) fn present_moment() -> Moment {
+    Moment { at: Instant::now(), dice: rand::random() }
 }

@@ -1,11 +1,13 @@
 //! The thread that receives release notifications. They only save time: without it, takeovers come at the lease's end.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
+use super::messages::{DriverEnded, DriverMessage, MessageSender};
 use super::reconnects::Reconnects;
 use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, Group};
@@ -20,44 +22,48 @@ const LATE_NOTIFICATION: Duration = Duration::from_millis(100);
 /// A connection that breaks sooner has not ended an outage.
 const LASTING_CONNECTION: Duration = Duration::from_secs(1);
 
-enum Change {
-    /// Comes first.
-    Listen(Group, Duration),
+/// What the driver tells the thread.
+enum ListenerCommand {
+    /// Always the first command.
+    Listen {
+        group: Group,
+        retry_after: Duration,
+    },
     Reconnect,
     End,
 }
 
 /// The driver's end of the thread.
 pub(super) struct ListenerThread {
-    changes: Sender<Change>,
-    wait: Arc<Wait>,
+    commands: Sender<ListenerCommand>,
+    wait: Arc<InterruptibleWait>,
     is_urgent: Arc<AtomicBool>,
     /// When to replace the connection, unless something arrives on it first. Never if no notification is missing.
     pub(super) reconnect_at: Instant,
 }
 
-/// The wait that the thread is in, so that changes can interrupt it.
-struct Wait {
+/// The wait that the thread is in, so that commands can interrupt it.
+struct InterruptibleWait {
     deadline: Mutex<Deadline>,
     waker: Waker,
 }
 
-impl Wait {
+impl InterruptibleWait {
     fn new(waker: Waker) -> Self {
         Self { deadline: Mutex::new(Deadline::new(Instant::NEVER, &waker)), waker }
     }
 
-    /// Begins a wait without end. Changes that are sent from now on interrupt it.
+    /// Begins a wait, and returns its deadline. That never passes, unless a later command interrupts the wait.
     fn begin(&self) -> Deadline {
         let deadline = Deadline::new(Instant::NEVER, &self.waker);
         *locked(&self.deadline) = deadline.clone();
         deadline
     }
 
-    /// Ends the wait, unless the thread has taken all changes: it may already be connecting because of the last one.
-    fn interrupt_for(&self, changes: &Sender<Change>) {
+    /// Ends the wait if a command is unread. Otherwise the thread may already be connecting because of the last one.
+    fn interrupt_if_unread(&self, commands: &Sender<ListenerCommand>) {
         let deadline = locked(&self.deadline);
-        if !changes.is_empty() {
+        if !commands.is_empty() {
             deadline.shorten(Instant::now());
         }
     }
@@ -67,25 +73,28 @@ impl ListenerThread {
     pub(super) fn start(
         elector: ElectorId,
         listener: Box<dyn Listener>,
-        report: impl Fn(Result<ListenerEvent, CallError>) -> bool + Send + 'static,
+        driver: MessageSender<DriverMessage>,
     ) -> Result<(Self, Thread), Error> {
-        let wait = Arc::new(Wait::new(listener.waker()));
-        let (changes, of_thread) = unbounded();
+        let wait = Arc::new(InterruptibleWait::new(listener.waker()));
+        let (commands, receiver) = unbounded();
         let is_urgent = Arc::default();
         let body = ListenerLoop {
             listener,
             wait: Arc::clone(&wait),
             is_urgent: Arc::clone(&is_urgent),
-            changes: of_thread,
-            report: Box::new(report),
+            commands: receiver,
+            driver,
         };
-        let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || body.run())?;
-        Ok((Self { changes, wait, is_urgent, reconnect_at: Instant::NEVER }, thread))
+        let thread = Thread::spawn(elector, ThreadRole::Engine, "tr-releases", move || {
+            // The end of the driver is its only way out.
+            let Err(DriverEnded) = body.run();
+        })?;
+        Ok((Self { commands, wait, is_urgent, reconnect_at: Instant::NEVER }, thread))
     }
 
-    /// Listens for the releases in a group. Without the right to, it tries again after `retry_after`.
+    /// Listens for the releases in a group. If that is not permitted, the thread tries again after `retry_after`.
     pub(super) fn listen(&self, group: &Group, retry_after: Duration) {
-        self.change(Change::Listen(group.clone(), retry_after));
+        self.send(ListenerCommand::Listen { group: group.clone(), retry_after });
     }
 
     /// Says whether to reconnect without backing off.
@@ -93,12 +102,12 @@ impl ListenerThread {
         self.is_urgent.store(is_urgent, Ordering::Relaxed);
     }
 
-    /// Notes that a notification is missing, so the connection may be half open.
+    /// Plans a reconnect, because a notification is missing and the connection may be half open.
     pub(super) fn missed_notification(&mut self, now: Instant) {
         self.reconnect_at = self.reconnect_at.min(now + LATE_NOTIFICATION);
     }
 
-    /// For when the thread has received something, or has lost its connection by itself.
+    /// Cancels a planned reconnect, because the connection has proved to be alive, or is being replaced anyway.
     pub(super) fn cancel_reconnect(&mut self) {
         self.reconnect_at = Instant::NEVER;
     }
@@ -106,97 +115,109 @@ impl ListenerThread {
     pub(super) fn reconnect_if_due(&mut self, now: Instant) {
         if now >= self.reconnect_at {
             self.reconnect_at = Instant::NEVER;
-            self.change(Change::Reconnect);
+            self.send(ListenerCommand::Reconnect);
         }
     }
 
-    fn change(&self, change: Change) {
+    /// Sends the thread a command, and wakes it.
+    fn send(&self, command: ListenerCommand) {
         // This fails only after a panic of the thread, which is logged.
-        self.changes.send(change).ok();
-        self.wait.interrupt_for(&self.changes);
+        self.commands.send(command).ok();
+        self.wait.interrupt_if_unread(&self.commands);
     }
 }
 
 impl Drop for ListenerThread {
     /// Ends the thread, whatever it waits for.
     fn drop(&mut self) {
-        self.change(Change::End);
+        self.send(ListenerCommand::End);
     }
 }
-
-/// Passes on what was received, or why nothing is received any more. Returns false if the driver has ended.
-type ReportFunction = dyn Fn(Result<ListenerEvent, CallError>) -> bool + Send;
 
 /// What the thread owns.
 struct ListenerLoop {
     listener: Box<dyn Listener>,
-    wait: Arc<Wait>,
+    wait: Arc<InterruptibleWait>,
     is_urgent: Arc<AtomicBool>,
-    changes: Receiver<Change>,
-    report: Box<ReportFunction>,
+    commands: Receiver<ListenerCommand>,
+    driver: MessageSender<DriverMessage>,
 }
 
 impl ListenerLoop {
-    fn run(mut self) {
-        let Ok(Change::Listen(group, retry_after)) = self.changes.recv() else { return };
+    /// Passes notifications and errors to the driver. After an error, it pauses and connects again.
+    fn run(mut self) -> Result<Infallible, DriverEnded> {
+        let Ok(ListenerCommand::Listen { group, retry_after }) = self.commands.recv() else {
+            return Err(DriverEnded);
+        };
         let mut reconnects = Reconnects::at_start(Instant::now());
         let mut listening_since = None;
+
         loop {
-            // In this order: a change that comes after the look into the channel ends the wait.
-            let deadline = self.wait.begin();
-            match self.changes.try_recv() {
-                Err(TryRecvError::Empty) => {}
-                // It may have ended this wait.
-                Ok(change) if self.apply(&change) => continue,
-                Ok(_) | Err(TryRecvError::Disconnected) => return,
-            }
-            let event = match self.listener.next(&group, &deadline) {
-                Ok(ListenerEvent::Nothing) => continue,
-                Ok(event) => event,
+            let deadline = self.begin_wait()?;
+            match self.listener.next(&group, &deadline) {
+                Ok(ListenerEvent::Nothing) => {}
+                Ok(event) => {
+                    if matches!(event, ListenerEvent::Listening) {
+                        listening_since.get_or_insert_with(Instant::now);
+                    }
+                    self.driver.send(DriverMessage::Listener(Ok(event)))?;
+                }
                 Err(error) => {
                     log::debug!("release notifications: {error}");
-                    let now = Instant::now();
-                    if listening_since.take().is_some_and(|since| now >= since + LASTING_CONNECTION) {
-                        reconnects = Reconnects::after_loss(now);
+                    // The backoff starts over only after a connection that has lasted.
+                    if listening_since.take().is_some_and(|since| since.elapsed() >= LASTING_CONNECTION) {
+                        reconnects = Reconnects::after_loss(Instant::now());
                     }
-                    let pause = match error.class() {
-                        ErrorClass::Permanent => retry_after,
-                        _ if self.is_urgent.load(Ordering::Relaxed) => {
-                            Reconnects::shortest_pause(rand::random())
-                        }
-                        _ => reconnects.pause(now, rand::random()),
-                    };
-                    if !(self.report)(Err(error)) || !self.pause(pause) {
-                        return;
-                    }
-                    continue;
+                    let pause = self.pause_after(&error, reconnects, retry_after);
+                    self.driver.send(DriverMessage::Listener(Err(error)))?;
+                    self.sleep(pause)?;
                 }
-            };
-            if matches!(event, ListenerEvent::Listening) {
-                listening_since.get_or_insert_with(Instant::now);
-            }
-            if !(self.report)(Ok(event)) {
-                return;
             }
         }
     }
 
-    /// Returns false if the thread must end.
-    fn apply(&mut self, change: &Change) -> bool {
-        if matches!(change, Change::Reconnect) {
-            self.listener.reset();
+    /// Applies all unread commands, and returns a deadline that passes when the next one arrives.
+    fn begin_wait(&mut self) -> Result<Deadline, DriverEnded> {
+        loop {
+            // The wait begins before the channel is checked, so that no command can slip in between.
+            let deadline = self.wait.begin();
+            match self.commands.try_recv() {
+                Ok(command) => self.apply(&command)?,
+                Err(TryRecvError::Empty) => return Ok(deadline),
+                Err(TryRecvError::Disconnected) => return Err(DriverEnded),
+            }
         }
-        !matches!(change, Change::End)
     }
 
-    /// Waits before the next connection; false if the thread must end.
-    fn pause(&mut self, pause: Duration) -> bool {
+    fn apply(&mut self, command: &ListenerCommand) -> Result<(), DriverEnded> {
+        match command {
+            // The thread stays with its first group.
+            ListenerCommand::Listen { .. } => {}
+            ListenerCommand::Reconnect => self.listener.reset(),
+            ListenerCommand::End => return Err(DriverEnded),
+        }
+        Ok(())
+    }
+
+    /// How long to wait after this error before connecting again.
+    fn pause_after(&self, error: &CallError, reconnects: Reconnects, retry_after: Duration) -> Duration {
+        if error.class() == ErrorClass::Permanent {
+            retry_after
+        } else if self.is_urgent.load(Ordering::Relaxed) {
+            Reconnects::shortest_pause(rand::random())
+        } else {
+            reconnects.pause(Instant::now(), rand::random())
+        }
+    }
+
+    /// Sleeps, and applies the commands that arrive meanwhile.
+    fn sleep(&mut self, pause: Duration) -> Result<(), DriverEnded> {
         let until = Instant::now() + pause;
         loop {
-            match self.changes.recv_timeout(until.time_left()) {
-                Ok(change) if self.apply(&change) => {}
-                Err(RecvTimeoutError::Timeout) => return true,
-                Ok(_) | Err(RecvTimeoutError::Disconnected) => return false,
+            match self.commands.recv_timeout(until.time_left()) {
+                Ok(command) => self.apply(&command)?,
+                Err(RecvTimeoutError::Timeout) => return Ok(()),
+                Err(RecvTimeoutError::Disconnected) => return Err(DriverEnded),
             }
         }
     }
@@ -209,7 +230,8 @@ impl Drop for ListenerLoop {
             log::error!(
                 "the thread that receives release notifications has panicked; takeovers come at the lease's end only"
             );
-            (self.report)(Err(CallError::not_sent("the listening thread has panicked")));
+            let error = CallError::not_sent("the listening thread has panicked");
+            self.driver.send(DriverMessage::Listener(Err(error))).ok();
         }
     }
 }
@@ -219,15 +241,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_the_thread_has_already_taken_does_not_interrupt_it() {
-        let (wait, (changes, of_thread)) = (Wait::new(Waker::new().expect("a waker")), unbounded());
-        changes.send(Change::Reconnect).expect("it is sent");
-        of_thread.recv().expect("it is taken");
+    fn a_command_that_the_thread_has_already_taken_does_not_interrupt_it() {
+        let wait = InterruptibleWait::new(Waker::new().expect("a waker"));
+        let (commands, receiver) = unbounded();
+        commands.send(ListenerCommand::Reconnect).expect("it is sent");
+        receiver.recv().expect("it is taken");
         let connecting = wait.begin();
-        wait.interrupt_for(&changes);
+        wait.interrupt_if_unread(&commands);
         assert!(connecting.remaining().is_some());
-        changes.send(Change::End).expect("it is sent");
-        wait.interrupt_for(&changes);
+        commands.send(ListenerCommand::End).expect("it is sent");
+        wait.interrupt_if_unread(&commands);
         assert!(connecting.remaining().is_none());
     }
 }

@@ -28,7 +28,7 @@ impl Reconnects {
         Self { backoff: BACKOFF, began: now }
     }
 
-    /// The pause of an instance that must not back off.
+    /// Only the jitter, for an instance that must not back off. `dice` is uniform in 0..1.
     pub(super) fn shortest_pause(dice: f64) -> Duration {
         JITTER.mul_f64(dice)
     }

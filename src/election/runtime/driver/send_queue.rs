@@ -30,7 +30,7 @@ pub(super) struct QueuedOperation {
 }
 
 pub(super) enum Purpose {
-    /// The election's rules.
+    /// The election's machine, which knows the operation by the number `op`.
     Machine { op: u64 },
     /// Nobody: it records a failed term.
     Record,
@@ -41,33 +41,50 @@ pub(super) enum Purpose {
 #[derive(Default)]
 pub(super) struct SendQueue {
     pub(super) waiting: Vec<QueuedOperation>,
-    outage: Option<Outage>,
+    backoff: Option<BatchBackoff>,
 }
 
-/// Every operation of the latest batches has failed.
+/// The pause between batches, while all of their operations fail.
 ///
 /// Each batch may then open a connection. An election backs off by itself, but a thousand shards together would still
 /// connect without a break. So batches pause, too.
-struct Outage {
+struct BatchBackoff {
     reconnects: Reconnects,
     failed_at: Instant,
     pause: Duration,
 }
 
+impl QueuedOperation {
+    /// Whether this is the operation that the machine of this election has numbered `wanted`.
+    pub(super) fn has_id(&self, election: ElectionId, wanted: u64) -> bool {
+        self.election == election && matches!(self.purpose, Purpose::Machine { op } if op == wanted)
+    }
+}
+
 impl SendQueue {
     /// When the next batch is due, if the I/O thread is free. Never while nothing waits.
     pub(super) fn due_at(&self, now: Instant) -> Instant {
-        match &self.outage {
-            _ if self.waiting.is_empty() => Instant::NEVER,
-            Some(outage) if self.waiting.len() < LARGEST_BATCH => {
-                self.waiting.iter().map(|queued| outage.pause_end(queued)).min().unwrap_or(now)
+        if self.waiting.is_empty() {
+            return Instant::NEVER;
+        }
+        let is_full = self.waiting.len() >= LARGEST_BATCH;
+        match &self.backoff {
+            Some(backoff) if !is_full => {
+                self.waiting.iter().map(|queued| backoff.pause_end(queued)).min().unwrap_or(now)
             }
             _ => now,
         }
     }
 
-    /// Removes the operations whose time is over.
-    pub(super) fn take_late(&mut self, now: Instant) -> Vec<QueuedOperation> {
+    /// Brings an operation's deadline forward to `until`, if it still waits here.
+    pub(super) fn shorten(&mut self, election: ElectionId, op: u64, until: Instant) {
+        if let Some(queued) = self.waiting.iter_mut().find(|queued| queued.has_id(election, op)) {
+            queued.until = queued.until.min(until);
+        }
+    }
+
+    /// Removes the operations whose deadline has passed.
+    pub(super) fn take_timed_out(&mut self, now: Instant) -> Vec<QueuedOperation> {
         self.waiting.extract_if(.., |queued| queued.until <= now).collect()
     }
 
@@ -77,30 +94,34 @@ impl SendQueue {
             return Vec::new();
         }
         if self.waiting.len() > LARGEST_BATCH {
-            // Taking over many shards must not cost this instance those that it holds.
+            // Renewals go first, so that acquiring many shards does not cost this instance those that it holds.
             self.waiting.sort_by_key(|queued| !matches!(queued.operation.action, Action::Renew { .. }));
         }
+        self.take_ready_operations()
+    }
 
-        // A failure must be recorded before its release, or the next term could begin first. A store keeps no order within
-        // a batch, so that release waits for the following one.
-        let mut recording = BTreeSet::new();
-        let mut held_back = BTreeMap::new();
-        let is_ready = |queued: &mut QueuedOperation| match queued.operation.action {
+    /// Removes up to one batch of operations, but leaves a release behind if the batch records its term's failure.
+    ///
+    /// The failure must be recorded before the next term can begin, and the store keeps no order within a batch.
+    fn take_ready_operations(&mut self) -> Vec<QueuedOperation> {
+        let mut failed_elections = BTreeSet::new();
+        let mut release_deadlines = BTreeMap::new();
+        let ready = self.waiting.extract_if(.., |queued| match queued.operation.action {
             Action::RecordFailure { .. } => {
-                recording.insert(queued.election);
+                failed_elections.insert(queued.election);
                 true
             }
-            Action::Release { .. } if recording.contains(&queued.election) => {
-                held_back.insert(queued.election, queued.until);
+            Action::Release { .. } if failed_elections.contains(&queued.election) => {
+                release_deadlines.insert(queued.election, queued.until);
                 false
             }
             _ => true,
-        };
-        let mut batch = Vec::from_iter(self.waiting.extract_if(.., is_ready).take(LARGEST_BATCH));
+        });
+        let mut batch = Vec::from_iter(ready.take(LARGEST_BATCH));
 
-        // A record has little time, in case a renewal needs the connection. None follows a release.
+        // A record's deadline is short so that it delays no renewal. If only a release follows, it may take as long as that.
         for queued in &mut batch {
-            if let Some(until) = held_back.get(&queued.election) {
+            if let Some(until) = release_deadlines.get(&queued.election) {
                 queued.until = queued.until.max(*until);
             }
         }
@@ -109,42 +130,39 @@ impl SendQueue {
 
     /// Notes that the store has executed at least one operation of a batch.
     pub(super) fn batch_succeeded(&mut self) {
-        self.outage = None;
+        self.backoff = None;
     }
 
     /// Notes that every operation of a batch has failed.
     pub(super) fn batch_failed(&mut self, now: Moment) {
-        self.outage = Some(match &self.outage {
+        if let Some(backoff) = &mut self.backoff {
+            backoff.failed_at = now.at;
+            backoff.pause = backoff.reconnects.pause(now.at, now.dice);
+        } else {
             // One broken connection is no reason to wait.
-            None => Outage {
-                reconnects: Reconnects::after_loss(now.at),
-                failed_at: now.at,
-                pause: Duration::ZERO,
-            },
-            Some(outage) => {
-                let pause = outage.reconnects.pause(now.at, now.dice);
-                Outage { reconnects: outage.reconnects, failed_at: now.at, pause }
-            }
-        });
+            let reconnects = Reconnects::after_loss(now.at);
+            self.backoff = Some(BatchBackoff { reconnects, failed_at: now.at, pause: Duration::ZERO });
+        }
     }
 
     /// Whether every operation of the latest batch has failed.
     pub(super) fn is_failing(&self) -> bool {
-        self.outage.is_some()
+        self.backoff.is_some()
     }
 
     /// Ends the present pause, because another connection has reached the store.
     pub(super) fn end_pause(&mut self) {
-        if let Some(outage) = &mut self.outage {
-            outage.pause = Duration::ZERO;
+        if let Some(backoff) = &mut self.backoff {
+            backoff.pause = Duration::ZERO;
         }
     }
 }
 
-impl Outage {
+impl BatchBackoff {
+    /// When this operation may be sent. The pause is cut short so that the operation keeps most of its time.
     fn pause_end(&self, queued: &QueuedOperation) -> Instant {
         match queued.purpose {
-            // A user waits for it.
+            // A user waits for it, so it does not pause.
             Purpose::Look { .. } => self.failed_at,
             Purpose::Machine { .. } | Purpose::Record => {
                 let available = queued.until.saturating_duration_since(self.failed_at);

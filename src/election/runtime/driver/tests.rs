@@ -11,11 +11,15 @@ use crossbeam_channel::{bounded, unbounded};
 use super::*;
 use crate::base::{Instant, locked};
 use crate::election::leadership::{Event, Leadership};
-use crate::election::model::{Group, Options};
-use crate::election::runtime::{ElectionHandle, EventReceivers, EventSenders, Runtime, Settings, Started};
+use crate::election::model::{Answer, Group, LeaseOperation, Options};
+use crate::election::runtime::{
+    CallbackWait, Command, ElectionHandle, ElectionSetup, EventReceivers, EventSenders, Participant, Runtime,
+    Settings, Started, elector_channels,
+};
 use crate::election::store::sealed::Open;
 use crate::election::store::{Backend, LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 use crate::rounds::rounds;
 use crate::server::wait::{CAP, wait_until};
 use crate::server::{Admin, Server};
@@ -144,10 +148,16 @@ fn start_runtime(store: &(impl LeaseStore + Clone), options: Options) -> Started
     Runtime::start(settings).expect("good options")
 }
 
+fn candidate(group: Group, shard: Arc<str>, events: EventSenders) -> ElectionSetup {
+    let participant = Participant::Elector { is_candidate: true, priority: 0 };
+    ElectionSetup { group, shard, participant, events, on_activity: None }
+}
+
 /// Adds an election without leader work.
 fn add(runtime: &Runtime, group: Group) -> (Arc<ElectionHandle>, EventReceivers) {
-    let ((senders, receivers), name) = (EventSenders::new(), group.name().into());
-    (runtime.add(group, name, senders, |it| it), receivers)
+    let (senders, receivers) = elector_channels();
+    let name = group.name().into();
+    (runtime.add(candidate(group, name, senders)), receivers)
 }
 
 /// The ttl for a term that must last through regular renewals. A stall of two seconds costs neither a call nor the term.
@@ -195,7 +205,7 @@ fn errors_after_a_stall(wait: CallbackWait, during_clean_up: impl FnOnce(&Leader
             thread::sleep(safety_margin);
         }
     });
-    started.runtime.add(started.runtime.group.clone(), "".into(), stalling, |it| it);
+    started.runtime.add(candidate(started.runtime.group.clone(), "".into(), stalling));
     let leadership = terms.recv_timeout(CAP).expect("it leads");
     leadership.step_down();
     during_clean_up(&leadership);
@@ -288,7 +298,7 @@ fn stops_of_a_stuck_elector_are_bounded_together_and_say_that_it_leads_no_more()
     assert!(!elector.is_leader() && !leadership.is_valid());
 
     // Nobody is held up by the threads that are left, whatever is sent to them.
-    let subscriptions: Vec<_> = (0..2 * INBOX).map(|_| elector.events()).collect();
+    let subscriptions: Vec<_> = (0..2 * MESSAGE_CAPACITY).map(|_| elector.events()).collect();
     drop(free);
     for events in subscriptions {
         events.iter().for_each(drop);

@@ -17,13 +17,14 @@ pub(crate) const STOP_SHARDS_IN_PARALLEL: &str =
 /// The time from the end of a term until the user's code for it has returned.
 pub(crate) struct CleanUp {
     pub(crate) token: u64,
-    reason: Reason,
+    /// Why the term has ended.
+    pub(crate) reason: Reason,
     /// When the state machine ended the term. After a process pause, that is long after the term's deadline. A release counts
     /// its wait from here, too.
     began_at: Instant,
     timing: Timing,
-    /// Not set if the lease still lasts, or has expired.
-    lease_end: OnceLock<LeaseEnd>,
+    /// How the lease has ended, and until when it was to last. Not set if it still lasts, or has expired.
+    lease_end: OnceLock<(LeaseEnd, Instant)>,
     is_logged: AtomicBool,
 }
 
@@ -31,10 +32,8 @@ pub(crate) struct CleanUp {
 #[derive(Clone, Copy)]
 pub(crate) enum LeaseEnd {
     Released,
-    /// Redis no longer had it, though it was to last until this time.
-    Vanished {
-        until: Instant,
-    },
+    /// Redis no longer had it.
+    Vanished,
 }
 
 /// The code that has finished its clean-up.
@@ -63,28 +62,29 @@ impl CleanUp {
         }
     }
 
-    /// Notes how the lease has ended, unless that is known already.
-    pub(crate) fn lease_ended(&self, end: LeaseEnd) {
-        self.lease_end.get_or_init(|| end);
+    /// Notes how a lease has ended that was to last until `until`. Only the first call counts.
+    pub(crate) fn lease_ended_early(&self, end: LeaseEnd, until: Instant) {
+        self.lease_end.get_or_init(|| (end, until));
     }
 
-    /// How long the clean-up has taken, if it has outlasted its lease. Every clean-up may take the safety margin.
-    pub(crate) fn late_after(&self, shared: &SharedState) -> Option<Duration> {
+    /// How long the clean-up has taken, if it has outlasted both its lease and the safety margin.
+    pub(crate) fn duration_if_late(&self, shared: &SharedState) -> Option<Duration> {
         let took = self.began_at.elapsed();
         let is_slow = took > self.timing.callback_limit().max(SHORTEST_SLOW);
         let is_protected = match self.lease_end.get() {
             // In strict mode, the others wait until the lease would have expired.
-            Some(LeaseEnd::Vanished { until }) => self.timing.strict.is_some() && Instant::now() < *until,
+            Some((LeaseEnd::Vanished, until)) => self.timing.strict.is_some() && Instant::now() < *until,
             _ => !shared.lease_remaining(self.token).is_zero(),
         };
         (is_slow && !is_protected).then_some(took)
     }
 
-    /// True only for the first caller, since a job can be late both in its callbacks and in its guards.
-    pub(crate) fn take_turn_to_log(&self) -> bool {
+    /// Returns true only to the first caller, so that a job whose callbacks and guards are both late gets one warning.
+    pub(crate) fn claim_warning(&self) -> bool {
         !self.is_logged.swap(true, Ordering::Relaxed)
     }
 
+    /// The error for a late clean-up: what was late, what that risks, and the remedy.
     pub(crate) fn error(&self, cleaner: Cleaner, took: Duration) -> Error {
         let late = format!("took {took:.2?} to finish and outlasted the lease");
         let remedy = self.remedy(cleaner, took);
@@ -96,17 +96,17 @@ impl CleanUp {
         Error::new(ErrorKind::Overrun, message)
     }
 
+    /// What the user should change so that the next clean-up ends within its lease. The first cause that applies decides.
     fn remedy(&self, cleaner: Cleaner, took: Duration) -> String {
-        let Timing { ttl, jitter, safety_margin, grace_period, strict, .. } = self.timing;
-        // A fifth more, in tenths of a second.
-        let enough = Duration::from_millis((took.as_secs_f64() * 12.0).ceil() as u64 * 100);
+        let Timing { grace_period, strict, .. } = self.timing;
+        let lease_end = self.lease_end.get().map(|(end, _)| *end);
         let is_outage = matches!(self.reason, Reason::Expired | Reason::RenewError);
 
-        match (self.lease_end.get(), cleaner) {
+        match (lease_end, cleaner) {
             (_, Cleaner::Notifications) => {
                 "set wait_for_callbacks(false) if they only notify, or wait_for_callbacks(true) if the next leader must wait for them".to_owned()
             }
-            (Some(LeaseEnd::Vanished { .. }), _) if strict.is_none() => {
+            (Some(LeaseEnd::Vanished), _) if strict.is_none() => {
                 "Redis had lost the lease, so turn on its persistence or use strict mode".to_owned()
             }
             (_, Cleaner::QueuedCallbacks) => {
@@ -125,13 +125,25 @@ impl CleanUp {
             _ if self.reason == Reason::Silent => {
                 "a job that misses its heartbeat gets no renewal, so give its calls timeouts or raise heartbeat".to_owned()
             }
-            _ if took > grace_period && !is_outage => format!("set grace_period to {enough:?}"),
-            _ => {
-                let margin = enough.max(safety_margin);
-                let new_ttl = ttl_for(Some(margin), jitter, ttl).filter(|new_ttl| *new_ttl != ttl);
-                let and_ttl = new_ttl.map(|ttl| format!(" and ttl to {ttl:?}")).unwrap_or_default();
-                format!("the lease could not be renewed, so set safety_margin to {margin:?}{and_ttl}")
-            }
+            _ if took > grace_period && !is_outage => format!("set grace_period to {:?}", with_headroom(took)),
+            _ => self.remedy_for_outage(took),
         }
     }
+
+    /// Without renewals, a clean-up has only the safety margin. A larger margin may need a larger ttl.
+    fn remedy_for_outage(&self, took: Duration) -> String {
+        let Timing { ttl, jitter, safety_margin, .. } = self.timing;
+        let margin = with_headroom(took).max(safety_margin);
+        let remedy = format!("the lease could not be renewed, so set safety_margin to {margin:?}");
+        match ttl_for(Some(margin), jitter, ttl) {
+            Some(needed_ttl) if needed_ttl != ttl => format!("{remedy} and ttl to {needed_ttl:?}"),
+            _ => remedy,
+        }
+    }
+}
+
+/// Adds 20 %, and rounds up to tenths of a second.
+fn with_headroom(took: Duration) -> Duration {
+    let tenths = (took.as_secs_f64() * 12.0).ceil() as u64;
+    Duration::from_millis(tenths * 100)
 }

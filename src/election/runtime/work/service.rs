@@ -20,15 +20,19 @@ where
 {
     Arc::new(move |shard, leadership| {
         leadership.check()?;
+
+        // This thread only starts and stops the job. Its signs of life come from the service's threads.
         leadership.with_heartbeat(|heartbeat| heartbeat.delegate());
         let service = match leadership.start_service(|leadership| start(shard, leadership)) {
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
         };
+        // The return of the start counts as one.
         leadership.with_heartbeat(|heartbeat| heartbeat.progress());
 
         leadership.wait_until_ended();
-        leadership.stop_job("the service's stop", || stop(service)).into_work_result(&leadership)
+        let stopped = leadership.stop_job("the service's stop", || stop(service));
+        stopped.into_work_result(&leadership)
     })
 }
 

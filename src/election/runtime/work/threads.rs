@@ -20,6 +20,7 @@ impl WorkThreads {
         Self { owner, threads: Arc::default() }
     }
 
+    /// Starts a thread that a stop waits for.
     pub(crate) fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
         let all = self.clone();
         // Locked first, so that a stop finds the thread however soon it ends.
@@ -38,9 +39,12 @@ impl WorkThreads {
         locked(&self.threads).iter().map(|thread| thread.joinable.ended().clone()).collect()
     }
 
+    /// Joins the threads that have already ended.
     pub(crate) fn join_ended(&self) {
         let ended =
             Vec::from_iter(locked(&self.threads).extract_if(.., |thread| thread.joinable.has_ended()));
-        ended.into_iter().for_each(|thread| thread.joinable.join());
+        for thread in ended {
+            thread.joinable.join();
+        }
     }
 }

@@ -1,0 +1,366 @@
+//! After the machine has decided: its effects become operations for the store, changes of the term, events and callbacks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineStep};
+use crate::base::{Instant, log};
+use crate::election::leadership::{Event, Leadership};
+use crate::election::model::{
+    Action, Demotion, EndReason, Error, InstanceId, Leader, LeaseOperation, Operation, Reason, Role,
+    Strictness, look,
+};
+use crate::election::rules::machine::{Effect, Input, UnreleasedLease};
+use crate::election::runtime::callbacks::queue::DemoteOutcome;
+use crate::election::runtime::driver::send_queue::{Purpose, QueuedOperation};
+use crate::election::runtime::warnings::Topic;
+use crate::election::runtime::work::WorkStart;
+use crate::election::runtime::work::clean_up::{CleanUp, LeaseEnd};
+use crate::redis::shortened;
+
+impl Election {
+    /// Carries out the machine's effects in order. Returns the inputs that result from them.
+    pub(super) fn apply(&mut self, step: MachineStep, requests: &mut Vec<IoRequest>) -> Vec<Input> {
+        let MachineStep { decided_at, is_guarded, effects } = step;
+        let mut inputs = Vec::new();
+        for effect in effects {
+            match effect {
+                // The store.
+                Effect::Send { op, action, until } => requests.push(self.begin_operation(op, action, until)),
+                Effect::Shorten { op, until } => requests.push(IoRequest::Shorten { op, until }),
+                Effect::Resubscribe => requests.push(IoRequest::Resubscribe),
+
+                // The term.
+                Effect::Promoted { token, sent_at, deadline } => {
+                    inputs.extend(self.promote(token, sent_at, deadline));
+                }
+                Effect::Renewed { sent_at, deadline, left } => {
+                    inputs.extend(self.extend_term(sent_at, deadline, left));
+                }
+                Effect::Demoted { token, reason } => {
+                    requests.extend(self.record_failure(token, reason));
+                    inputs.extend(self.demote(token, reason, decided_at, is_guarded));
+                }
+                Effect::ReleaseFinished { unreleased } => self.finish_release(unreleased, is_guarded),
+                Effect::LeaderChanged(leader) => self.change_leader(leader),
+                Effect::Stopped => self.finish_stop(is_guarded),
+
+                // Problems.
+                Effect::Failed { operation, error } => {
+                    self.report_store_error(Error::store(operation, self.group().name(), error));
+                }
+                Effect::WorkOverran { token, ended_at } => {
+                    inputs.extend(self.report_overrun(token, ended_at, is_guarded));
+                }
+                Effect::LeaseWithoutExpiry { operation, holder } => {
+                    self.report_lease_without_expiry(operation, &holder);
+                }
+                Effect::StrictMismatch { operation, holder, strict } => {
+                    self.report_strict_mismatch(operation, &holder, strict);
+                }
+                Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
+            }
+        }
+        inputs
+    }
+}
+
+/// Operations for the store.
+impl Election {
+    /// Notes that an acquire, renew, release or look begins, and returns the request that sends it.
+    fn begin_operation(&mut self, op: u64, action: Action, until: Instant) -> IoRequest {
+        self.sent_at = Instant::now();
+        let limit = until.saturating_duration_since(self.sent_at);
+        log::trace!("group {:?}: {action:?} within {limit:?}", self.group().name());
+
+        let mut operation = self.lease_operation(action);
+        match action {
+            Action::Acquire { .. } => self.shared.update_status(|status| status.counters.attempts += 1),
+            Action::Release { token } => {
+                self.note_lease_end(LeaseEnd::Released);
+                operation.reason = self.end_reason(token);
+            }
+            _ => {}
+        }
+        IoRequest::Send(QueuedOperation {
+            election: self.number(),
+            purpose: Purpose::Machine { op },
+            operation,
+            until,
+        })
+    }
+
+    /// Why the term with this token has ended. `None` for a lease that was won but never used.
+    fn end_reason(&self, token: u64) -> Option<EndReason> {
+        let clean_up = self.term.clean_up().filter(|clean_up| clean_up.token == token)?;
+        Some(EndReason { name: clean_up.reason.as_str(), error: String::new() })
+    }
+
+    /// If the term ends because its job has failed or hangs, counts that, and returns the request that records it in the store.
+    ///
+    /// The release cannot carry this record, because no release is sent while a job hangs.
+    fn record_failure(&mut self, token: u64, reason: Reason) -> Option<IoRequest> {
+        // A job that fails has reported its own error, but one that hangs has not.
+        let hangs = reason == Reason::Silent;
+        if hangs && let Some(max_silence) = self.timing.max_silence {
+            self.report_failed_job(token, Error::silent(max_silence));
+        }
+
+        let error = self.term.take_failure()?;
+        if !reason.is_failure() {
+            return None;
+        }
+        self.shared.measure(|measurements| measurements.term_failed(hangs));
+
+        let mut operation = self.lease_operation(Action::RecordFailure { token });
+        let error = shortened(&error.to_string()).into_owned();
+        operation.reason = Some(EndReason { name: reason.as_str(), error });
+        let until = Instant::now() + self.timing.look_limit();
+        Some(IoRequest::Send(QueuedOperation {
+            election: self.number(),
+            purpose: Purpose::Record,
+            operation,
+            until,
+        }))
+    }
+
+    /// Adds this election's group, id and settings to an action.
+    fn lease_operation(&self, action: Action) -> LeaseOperation {
+        LeaseOperation {
+            action,
+            id: self.id.clone(),
+            ttl: self.timing.ttl,
+            strict: self.timing.strict,
+            ..look(self.group())
+        }
+    }
+}
+
+/// A term, from its promotion to its release.
+impl Election {
+    /// Begins a term: `is_leader()` turns true, the event is sent, `on_promote` is queued, and the leader work starts.
+    fn promote(&mut self, token: u64, sent_at: Instant, deadline: Instant) -> Option<Input> {
+        // No term begins if `stop()` has given up waiting for the driver, and has returned.
+        let leadership = self.shared.begin_term(token, sent_at, deadline)?;
+        let previous_end = self.term.clean_up().map(|clean_up| clean_up.reason);
+        self.term = AnnouncedTerm::Promoted { token, failure: None };
+
+        self.events.send(&Event::Promoted(leadership.clone()));
+        self.log_promotion(token, sent_at);
+        if let Some(calls) = &self.calls {
+            self.pending_callbacks = Some(calls.promote(&self.handle, &leadership, previous_end));
+        }
+
+        // A `step_down()` during the winning attempt gets no release, since its pause is already over.
+        self.answer_release_waiters(&Ok(()));
+        self.start_leader_work(leadership)
+    }
+
+    /// Logs a promotion. If this instance had to wait for a lease to expire, the message says whose it was.
+    fn log_promotion(&mut self, token: u64, sent_at: Instant) {
+        let group = self.handle.group.name();
+        match self.awaited_lease.take() {
+            Some((holder, expiry)) if sent_at >= expiry => log::info!(
+                "group {group:?}: promoted, token {token}, after the lease of {} had expired; no release was announced",
+                shortened(holder.as_str())
+            ),
+            _ => log::info!("group {group:?}: promoted, token {token}"),
+        }
+    }
+
+    /// Starts the leader work of a new term, and returns the input that tells the machine how that went.
+    fn start_leader_work(&mut self, leadership: Leadership) -> Option<Input> {
+        let token = leadership.token();
+        match self.handle.leader_work.start(&self.handle.shard, leadership) {
+            Ok(WorkStart::NoWork) => None,
+            Ok(WorkStart::Spawned) => {
+                self.is_work_running = true;
+                Some(Input::WorkStarted { token })
+            }
+            Err(error) => {
+                self.report_failed_job(token, error);
+                Some(Input::JobFailed { token })
+            }
+        }
+    }
+
+    /// Moves the term's deadline after a renewal, which found the lease with `left` to go.
+    fn extend_term(&self, sent_at: Instant, deadline: Instant, left: Duration) -> Option<Input> {
+        let is_in_time = self.shared.renew_term(sent_at, deadline);
+        self.shared.measure(|measurements| measurements.renewed(left, self.timing.ttl));
+        log::trace!("group {:?}: renewed", self.group().name());
+
+        // The old deadline may have passed since the machine checked it. `is_leader()` was then false, so the term must end.
+        if is_in_time { None } else { Some(Input::RenewedTooLate) }
+    }
+
+    /// Ends a term: `is_leader()` turns false, `lost()` disconnects, the event is sent, and `on_demote` is queued.
+    fn demote(&mut self, token: u64, reason: Reason, decided_at: Instant, is_guarded: bool) -> Option<Input> {
+        if !self.term.is_promoted_with(token) {
+            return None;
+        }
+        let clean_up = Arc::new(CleanUp::begin(token, reason, decided_at, self.timing));
+        let awaits_work = self.is_work_running || is_guarded;
+        self.term = AnnouncedTerm::Demoted { clean_up: Arc::clone(&clean_up), awaits_work };
+
+        let deadline = self.shared.deadline();
+        self.shared.note_demotion(reason);
+        let ended_at = self.shared.end_term();
+
+        let demotion = Demotion { token, reason, at: ended_at, deadline: deadline.unwrap_or(ended_at) };
+        self.events.send(&Event::Demoted(demotion.clone()));
+        self.log_demotion(token, reason);
+
+        if reason == Reason::Lost {
+            clean_up.lease_ended_early(LeaseEnd::Vanished, demotion.deadline);
+        }
+        self.queue_on_demote(demotion, clean_up)
+    }
+
+    /// Logs a demotion, as a warning if nobody asked for it.
+    fn log_demotion(&self, token: u64, reason: Reason) {
+        let group = self.handle.group.name();
+        let message = format!("demoted, token {token}: {reason}");
+        match reason {
+            Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
+                log::info!("group {group:?}: {message}");
+            }
+            // An outage demotes all shards at once, so repeated warnings are only counted.
+            _ if self.handle.group.is_shard() => {
+                let by_job = reason.is_failure();
+                self.handle.log_counted(Topic::DemotionOfShard { by_job }, &message);
+            }
+            _ => {
+                log::warn!("group {group:?}: {message}");
+                // The error that caused it comes next, and must be logged even if it is a repeat.
+                self.handle.warnings.reset();
+            }
+        }
+    }
+
+    /// Queues `on_demote`. If the callbacks skip the term instead, returns a tick that lets the release go ahead.
+    pub(super) fn queue_on_demote(&mut self, demotion: Demotion, clean_up: Arc<CleanUp>) -> Option<Input> {
+        let calls = self.calls.as_ref()?;
+        let term = self.pending_callbacks.as_ref()?;
+        match calls.demote(term, demotion, clean_up) {
+            DemoteOutcome::Queued => None,
+            DemoteOutcome::TermSkipped => {
+                self.pending_callbacks = None;
+                Some(Input::Tick)
+            }
+        }
+    }
+
+    /// Makes this instance a follower again, and reports a lease that it could not release.
+    fn finish_release(&mut self, unreleased: Option<UnreleasedLease>, is_guarded: bool) {
+        self.shared.update_status(|status| status.role = Role::Follower);
+
+        let outcome = match unreleased {
+            None => Ok(()),
+            Some(UnreleasedLease { token, expires_at, work_runs, error }) => {
+                let group = self.group().name();
+                Err(Error::unreleased(group, token, expires_at.time_left(), work_runs, is_guarded, error))
+            }
+        };
+        if let Err(error) = &outcome {
+            self.report_store_error(error.clone());
+        }
+        self.answer_release_waiters(&outcome);
+        self.release_outcome = outcome;
+    }
+
+    /// Tells the status, the channels and `on_new_leader` who leads now.
+    fn change_leader(&mut self, leader: Option<Leader>) {
+        self.shared.update_status(|status| status.leader.clone_from(&leader));
+        let event = Event::LeaderChanged(leader.clone());
+        self.events.send(&event);
+        log::debug!("group {:?}: {event:?}", self.group().name());
+
+        if let Some(leader) = leader {
+            self.queue_on_new_leader(leader);
+        }
+    }
+
+    /// Queues `on_new_leader`, unless its last call was for the same leader and term.
+    fn queue_on_new_leader(&mut self, leader: Leader) {
+        if !self.handle.reports.has_on_new_leader || self.reported_leader.as_ref() == Some(&leader) {
+            return;
+        }
+        self.reported_leader = Some(leader.clone());
+
+        match &self.calls {
+            // It must come after the `on_promote` or `on_demote` that led to it, so it passes through their queue.
+            Some(calls) => calls.new_leader(&self.handle, leader),
+            None => self.handle.reports.new_leader(Arc::clone(&self.handle), leader),
+        }
+    }
+
+    /// Sends the last event, and stores the outcome that `stop()` returns.
+    fn finish_stop(&mut self, is_guarded: bool) {
+        self.stage = ElectionStage::Stopped;
+        self.events.send_stopped();
+
+        // `stop()` notices leftover leader work by its thread. A guard has no thread, so its overrun is added here.
+        let guard_outcome = if is_guarded { self.shared.check_health() } else { Ok(()) };
+        self.shared.end_elector(self.release_outcome.clone().and(guard_outcome));
+    }
+}
+
+/// Problems that the machine has found.
+impl Election {
+    /// Reports a clean-up that has outlasted its grace period.
+    fn report_overrun(&mut self, token: u64, ended_at: Instant, is_guarded: bool) -> Option<Input> {
+        // A clean-up that has panicked will never finish, so the machine must stop waiting for it.
+        if self.shared.has_failed_clean_up() {
+            self.report_delay(Topic::UnfinishedCleanUp, Error::clean_up_unfinished(token));
+            return Some(Input::CleanUpFailed);
+        }
+
+        self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
+        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded);
+        self.report_delay(Topic::Overrun, self.shared.with_advice_for_run(overrun));
+        None
+    }
+
+    fn report_lease_without_expiry(&mut self, operation: Operation, holder: &InstanceId) {
+        let message = format!(
+            "the lease of group {:?} is held by {holder} without an expiry, so it never ends; \
+             delete the key {} if nobody needs it",
+            self.group().name(),
+            self.group().lease(),
+        );
+        self.report_store_error(Error::misconfigured(operation, message));
+    }
+
+    /// Reports that the leader's `strict` settings are not safe beside this instance's.
+    fn report_strict_mismatch(
+        &mut self,
+        operation: Operation,
+        holder: &InstanceId,
+        strict: Option<Strictness>,
+    ) {
+        let message = format!(
+            "{holder}, which leads group {:?}, is {}, and this instance is {}; \
+             all instances of a group must be alike, except that replica counts above 0 may differ by one, \
+             and longest ttls may differ if no instance's ttl exceeds any of them",
+            self.group().name(),
+            describe_strictness(strict),
+            describe_strictness(self.timing.strict),
+        );
+        self.report_store_error(Error::misconfigured(operation, message));
+    }
+
+    fn log_token_far_ahead(&self, token: u64, by: Duration) {
+        let message = format!("token {token} is {by:?} ahead of the store's time; a clock was wrong once");
+        self.handle.log_counted(Topic::TokenFarAhead, &message);
+    }
+}
+
+fn describe_strictness(strict: Option<Strictness>) -> String {
+    match strict {
+        Some(Strictness { replicas, longest }) => {
+            format!("strict with {replicas} replicas and a longest ttl of {longest:?}")
+        }
+        None => "not strict".to_owned(),
+    }
+}
