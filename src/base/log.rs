@@ -99,6 +99,7 @@ const WORKER: &str = "taskrunner::runner::worker";
 
 /// A folder, a module within it that logs, and that module's target. A released target stays when its code moves.
 const FIXED_TARGETS: &[(&str, &str, &str)] = &[
+    (RUNTIME, "callbacks::channels", "taskrunner::election::runtime::channels"),
     (RUNTIME, "callbacks::queue", "taskrunner::election::runtime::calls"),
     (RUNTIME, "driver::event_loop", "taskrunner::election::runtime::driver"),
     (RUNTIME, "driver::election", "taskrunner::election::runtime::election"),

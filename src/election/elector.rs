@@ -163,8 +163,38 @@ impl Elector {
 
     /// A channel that holds the last promotion, until it is received or the term ends.
     ///
+    /// The channel disconnects when the elector stops. `select!` then gets an error from it at once, every time, so end your
+    /// loop on that error.
+    ///
     /// All receivers of one elector share the channel, so each promotion is received once. Use
     /// [`events`](Self::events) for several listeners.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::crossbeam_channel::select;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// let on_promote = elector.on_promote();
+    /// let on_demote = elector.on_demote();
+    /// let reader = std::thread::spawn(move || loop {
+    ///     select! {
+    ///         recv(on_promote) -> leadership => {
+    ///             let Ok(leadership) = leadership else { break };
+    ///             println!("I lead, with token {}", leadership.token());
+    ///         }
+    ///         recv(on_demote) -> demotion => {
+    ///             let Ok(demotion) = demotion else { break };
+    ///             println!("I no longer lead: {}", demotion.reason);
+    ///         }
+    ///     }
+    /// });
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?;
+    /// reader.join().expect("the stop has ended its loop");
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
     #[must_use]
     pub fn on_promote(&self) -> Receiver<Leadership> {
         self.receivers.promote.clone()
@@ -172,12 +202,56 @@ impl Elector {
 
     /// A channel that holds the last demotion, until it is received or the next term begins. Receivers share it, as with
     /// [`on_promote`](Self::on_promote).
+    ///
+    /// The channel disconnects when the elector stops, so end your loop on an error. The last demotion can still be
+    /// received, but `select!` may see another channel's disconnect first. So treat the end of such a loop as a demotion.
+    ///
+    /// A slow reader can get two promotions without the demotion between them, which is logged once as a warning. If you
+    /// need every change in order, use [`events`](Self::events).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// let on_demote = elector.on_demote();
+    /// let reader = std::thread::spawn(move || {
+    ///     while let Ok(demotion) = on_demote.recv() {
+    ///         println!("I no longer lead: {}", demotion.reason);
+    ///     }
+    /// });
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?;
+    /// reader.join().expect("the stop has ended its loop");
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
     #[must_use]
     pub fn on_demote(&self) -> Receiver<Demotion> {
-        self.receivers.demote.clone()
+        self.receivers.demotions()
     }
 
     /// A channel that holds the last 16 errors. Receivers share it, as with [`on_promote`](Self::on_promote).
+    ///
+    /// The channel disconnects when the elector stops, so end your loop when receiving fails.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// let on_error = elector.on_error();
+    /// let reader = std::thread::spawn(move || {
+    ///     while let Ok(error) = on_error.recv() {
+    ///         eprintln!("election: {error}");
+    ///     }
+    /// });
+    /// elector.wait_for_leadership(None)?;
+    /// elector.stop()?;
+    /// reader.join().expect("the stop has ended its loop");
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
     #[must_use]
     pub fn on_error(&self) -> Receiver<Error> {
         self.receivers.error.clone()

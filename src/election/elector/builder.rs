@@ -526,7 +526,7 @@ impl Builder {
             has_work.then(|| JobListing::new(GroupAddress::new(&*store, runtime.group.name()), signature));
 
         let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
-        let (events, receivers) = elector_channels();
+        let (events, receivers) = elector_channels(group.name());
         let election = runtime.add(ElectionSetup {
             group,
             shard: Arc::default(),

@@ -3,9 +3,13 @@
 //! `select!` keeps no order between channels. So the first two show only the present state, and at most one of them holds
 //! an entry. All three disconnect when the election ends.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use super::events::EventSenders;
+use crate::base::log;
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{Demotion, Error};
 
@@ -15,47 +19,86 @@ const ERROR_CAPACITY: usize = 16;
 /// The user's ends of the three channels.
 pub(crate) struct EventReceivers {
     pub(crate) promote: Receiver<Leadership>,
-    pub(crate) demote: Receiver<Demotion>,
+    demote: Receiver<Demotion>,
     pub(crate) error: Receiver<Error>,
+    /// Whether the user has asked for `demote`.
+    wants_demotions: Arc<AtomicBool>,
+}
+
+impl EventReceivers {
+    /// Hands out the channel of demotions. From now on, missing one is worth a warning.
+    pub(crate) fn demotions(&self) -> Receiver<Demotion> {
+        self.wants_demotions.store(true, Ordering::Relaxed);
+        self.demote.clone()
+    }
 }
 
 /// Creates the three channels, and the senders that feed them.
-pub(crate) fn elector_channels() -> (EventSenders, EventReceivers) {
-    let channels = ElectorChannels {
-        promote: LatestEntries::new(1),
+pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
+    let mut channels = ElectorChannels {
         demote: LatestEntries::new(1),
+        promote: LatestEntries::new(1),
         error: LatestEntries::new(ERROR_CAPACITY),
+        group: group.to_owned(),
+        wants_demotions: Arc::default(),
+        was_promotion_received: false,
+        has_warned: false,
     };
     let receivers = EventReceivers {
         promote: channels.promote.receiver.clone(),
         demote: channels.demote.receiver.clone(),
         error: channels.error.receiver.clone(),
+        wants_demotions: Arc::clone(&channels.wants_demotions),
     };
     (EventSenders::forwarding(move |event| channels.send(event)), receivers)
 }
 
-/// The driver's ends of the three channels. They disconnect in this order.
+/// The driver's ends of the three channels.
 struct ElectorChannels {
     demote: LatestEntries<Demotion>,
     promote: LatestEntries<Leadership>,
     error: LatestEntries<Error>,
+    group: String,
+    wants_demotions: Arc<AtomicBool>,
+    /// Whether the user received the promotion of the last term that has ended.
+    was_promotion_received: bool,
+    has_warned: bool,
 }
 
 impl ElectorChannels {
     /// Sends an event on its channel. A promotion outdates an unread demotion, and vice versa.
-    fn send(&self, event: &Event) {
+    fn send(&mut self, event: &Event) {
         match event {
             Event::Promoted(leadership) => {
-                self.demote.clear();
+                if let Some(missed) = self.demote.take_unread() {
+                    self.warn_of_missed_demotion(&missed);
+                }
                 self.promote.push(leadership.clone());
             }
             Event::Demoted(demotion) => {
-                self.promote.clear();
+                let unread_promotion = self.promote.take_unread();
+                self.was_promotion_received = unread_promotion.is_none();
                 self.demote.push(demotion.clone());
             }
             Event::Error(error) => self.error.push(error.clone()),
             Event::LeaderChanged(_) | Event::Missed { .. } | Event::Stopped => {}
         }
+    }
+
+    /// Warns once if the program may have started a job on a promotion, and needed this demotion to stop it.
+    fn warn_of_missed_demotion(&mut self, missed: &Demotion) {
+        let may_need_it = self.was_promotion_received && self.wants_demotions.load(Ordering::Relaxed);
+        if !may_need_it || self.has_warned {
+            return;
+        }
+
+        self.has_warned = true;
+        log::warn!(
+            "group {:?}: the demotion of token {} was not received from on_demote() before the next promotion replaced it, \
+             so a job that starts on each promotion may run twice; use events(), which has every change in order",
+            self.group,
+            missed.token
+        );
     }
 }
 
@@ -74,13 +117,14 @@ impl<T> LatestEntries<T> {
     fn push(&self, mut entry: T) {
         while let Err(TrySendError::Full(refused)) = self.sender.try_send(entry) {
             // Makes room, unless a receiver has just taken the oldest entry itself.
-            self.receiver.try_recv().ok();
+            self.take_unread();
             entry = refused;
         }
     }
 
-    fn clear(&self) {
-        while self.receiver.try_recv().is_ok() {}
+    /// Removes the oldest entry that nobody has received.
+    fn take_unread(&self) -> Option<T> {
+        self.receiver.try_recv().ok()
     }
 }
 

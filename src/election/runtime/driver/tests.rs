@@ -155,7 +155,7 @@ fn candidate(group: Group, shard: Arc<str>, events: EventSenders) -> ElectionSet
 
 /// Adds an election without leader work.
 fn add(runtime: &Runtime, group: Group) -> (Arc<ElectionHandle>, EventReceivers) {
-    let (senders, receivers) = elector_channels();
+    let (senders, receivers) = elector_channels(group.name());
     let name = group.name().into();
     (runtime.add(candidate(group, name, senders)), receivers)
 }
@@ -477,7 +477,7 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let after = traffic(&mut admin);
     let (reads, scripts) = (after.reads - before.reads - 1, after.scripts - before.scripts);
     for (shared, receivers) in others() {
-        assert!(shared.is_leader() && receivers.demote.is_empty() && receivers.error.is_empty());
+        assert!(shared.is_leader() && receivers.demotions().is_empty() && receivers.error.is_empty());
     }
     assert!(reads < scripts, "{scripts} scripts came in {reads} reads: they are not pipelined");
     let clients = server.command(&["CLIENT", "LIST", "TYPE", "normal"]);
