@@ -319,6 +319,54 @@ fn a_process_that_stood_still_may_hear_of_its_promotion_late() {
     assert_eq!(violations(&[history("a", &awake), b]).len(), 1);
 }
 
+/// The readings of a term from 100 to 1000, whose process is paused from 400 to 700.
+fn paused_term(token: u64) -> Vec<Value> {
+    let mut lines = leading(100, 400, token);
+    lines.pop();
+    lines.extend([gap(700, true, 400), sample(700, Some(token), Some(400))]);
+    lines.extend(leading(700, 1000, token).into_iter().skip(2));
+    lines
+}
+
+#[test]
+fn a_term_that_continues_after_a_gap_is_not_a_new_term() {
+    let histories = [history("a", &paused_term(1)), history("b", &leading(300, 2000, 2))];
+    assert_eq!(violations(&histories), ["a (token 1) and b (token 2) both led for 699990 µs from 300010"]);
+}
+
+#[test]
+fn a_term_that_continues_after_a_gap_overlaps_a_term_within_the_gap() {
+    let histories = [history("a", &paused_term(1)), history("b", &leading(500, 600, 2))];
+    assert_eq!(violations(&histories), ["a (token 1) and b (token 2) both led for 99990 µs from 500010"]);
+}
+
+#[test]
+fn a_term_that_is_first_read_after_a_gap_begins_with_its_promotion() {
+    let a = [sample(99, None, None), promoted(100, 1), gap(700, false, 99), sample(700, Some(1), Some(99))];
+    assert_eq!(
+        violations(&[history("a", &a), history("b", &leading(500, 600, 2))]),
+        ["a (token 1) and b (token 2) both led for 99990 µs from 500010, as their events say"]
+    );
+}
+
+#[test]
+fn a_new_term_with_a_smaller_token_is_found_despite_gaps_and_overlaps() {
+    let b =
+        [sample(400, None, None), gap(700, false, 400), promoted(700, 1), sample(701, Some(1), Some(400))];
+    let report = Report::new(&[history("a", &paused_term(2)), history("b", &b)], &[]);
+    assert!(!report.overlaps.is_empty() && report.tokens.len() == 1, "{report}");
+    assert_eq!(report.tokens[0].to_string(), "token 1 of b came after token 2 of a, at 700000");
+}
+
+#[test]
+fn a_process_that_returns_to_an_older_token_is_found() {
+    let lines = [vec![promoted(100, 1)], leading(100, 200, 1), leading(300, 400, 2), leading(500, 600, 1)];
+    assert_eq!(
+        violations(&[history("a", &lines.concat())]),
+        ["token 1 of a came after token 2 of a, at 500010"]
+    );
+}
+
 // Events.
 
 #[test]

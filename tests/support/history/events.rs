@@ -86,8 +86,8 @@ impl Demotion {
 }
 
 impl Term {
-    /// The period in which the process says that it led, unless readings contradict it. A reading that is close
-    /// enough replaces a missing beginning or end.
+    /// The period in which the process says that it led, unless readings contradict it. The first reading
+    /// replaces a missing end. The last reading replaces a missing beginning, if it is close to the end.
     pub(super) fn claim(&self) -> Option<(u64, u64)> {
         if self.doubtful {
             return None;
@@ -95,9 +95,7 @@ impl Term {
         let ended_us = self.demoted.map(|it| it.ended_us.saturating_sub(it.slack_us()));
         let (from_us, to_us) = match (self.promoted_us, ended_us, self.read) {
             (Some(from_us), Some(to_us), _) => (from_us, to_us),
-            (Some(from_us), None, Some((read_us, _))) if read_us.saturating_sub(from_us) <= HOLE_US => {
-                (from_us, read_us)
-            }
+            (Some(from_us), None, Some((read_us, _))) => (from_us, read_us),
             (None, Some(to_us), Some((_, read_us))) if to_us.saturating_sub(read_us) <= HOLE_US => {
                 (read_us, to_us)
             }

@@ -3,7 +3,7 @@
 //! A true reading proves leadership at some instant between its `at_us` and its `done_us`. Between two printed
 //! readings with the same token every reading was the same, because each change is printed and a term that has ended
 //! does not come back. So leadership is proven from the first one's `done_us` to the last one's `at_us`. Where
-//! readings are missing (a `gap`), nothing is proven.
+//! readings are missing (a `gap`), the proof ends. If the same term is read again later, it has lasted through the gap.
 //!
 //! Events prove more than readings that are milliseconds apart: a process that noticed its promotion led already, and
 //! leads until the end that it reports. All of this errs towards too short, so an overlap is real.
@@ -82,7 +82,7 @@ impl Proven {
 
 /// The periods in which two processes led at once, in order.
 pub(crate) fn overlaps(histories: &[History]) -> Vec<Overlap> {
-    let readings = sweep(histories, |history| history.proven.clone());
+    let readings = sweep(histories, |history| join_across_gaps(&history.proven));
     let read: HashSet<_> = readings.into_iter().map(|it| (it.a, it.b, it.tokens)).collect();
     let mut found = sweep(histories, |history| evidence(&history.proven, &history.terms));
     for overlap in &mut found {
@@ -121,7 +121,7 @@ fn evidence(proven: &[Proven], terms: &BTreeMap<u64, Term>) -> Vec<Proven> {
         let (from_us, to_us) = term.claim()?;
         Some(Proven { token, from_us, to_us })
     });
-    let mut pieces: Vec<Proven> = proven.iter().copied().chain(claims).collect();
+    let mut pieces: Vec<Proven> = join_across_gaps(proven).into_iter().chain(claims).collect();
     pieces.sort_by_key(|piece| (piece.token, piece.bounds()));
     let mut merged: Vec<Proven> = Vec::with_capacity(pieces.len());
     for piece in pieces {
@@ -174,6 +174,12 @@ pub(super) fn prove(readings: &[Reading]) -> Vec<Proven> {
     }
     proven.extend(open);
     proven
+}
+
+/// Joins consecutive proofs of the same term.
+pub(super) fn join_across_gaps(proven: &[Proven]) -> Vec<Proven> {
+    let terms = proven.chunk_by(|one, next| one.token == next.token);
+    terms.map(|proofs| Proven { to_us: proofs[proofs.len() - 1].to_us, ..proofs[0] }).collect()
 }
 
 /// The gaps between readings, in which the process may have been paused.

@@ -1,9 +1,12 @@
 //! Whether tokens grow from term to term, over all processes.
+//!
+//! Only the beginnings of terms are compared. An older term that continues beside a newer one is an overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::History;
+use super::proofs::join_across_gaps;
 
 /// A token that is not larger than those of all earlier terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +66,7 @@ pub(super) fn faults(histories: &[History]) -> Vec<TokenFault> {
     // Sorted by the time of the events, unless the process was paused then, and by what readings prove.
     let noticed =
         sightings(|it| it.promotions.iter().filter(|it| !it.late).map(|it| (it.at_us, it.token)).collect());
-    let read = sightings(|it| it.proven.iter().map(|it| (it.bounds().0, it.token)).collect());
+    let read = sightings(beginnings_of_read_terms);
     let mut found = Vec::new();
     twice(&promoted, &read, &mut found);
     // One finding for each term, however often it was seen.
@@ -71,6 +74,19 @@ pub(super) fn faults(histories: &[History]) -> Vec<TokenFault> {
     smaller(&noticed, &mut reported, &mut found);
     smaller(&read, &mut reported, &mut found);
     found
+}
+
+/// For each term that readings prove: the time at which it was first seen, and its token.
+fn beginnings_of_read_terms(history: &History) -> Vec<(u64, u64)> {
+    let mut promotions: BTreeMap<_, _> = history.promotions.iter().map(|it| (it.token, it.at_us)).collect();
+    let mut beginnings = Vec::new();
+    for proof in join_across_gaps(&history.proven) {
+        let read_us = proof.bounds().0;
+        // A pause can delay the first reading. A promotion counts once, so a token that comes back is a new term.
+        let promoted_us = promotions.remove(&proof.token).unwrap_or(read_us);
+        beginnings.push((read_us.min(promoted_us), proof.token));
+    }
+    beginnings
 }
 
 fn twice(promoted: &[Sighting<'_>], read: &[Sighting<'_>], found: &mut Vec<TokenFault>) {
