@@ -46,7 +46,10 @@ pub(crate) fn next_leader(candidates: &[Campaign], token: u64) -> Promoted {
         if let Some(next) = next {
             return next;
         }
-        assert!(from.elapsed() < CAP, "nobody was promoted after token {token} within {CAP:?}");
+        assert!(
+            from.elapsed() < CAP,
+            "none of {candidates:?} was promoted after token {token} within {CAP:?}"
+        );
         // Poll slowly: the candidates need the cores, and record the time of a promotion themselves.
         thread::sleep(Duration::from_millis(10));
     }

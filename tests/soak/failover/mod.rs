@@ -22,12 +22,20 @@ use crate::support::{CAP, Campaign, Stalls, eventually, median, rounds, unique_g
 /// Runs a scenario without strict mode, which shows the danger, and in strict mode with this number of replicas. Both
 /// run at the same time, because most of it is waiting.
 fn without_and_with_strict(replicas: u32, play: impl Fn(Option<u32>) + Sync) {
+    let test = thread::current().name().unwrap_or_default().to_owned();
     thread::scope(|scope| {
         for strict in [None, Some(replicas)] {
             let play = &play;
-            scope.spawn(move || play(strict));
+            // A panic prints the name of its thread.
+            let named = thread::Builder::new().name(format!("{test}, {}", mode(strict)));
+            named.spawn_scoped(scope, move || play(strict)).expect("a thread can be spawned");
         }
     });
+}
+
+/// Describes the mode, for messages.
+fn mode(strict: Option<u32>) -> String {
+    strict.map_or("not strict".to_owned(), |replicas| format!("strict with {replicas} replicas"))
 }
 
 /// Candidates of one group, each with a URL of its own.
@@ -92,7 +100,11 @@ impl Candidates {
     fn take_over(&self, leader: Promoted, from_us: u64, bound: Duration) -> u64 {
         let next = next_leader(&self.all, leader.token);
         let own = self.stalls.time_without(from_us, next.at_us);
-        assert!(own <= bound, "no leader for {own:?}, besides the machine's stalls; bound {bound:?}");
+        assert!(
+            own <= bound,
+            "{}: no leader for {own:?}, besides the machine's stalls; bound {bound:?}",
+            self.kind()
+        );
         next.at_us.saturating_sub(from_us)
     }
 
@@ -103,13 +115,13 @@ impl Candidates {
         let histories = end(&mut self.all);
         let (wrong, two) = (violations(&histories), overlaps(&histories));
         let allowed = if self.strict.is_some() { 0 } else { two.len() };
-        assert!(wrong.len() == allowed, "{}", wrong.join("\n"));
+        assert!(wrong.len() == allowed, "{}:\n{}", self.kind(), wrong.join("\n"));
         two.iter().map(|it| it.length_us()).max().unwrap_or_default()
     }
 
     /// The mode, for messages.
     fn kind(&self) -> String {
-        self.strict.map_or("not strict".to_owned(), |replicas| format!("strict with {replicas} replicas"))
+        mode(self.strict)
     }
 }
 

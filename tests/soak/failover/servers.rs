@@ -136,7 +136,7 @@ fn fail_over(start: fn() -> Rig, fault: Fault) {
     let mut both = [&mut first, &mut second];
     let poll = both.each_mut().map(|candidates| {
         for name in ["one", "two", "three"] {
-            candidates.add(name, &rig.url());
+            candidates.add(&format!("{name} ({})", candidates.kind()), &rig.url());
         }
         LeaderPoll::new(RedisStore::open(&rig.url()).expect("a good URL"), &candidates.group)
     });
@@ -191,7 +191,12 @@ fn fail_over(start: fn() -> Rig, fault: Fault) {
         );
         // An old master that comes back considers itself the master for ten seconds, and some sentinels believe that
         // for two. Still no instance uses it.
-        assert!(worst_us <= us(TTL), "two leaders for {:.1} ms, bound {TTL:?}", ms(worst_us));
+        assert!(
+            worst_us <= us(TTL),
+            "{}: two leaders for {:.1} ms, bound {TTL:?}",
+            candidates.kind(),
+            ms(worst_us)
+        );
     }
 }
 
@@ -210,7 +215,8 @@ fn terminate(candidates: &mut Candidates, index: usize) {
         candidate.terminate();
         candidate.wait_exit(CAP);
         let stopped_us = candidate.wait_event(0, "stopped", CAP).at_us();
-        candidates.stalls.expect_waits("a stop", from_us..stopped_us, 2, TTL / 2);
+        let what = format!("{}: a stop", candidates.kind());
+        candidates.stalls.expect_waits(&what, from_us..stopped_us, 2, TTL / 2);
     }
 }
 
