@@ -193,6 +193,8 @@ pub(crate) fn freeze(pid: u32) {
     while !is_frozen(pid) {
         assert!(from.elapsed() < CAP, "process {pid} does not stop");
         thread::yield_now();
+        // tests/stall.sh may have resumed it meanwhile.
+        signal(pid, Signal::STOP);
     }
 }
 
