@@ -713,6 +713,41 @@ fn a_win_writes_the_term_in_full_and_the_lease_with_its_expiry() {
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
+fn a_lease_is_won_with_set_nx_px() {
+    let server = Server::start();
+    let mut a = instance(&server.url(), "a");
+    let expected = format!(r#"lua] "SET" "{}" "a" "NX" "PX" "30000""#, a.group.lease());
+    let mut commands = server.monitor(CAP);
+    for lease in ["a free lease", "its own lease"] {
+        a.win();
+        let set = commands.find(|line| line.contains(r#"lua] "SET""#)).expect("a win sets the lease");
+        assert!(set.ends_with(&expected), "{lease}: {set}");
+    }
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn an_attempt_does_not_win_if_set_nx_is_refused() {
+    const RIVAL_SETS_FIRST: &str = "local server = redis
+        local function call(command, ...)
+          if command == 'SET' then server.call('SET', KEYS[1], 'rival') end
+          return server.call(command, ...)
+        end
+        local redis = {call = call, pcall = server.pcall, error_reply = server.error_reply}
+        ";
+    let server = Server::start();
+    let mut a = instance(&server.url(), "a");
+    super::PLANTED_BUG.set(RIVAL_SETS_FIRST.to_owned());
+    let result = a.acquire_above(0);
+    super::PLANTED_BUG.take();
+
+    let message = expect_refused(result, ErrorClass::Transient);
+    assert!(message.contains("another client took the lease"), "{message}");
+    assert_eq!(server.command(&["GET", a.group.lease()]).text(), "rival");
+}
+
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
 fn a_server_out_of_memory_still_elects_renews_and_releases() {
     let server = Server::with(&["--maxmemory", "1", "--maxmemory-policy", "noeviction"]);
     assert!(matches!(server.command(&["SET", "a", "b"]), Reply::Error(e) if e.starts_with("OOM")));

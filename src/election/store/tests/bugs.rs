@@ -58,8 +58,14 @@ fn on_redis(test: fn(&TestStore<'_>)) {
     test(&TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &elapse });
 }
 
-const BUGS: [Bug; 13] = [
+const BUGS: [Bug; 14] = [
     // At most one leader.
+    Bug {
+        does: "set the lease without NX",
+        before: "if arg[1] == 'SET' and arg[4] == 'NX' then table.remove(arg, 4) end",
+        after: "",
+        noticed_by: a_lease_is_won_with_set_nx_px,
+    },
     Bug {
         does: "treat every lease as their own",
         before: "if arg[1] == 'GET' then return call(unpack(arg)) and ARGV[1] end",
@@ -80,7 +86,8 @@ const BUGS: [Bug; 13] = [
     },
     Bug {
         does: "write the lease before all checks",
-        before: "if arg[1] == 'HMGET' and #ARGV == 9 then call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end",
+        before: "if arg[1] == 'HMGET' and arg[3] == 'token' and #ARGV == 9 then
+          call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end",
         after: "",
         noticed_by: an_invalid_token_is_an_error_that_names_the_term_key_and_nothing_is_written,
     },

@@ -1,4 +1,4 @@
--- Tries to win the lease.
+-- Tries to win the lease with SET NX PX. `acquire` in includes/attempt.lua has the steps.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
 -- Returns 'won', the token and the time (µs); what includes/held.lua returns; or 'ghost' for an outdated attempt.

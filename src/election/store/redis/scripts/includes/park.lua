@@ -7,15 +7,15 @@
 --#include "attempt.lua"
 
 -- Parks the lease if another instance may still lead. Returns the script's reply, or else nil and the data set if the
--- caller may win. `term` has the fields that `acquire` has read.
-local function park(lease, term_key, caller, holder, term, now_ms)
+-- caller may win. `last` comes from `read_last`.
+local function park(lease, term_key, caller, holder, last, now_ms)
   local parked_id = 'hold/' .. caller.id
   local data_set, attached = read_data_set(caller.replicas)
   if type(data_set) == 'table' then return data_set end
   local is_known = recorded_data_set(term_key) == data_set
   if holder == parked_id and is_known then return stand_by(lease, term_key, caller, holder) end
   -- The last holder may have known of a longer ttl than this instance does.
-  local longest = math.max(caller.longest, tonumber(term[7]) or 0)
+  local longest = math.max(caller.longest, tonumber(last.longest) or 0)
   data_set = count_replicas(term_key, data_set, attached, caller.replicas, longest)
   -- For how long the lease must be parked before an instance can win it, in milliseconds.
   local parked_for = 0
@@ -26,14 +26,14 @@ local function park(lease, term_key, caller, holder, term, now_ms)
   elseif not is_known then
     -- This data set may lack a lease that was won in another one, also if it has an old lease of this instance.
     parked_for = longest
-  elseif not holder and term[2] ~= caller.id then
+  elseif not holder and last.holder ~= caller.id then
     -- If the lease vanished before its expiry, its holder may still lead. Only the holder itself knows that it does
     -- not.
-    parked_for = math.min((tonumber(term[5]) or 0) - now_ms, longest)
+    parked_for = math.min((tonumber(last['until']) or 0) - now_ms, longest)
   end
   if parked_for <= 0 then return nil, data_set end
 
-  clear_lease(lease, caller.ttl)
+  drop_own_lease(lease, caller.ttl)
   redis.call('HSET', term_key, 'holder', parked_id, 'attempt', caller.attempt, 'until', digits(now_ms + parked_for),
     'replicas', caller.replicas, 'longest', digits(longest))
   redis.call('SET', lease, parked_id, 'PX', digits(parked_for))
