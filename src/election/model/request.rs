@@ -44,9 +44,14 @@ impl LeaseOperation {
         matches!(self.action, Action::Release { .. }) && !self.group.is_shard()
     }
 
-    /// The name of the reason, and the error.
-    pub(crate) fn end_reason(&self) -> (&'static str, &str) {
-        self.reason.as_ref().map_or((UNUSED, ""), |reason| (reason.name, &reason.error))
+    /// Why the term ended, as the record names it.
+    pub(crate) fn reason_name(&self) -> &'static str {
+        self.reason.as_ref().map_or(UNUSED, |reason| reason.name)
+    }
+
+    /// The error that ended the term, or an empty string.
+    pub(crate) fn error_text(&self) -> &str {
+        self.reason.as_ref().map_or("", |reason| &reason.error)
     }
 }
 
@@ -91,11 +96,10 @@ pub(crate) enum Action {
 
 /// The operation that reads who holds a lease.
 pub(crate) fn look(group: &Group) -> LeaseOperation {
-    let (id, ttl) = (InstanceId::default(), Duration::ZERO);
     LeaseOperation {
         group: group.clone(),
-        id,
-        ttl,
+        id: InstanceId::default(),
+        ttl: Duration::ZERO,
         action: Action::Look,
         strict: None,
         reason: None,

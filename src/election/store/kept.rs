@@ -28,7 +28,10 @@ impl<'a, S: Any + Send + ?Sized> LentSession<'a, S> {
         kept: Option<&'a KeptSessions>,
         open: impl FnOnce() -> io::Result<Box<S>>,
     ) -> Result<Self, Error> {
-        let session = kept.and_then(KeptSessions::take).map_or_else(open, Ok).map_err(Error::session)?;
+        let session = match kept.and_then(KeptSessions::take) {
+            Some(idle) => idle,
+            None => open().map_err(Error::session)?,
+        };
         Ok(Self { session: Some(session), kept })
     }
 }
@@ -56,11 +59,13 @@ impl<S: Any + Send + ?Sized> Drop for LentSession<'_, S> {
 }
 
 impl KeptSessions {
+    /// Takes an idle session of this type, if there is one.
     fn take<T: Any>(&self) -> Option<T> {
         let session = locked(&self.0).get_mut(&TypeId::of::<T>())?.pop()?;
         Some(*session.downcast().ok()?)
     }
 
+    /// Keeps a session for later, or closes it if enough are idle.
     fn put<T: Any + Send>(&self, session: T) {
         let mut sessions = locked(&self.0);
         let idle = sessions.entry(TypeId::of::<T>()).or_default();

@@ -69,26 +69,44 @@ impl MembershipRecord {
         self.entries.values().any(|(_, expires)| *expires > now)
     }
 
-    /// Also returns whether to notify the members.
+    /// Applies the request and reads the record. Also returns whether the entries have changed.
     pub(crate) fn exchange(&mut self, request: &MembershipRequest, now: Duration) -> (MembershipReply, bool) {
         let mut has_changed = false;
         if let Some((entry, lifetime)) = &request.entry {
+            let is_leaving = lifetime.is_zero();
             let has_text = |digest| self.texts.contains_key(digest) || request.texts.contains_key(digest);
-            if !lifetime.is_zero() && !entry.digests.iter().all(has_text) {
+            if !is_leaving && !entry.digests.iter().all(has_text) {
                 return (MembershipReply::TextMissing, false);
             }
-            let before: Vec<_> = self.entries.values().map(|(entry, _)| entry.clone()).collect();
-            self.entries.insert(entry.id.clone(), (entry.clone(), now.saturating_add(*lifetime)));
-            self.entries.retain(|_, (_, expires)| *expires > now);
-            has_changed = self.entries.values().map(|(entry, _)| entry).ne(&before);
+
             self.texts.extend(request.texts.clone());
-            self.texts.retain(|digest, _| self.entries.values().any(|(it, _)| it.digests.contains(digest)));
+            has_changed = self.write(entry, *lifetime, now);
         }
+        (self.read(&request.known, now), has_changed)
+    }
+
+    /// Stores an entry, and drops expired entries and unused texts. Returns whether more than an expiry has changed.
+    fn write(&mut self, entry: &MemberEntry, lifetime: Duration, now: Duration) -> bool {
+        let before: Vec<_> = self.entries.values().map(|(entry, _)| entry.clone()).collect();
+        self.entries.insert(entry.id.clone(), (entry.clone(), now.saturating_add(lifetime)));
+        self.entries.retain(|_, (_, expires)| *expires > now);
+
+        let after: Vec<_> = self.entries.values().map(|(entry, _)| entry).collect();
+        self.texts.retain(|digest, _| after.iter().any(|entry| entry.digests.contains(digest)));
+        before.iter().ne(after)
+    }
+
+    /// The live entries, with those of their texts that the caller does not know.
+    fn read(&self, known_digests: &[String], now: Duration) -> MembershipReply {
         let live = self.entries.values().filter(|(_, expires)| *expires > now);
         let entries: Vec<_> = live.map(|(entry, _)| entry.clone()).collect();
-        let unknown =
-            entries.iter().flat_map(|entry| &entry.digests).filter(|it| !request.known.contains(it));
-        let texts = unknown.map(|digest| (digest.clone(), Arc::clone(&self.texts[digest]))).collect();
-        (MembershipReply::Members(entries, texts), has_changed)
+
+        let mut texts = Texts::new();
+        for digest in entries.iter().flat_map(|entry| &entry.digests) {
+            if !known_digests.contains(digest) {
+                texts.insert(digest.clone(), Arc::clone(&self.texts[digest]));
+            }
+        }
+        MembershipReply::Members(entries, texts)
     }
 }

@@ -265,35 +265,55 @@ impl MemoryState {
 
     /// Wakes the listeners that use this connection, because it has changed.
     fn wake_listeners(&self, connection: &Arc<MemoryConnection>) {
-        let affected = self.listeners.iter().filter(|it| Arc::ptr_eq(&it.connection, connection));
-        affected.for_each(|listener| listener.waker.wake());
+        for listener in &self.listeners {
+            if Arc::ptr_eq(&listener.connection, connection) {
+                listener.waker.wake();
+            }
+        }
     }
 
+    /// Applies an operation to its group's keys and record, and announces a release.
     fn execute(&mut self, operation: &LeaseOperation) -> Result<ScriptReply, CallError> {
-        let now = self.now();
-        let time = SystemTime::now();
-        let time_us = u64::try_from(since_epoch(time).as_micros()).unwrap_or(LONGEST_TOKEN);
         let lease = operation.group.lease();
-        let keys = self.groups.entry(lease.to_owned()).or_default();
-        keys.expire(|end| end <= now);
-        keys.standbys.terms.has_runs = self.records.has_runs(lease);
-        let wake = |id: &InstanceId, token| {
-            self.listeners.iter().for_each(|listener| listener.push(lease, token, Some(id)));
-            // If that standby has gone, the announcement follows at once.
-            true
-        };
-        let wake = (!operation.group.is_shard()).then_some(&wake as _);
-        // All leases of a process are in one data set.
-        let server = ServerState { now, time_us, data_set: &DataSetId::default(), replicas: 0, wake };
-        let reply = keys.execute(operation, server)?;
+        let time = SystemTime::now();
+        let reply = self.execute_on_keys(operation, time)?;
         self.records.note(operation, &reply.answer, unix_us(time + self.date_shift(lease)));
+
         match (operation.action, &reply.answer) {
             (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
-                self.listeners.iter().for_each(|listener| listener.push(lease, token, None));
+                publish(&self.listeners, lease, token, None);
                 Ok(Answer::Released.into())
             }
             _ => Ok(reply),
         }
+    }
+
+    /// Does the part of a Redis server: expires the lease, and runs the operation's script.
+    fn execute_on_keys(
+        &mut self,
+        operation: &LeaseOperation,
+        time: SystemTime,
+    ) -> Result<ScriptReply, CallError> {
+        let now = self.now();
+        let lease = operation.group.lease();
+        let keys = self.groups.entry(lease.to_owned()).or_default();
+        keys.expire(|end| end <= now);
+        keys.standbys.terms.has_runs = self.records.has_runs(lease);
+
+        let wake = |successor: &InstanceId, token| {
+            publish(&self.listeners, lease, token, Some(successor));
+            // We can assume that it listens, because all followers are notified right after it.
+            true
+        };
+        let server = ServerState {
+            now,
+            time_us: u64::try_from(since_epoch(time).as_micros()).unwrap_or(LONGEST_TOKEN),
+            // All leases of a process are in one data set.
+            data_set: &DataSetId::default(),
+            replicas: 0,
+            wake: if operation.group.is_shard() { None } else { Some(&wake) },
+        };
+        keys.execute(operation, server)
     }
 }
 
@@ -306,16 +326,22 @@ impl Session for MemorySession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
         let mut state = self.store.lock();
         let now = Instant::now();
-        let execute = |operation: &LeaseOperation| {
-            deadline.remaining().ok_or_else(|| CallError::not_sent("there was no time left to begin"))?;
-            self.store.connection.check()?;
-            if operation.strict.is_none() {
-                return Ok(state.execute(operation)?.answer);
-            }
-            // There are no replicas here, so no acknowledgement can be missing.
-            self.strict_state.execute(operation, u32::MAX, now, |operation| state.execute(operation))
-        };
-        batch.iter().map(execute).collect()
+        let mut results = Vec::with_capacity(batch.len());
+        for operation in batch {
+            let result = if deadline.remaining().is_none() {
+                Err(CallError::not_sent("there was no time left to begin"))
+            } else if self.store.connection.is_cut() {
+                Err(MemoryConnection::error())
+            } else if operation.strict.is_some() {
+                // There are no replicas here, so no acknowledgement can be missing.
+                let acknowledged = u32::MAX;
+                self.strict_state.execute(operation, acknowledged, now, |operation| state.execute(operation))
+            } else {
+                state.execute(operation).map(|reply| reply.answer)
+            };
+            results.push(result);
+        }
+        results
     }
 
     fn waker(&self) -> Waker {
@@ -336,11 +362,11 @@ impl MembershipSession for MemoryMembership {
         let mut state = self.0.lock();
         self.0.connection.check()?;
         let now = state.now();
-        let (reply, has_changed) =
-            state.memberships.entry(group.name().to_owned()).or_default().exchange(request, now);
+        let record = state.memberships.entry(group.name().to_owned()).or_default();
+        let (reply, has_changed) = record.exchange(request, now);
         if has_changed {
-            let changes = group.membership_changes();
-            state.listeners.iter().for_each(|listener| listener.push(changes.lease(), 0, None));
+            // The members ignore the token.
+            publish(&state.listeners, group.membership_changes().lease(), 0, None);
         }
         Ok(reply)
     }
@@ -350,7 +376,7 @@ struct MemoryListener {
     store: MemoryStore,
     queue: ReleaseQueue,
     /// How often the connection had been cut when the listener began to listen. `None` while it does not listen.
-    listening: Option<u64>,
+    cuts_at_start: Option<u64>,
 }
 
 impl MemoryListener {
@@ -359,43 +385,47 @@ impl MemoryListener {
         let connection = Arc::clone(&store.connection);
         let queue = ReleaseQueue { releases: Arc::default(), waker: Waker::new()?, connection };
         store.lock().listeners.push(queue.clone());
-        Ok(Self { store: store.clone(), queue, listening: None })
+        Ok(Self { store: store.clone(), queue, cuts_at_start: None })
     }
 
-    /// Begins to listen, if the listener does not and the connection is not cut. Returns whether it has begun now. Fails
-    /// once after each cut.
-    fn begin_to_listen(&mut self) -> Result<bool, CallError> {
+    /// Fails once after each cut, and returns [`ListenerEvent::Listening`] once the connection works.
+    fn check_connection(&mut self) -> Result<Option<ListenerEvent>, CallError> {
+        // The connection cannot change while this lock is held.
         let _state = self.store.lock();
         let connection = &self.store.connection;
-        match self.listening {
-            Some(cuts) if cuts == connection.cuts() => return Ok(false),
-            // The cut was reported already.
-            None if connection.is_cut() => return Ok(false),
-            Some(_) | None => locked(&self.queue.releases).clear(),
+        match self.cuts_at_start {
+            Some(cuts) if cuts != connection.cuts() => {
+                locked(&self.queue.releases).clear();
+                self.cuts_at_start = None;
+                Err(MemoryConnection::error())
+            }
+            None if !connection.is_cut() => {
+                locked(&self.queue.releases).clear();
+                self.cuts_at_start = Some(connection.cuts());
+                Ok(Some(ListenerEvent::Listening))
+            }
+            // Still listening, or still cut.
+            _ => Ok(None),
         }
-        if self.listening.take().is_some() {
-            return Err(MemoryConnection::error());
-        }
-        self.listening = Some(connection.cuts());
-        Ok(true)
     }
 }
 
 impl Listener for MemoryListener {
     fn next(&mut self, group: &Group, deadline: &Deadline) -> Result<ListenerEvent, CallError> {
         loop {
-            if self.begin_to_listen()? {
-                return Ok(ListenerEvent::Listening);
+            if let Some(event) = self.check_connection()? {
+                return Ok(event);
             }
             let Some(left) = deadline.remaining() else { return Ok(ListenerEvent::Nothing) };
             let release = locked(&self.queue.releases).pop_front();
             match release {
-                Some((lease, token, None)) if group.lease() == lease => {
+                Some(ReleaseMessage { lease, token, successor: None }) if group.lease() == lease => {
                     return Ok(ListenerEvent::Released(token));
                 }
-                Some((_, token, Some(id))) if group.candidate() == Some(&id) => {
+                Some(ReleaseMessage { token, successor: Some(id), .. }) if group.candidate() == Some(&id) => {
                     return Ok(ListenerEvent::Named(token));
                 }
+                // It is for another group or instance.
                 Some(_) => {}
                 None => self.queue.waker.wait(left),
             }
@@ -403,7 +433,7 @@ impl Listener for MemoryListener {
     }
 
     fn reset(&mut self) {
-        self.listening = None;
+        self.cuts_at_start = None;
     }
 
     fn waker(&self) -> Waker {
@@ -417,8 +447,19 @@ impl Drop for MemoryListener {
     }
 }
 
-/// The lease key, the released token, and the successor if the message is only for that instance.
-type ReleaseMessage = (String, u64, Option<InstanceId>);
+struct ReleaseMessage {
+    lease: String,
+    token: u64,
+    /// Set if the message is only for that instance.
+    successor: Option<InstanceId>,
+}
+
+/// Sends a release notification to every listener.
+fn publish(listeners: &[ReleaseQueue], lease: &str, token: u64, successor: Option<&InstanceId>) {
+    for listener in listeners {
+        listener.push(ReleaseMessage { lease: lease.to_owned(), token, successor: successor.cloned() });
+    }
+}
 
 /// The release notifications that one listener has not received yet. Clones share them.
 #[derive(Clone)]
@@ -432,7 +473,7 @@ impl ReleaseQueue {
     /// A listener that falls further behind misses the oldest releases.
     const MOST_RELEASES: usize = 64;
 
-    fn push(&self, lease: &str, token: u64, successor: Option<&InstanceId>) {
+    fn push(&self, message: ReleaseMessage) {
         if self.connection.is_cut() {
             return;
         }
@@ -440,7 +481,7 @@ impl ReleaseQueue {
         if releases.len() == Self::MOST_RELEASES {
             releases.pop_front();
         }
-        releases.push_back((lease.to_owned(), token, successor.cloned()));
+        releases.push_back(message);
         self.waker.wake();
     }
 }

@@ -28,17 +28,22 @@ impl<'a> StandbyEntry<'a> {
     /// The lifetime counts in both directions. So a clock that is slightly behind hides no standby, and one that was
     /// set far back keeps no dead one.
     pub(crate) fn parse_live(text: &'a str, now_ms: u64) -> Option<Self> {
-        let (line, metadata) = text.split_once('\n').map_or((text, None), |(line, rest)| (line, Some(rest)));
+        let (line, metadata) = match text.split_once('\n') {
+            Some((line, metadata)) => (line, Some(metadata)),
+            None => (text, None),
+        };
         let mut words = line.splitn(3, ' ');
-        let (seen_ms, lifetime_ms) = (parse_token(words.next()?)?, parse_token(words.next()?)?);
+        let seen_ms = parse_token(words.next()?)?;
+        let lifetime_ms = parse_token(words.next()?)?;
         let id = words.next().filter(|id| !id.is_empty())?;
         (now_ms.abs_diff(seen_ms) < lifetime_ms).then_some(Self { seen_ms, id, metadata })
     }
 
-    /// Its rank, given the rank field of its slot.
+    /// Parses the rank field of this entry's slot. A rank with another time or id is left from an earlier entry, and is ignored.
     pub(crate) fn rank(&self, field: Option<&str>) -> Rank {
-        let text = field.and_then(|it| it.strip_suffix(&format!(" {} {}", self.seen_ms, self.id)));
-        text.and_then(Rank::parse).unwrap_or(Rank::DEFAULT)
+        let Some(field) = field else { return Rank::DEFAULT };
+        let own_suffix = format!(" {} {}", self.seen_ms, self.id);
+        field.strip_suffix(&own_suffix).and_then(Rank::parse).unwrap_or(Rank::DEFAULT)
     }
 }
 

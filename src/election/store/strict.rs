@@ -51,23 +51,27 @@ pub(crate) struct ReplicaWait {
 impl ReplicaWait {
     /// This wait, for at least the quorum of the replicas that a script has counted.
     pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
-        let quorum: u32 = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
+        let quorum = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
         Self { replicas: self.replicas.max(quorum), ..self }
     }
 
-    /// The wait after this batch. `None` if no replica has to acknowledge it.
+    /// The wait after this batch: for its largest quorum, within its shortest limit. `None` if it needs no replica.
     pub(crate) fn for_batch(batch: &[LeaseOperation]) -> Option<Self> {
-        let waits = batch.iter().filter_map(|operation| {
-            let needs_quorum = matches!(operation.action, Action::Acquire { .. } | Action::Renew { .. });
-            let replicas = operation.strict.filter(|_| needs_quorum)?.quorum();
-            let part = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
-            let millis = millis(part).max(1);
-            Some(Self { replicas, limit: Duration::from_millis(millis) }).filter(|_| replicas > 0)
-        });
+        let waits = batch.iter().filter_map(Self::for_operation);
         waits.reduce(|one, two| Self {
             replicas: one.replicas.max(two.replicas),
             limit: one.limit.min(two.limit),
         })
+    }
+
+    /// Only a strict acquire or renewal waits for replicas.
+    fn for_operation(operation: &LeaseOperation) -> Option<Self> {
+        let replicas = operation.strict?.quorum();
+        if replicas == 0 || !matches!(operation.action, Action::Acquire { .. } | Action::Renew { .. }) {
+            return None;
+        }
+        let limit = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
+        Some(Self { replicas, limit: Duration::from_millis(millis(limit).max(1)) })
     }
 }
 
@@ -100,12 +104,15 @@ impl StrictState {
     pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
         // When the first of these renewals reached the data set, another instance may have held a lease in an earlier one.
         // That lease has expired after the longest ttl. Only then may the data set be recorded.
-        let is_proof = |it: &&AcknowledgedRenewals| {
-            operation.action == Action::Renew { token: it.token }
-                && operation.strict.is_some_and(|strict| now >= it.since + strict.longest)
-        };
-        let renewals = self.renewals.get(operation.group.lease()).filter(is_proof);
-        LeaseOperation { data_set: renewals.map(|it| it.data_set.clone()), ..operation.clone() }
+        let mut data_set = None;
+        if let Some(strict) = operation.strict
+            && let Some(renewals) = self.renewals.get(operation.group.lease())
+            && operation.action == (Action::Renew { token: renewals.token })
+            && now >= renewals.since + strict.longest
+        {
+            data_set = Some(renewals.data_set.clone());
+        }
+        LeaseOperation { data_set, ..operation.clone() }
     }
 
     /// Executes an operation and its follow-up on a store in this process, where this many replicas acknowledge at once.
@@ -132,49 +139,84 @@ impl StrictState {
         acknowledged: &Result<u32, CallError>,
         now: Instant,
     ) -> Evaluation {
-        let done = |result| Evaluation { result, follow_up: None };
-        // A successful look does not end the sequence of renewals.
-        let Some(strict) = operation.strict.filter(|_| operation.action != Action::Look || reply.is_err())
-        else {
-            return done(reply.map(|reply| reply.answer));
+        let is_successful_look = operation.action == Action::Look && reply.is_ok();
+        let strict = match operation.strict {
+            Some(strict) if !is_successful_look => strict,
+            _ => return Evaluation::done(reply.map(|reply| reply.answer)),
         };
-        let renewals = self.renewals.remove(operation.group.lease());
-        let ScriptReply { answer, data_set, counted } = match reply {
+
+        // Anything but another acknowledged renewal ends the sequence of renewals.
+        let earlier_renewals = self.renewals.remove(operation.group.lease());
+        let reply = match reply {
             Ok(reply) => reply,
-            Err(error) => return done(Err(error)),
+            Err(error) => return Evaluation::done(Err(error)),
         };
-        let forget = counted
-            .and_then(|counted| counted.missing_since)
-            .map(|missing_since| operation.followed_by(Action::ForgetReplica { missing_since }));
-        match (&answer, too_few_replicas(operation, strict.with_counted(counted), acknowledged)) {
-            (Answer::Won { .. }, None) => Evaluation { result: Ok(answer), follow_up: forget },
-            (Answer::Won { token, .. }, Some(error)) => {
-                // Nobody leads with this lease, so it must not keep others out. The followers are not notified,
-                // because they would not get more acknowledgements.
-                let follow_up = Some(operation.followed_by(Action::Withdraw { token: *token }));
-                Evaluation { result: Err(error), follow_up }
+        if let Some(error) = too_few_replicas(operation, strict.with_counted(reply.counted), acknowledged) {
+            return Evaluation::without_quorum(operation, reply, error);
+        }
+        if matches!(reply.answer, Answer::Renewed { .. })
+            && let Some(data_set) = &reply.data_set
+        {
+            self.note_renewal(operation, data_set, earlier_renewals, now);
+        }
+        Evaluation::with_quorum(operation, reply)
+    }
+
+    /// Notes an acknowledged renewal. It continues the earlier ones if its term and data set are the same.
+    fn note_renewal(
+        &mut self,
+        operation: &LeaseOperation,
+        data_set: &DataSetId,
+        earlier: Option<AcknowledgedRenewals>,
+        now: Instant,
+    ) {
+        let Action::Renew { token } = operation.action else { return };
+        let renewals = match earlier {
+            Some(earlier) if earlier.token == token && earlier.data_set == *data_set => earlier,
+            _ => AcknowledgedRenewals { token, data_set: data_set.clone(), since: now },
+        };
+        self.renewals.insert(operation.group.lease().to_owned(), renewals);
+    }
+}
+
+impl Evaluation {
+    fn done(result: Result<Answer, CallError>) -> Self {
+        Self { result, follow_up: None }
+    }
+
+    /// Enough replicas have acknowledged the operation, so its answer stands.
+    fn with_quorum(operation: &LeaseOperation, reply: ScriptReply) -> Self {
+        let ScriptReply { answer, data_set, counted } = reply;
+        let follow_up = match answer {
+            // A replica that has been missing for the longest ttl need no longer be counted.
+            Answer::Won { .. } | Answer::Renewed { .. } => counted
+                .and_then(|counted| counted.missing_since)
+                .map(|missing_since| operation.followed_by(Action::ForgetReplica { missing_since })),
+            // This attempt has parked the lease in a new data set.
+            Answer::Held(_) if data_set.is_some() => {
+                Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) })
             }
-            (Answer::Renewed { .. }, Some(error)) => done(Err(error)),
-            (Answer::Renewed { .. }, None) => {
-                if let (Action::Renew { token }, Some(data_set)) = (operation.action, data_set) {
-                    let continues = |it: &AcknowledgedRenewals| it.token == token && it.data_set == data_set;
-                    let since = renewals.filter(continues).map_or(now, |renewals| renewals.since);
-                    let renewals = AcknowledgedRenewals { token, data_set, since };
-                    self.renewals.insert(operation.group.lease().to_owned(), renewals);
-                }
-                Evaluation { result: Ok(answer), follow_up: forget }
-            }
+            _ => None,
+        };
+        Self { result: Ok(answer), follow_up }
+    }
+
+    /// Too few replicas have acknowledged the operation, so it fails if it has written the lease.
+    fn without_quorum(operation: &LeaseOperation, reply: ScriptReply, error: CallError) -> Self {
+        match reply.answer {
+            // Nobody leads with this lease, so it must not keep others out. The followers are not notified,
+            // because they would not get more acknowledgements.
+            Answer::Won { token, .. } => Self {
+                result: Err(error),
+                follow_up: Some(operation.followed_by(Action::Withdraw { token })),
+            },
+            Answer::Renewed { .. } => Self::done(Err(error)),
             // The lease will be parked again and again until enough replicas acknowledge it. The user must know why
             // nobody leads.
-            (Answer::Held(_), Some(error)) if data_set.is_some() => {
-                done(Err(error.with_outcome(Outcome::Refused)))
+            Answer::Held(_) if reply.data_set.is_some() => {
+                Self::done(Err(error.with_outcome(Outcome::Refused)))
             }
-            (Answer::Held(_), None) if data_set.is_some() => {
-                let follow_up =
-                    Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) });
-                Evaluation { result: Ok(answer), follow_up }
-            }
-            _ => done(Ok(answer)),
+            answer => Self::done(Ok(answer)),
         }
     }
 }
@@ -219,10 +261,13 @@ fn too_few_replicas(
         Err(error) if quorum > 0 => (error.class(), error.to_string()),
         Err(_) => return None,
     };
-    let (replicas, lease) = (strict.replicas, operation.group.lease());
-    let mut message: String = format!(
+    let replicas = strict.replicas;
+    let lease = operation.group.lease();
+    let mut message = format!(
         "strict mode needs {quorum} of the {replicas} replicas to acknowledge the lease {lease}: {cause}"
     );
+
+    // The configured quorum was reached, so only the extra replicas that the group has counted are in the way.
     if let (Some(configured), Ok(count)) = (operation.strict, acknowledged)
         && *count >= configured.quorum()
     {

@@ -64,221 +64,233 @@ pub(crate) struct ServerState<'a> {
     pub(crate) wake: Option<WakeFunction<'a>>,
 }
 
+/// The arguments of an acquire.
+struct AcquireRequest {
+    /// The caller, as it is recorded if it does not win.
+    caller: StoredStandby,
+    ttl: Duration,
+    strict: Option<Strictness>,
+    attempt: u64,
+    floor: u64,
+    after_outage: bool,
+}
+
+/// Whether strict mode lets an attempt win.
+enum Parking {
+    /// It may win. The reply must name these replicas.
+    NotNeeded(Option<CountedReplicas>),
+    /// The lease is parked, and this is the script's reply.
+    Parked(ScriptReply),
+}
+
 impl GroupKeys {
     /// Deletes the lease if its expiry is past.
     pub(crate) fn expire(&mut self, is_past: impl Fn(Duration) -> bool) {
         self.lease.take_if(|lease| lease.expires.is_some_and(is_past));
     }
 
-    /// Does what the script does. Call [`expire`](Self::expire) first.
+    /// Does what the operation's script does. A lease counts as held until [`expire`](Self::expire) has deleted it.
     pub(crate) fn execute(
         &mut self,
         operation: &LeaseOperation,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        let time = Duration::from_micros(server.time_us);
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
-        let names_this_data_set = operation.data_set.as_ref() == Some(server.data_set);
         match operation.action {
             Action::Acquire { attempt, floor, wait, rank, after_outage } => {
-                let mut caller = StoredStandby { id: id.clone(), rank, seen: time, lifetime: ttl };
-                let reply = self.acquire(operation, &caller, attempt, floor, after_outage, server)?;
-                if let (Answer::Held(lease), Some(_)) = (&reply.answer, server.wake) {
-                    caller.lifetime += lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
-                    self.standbys.register(caller, after_outage);
-                }
-                return Ok(reply);
-            }
-            Action::Renew { token } if self.is_held(id, token) => {
-                strict.iter().try_for_each(|strict| server.check_replicas(strict.replicas))?;
-                let resign = self.resign == Some(token);
-                let (lease, term) = self.lease_and_term();
-                // If somebody removed the expiry, the lease gets one again.
-                let left = remaining(lease, server.now).unwrap_or(ttl);
-                let expires = server.now.saturating_add(ttl);
-                lease.expires = Some(expires);
-                let Some(renewal) = strict else { return Ok(Answer::Renewed { left, resign }.into()) };
-                term.until = Some(expires);
-                if names_this_data_set {
-                    term.data_set = Some(server.data_set.clone());
-                }
-                let data_set = Some(server.data_set.clone());
-                let longest: Duration = term.strict.map_or(ttl, |strict| strict.longest);
-                let counted: Option<CountedReplicas> =
-                    term.count_replicas(Strictness { replicas: renewal.replicas, longest }, server);
-                return Ok(ScriptReply { answer: Answer::Renewed { left, resign }, data_set, counted });
-            }
-            Action::Release { token } | Action::Withdraw { token } => {
-                let is_held = self.is_held(id, token);
-                let is_its_term = |term: &&mut StoredTerm| term.token == token && term.holder == *id;
-                if let Some(term) = self.term.as_mut().filter(is_its_term)
-                    && (is_held || self.lease.is_none())
+                let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
+                let request = AcquireRequest { caller, ttl, strict, attempt, floor, after_outage };
+                let reply = self.acquire(&request, server)?;
+                if let Answer::Held(lease) = &reply.answer
+                    && server.has_standbys()
                 {
-                    // This term has ended, so other instances need not wait for its expiry.
-                    term.until = term.until.and(Some(Duration::ZERO));
-                    if matches!(operation.action, Action::Withdraw { .. }) {
-                        term.holder = parked_by(id);
-                        self.standbys.terms.withdraw();
-                    } else if is_held {
-                        self.standbys.terms.end(operation.end_reason().0, Some(time));
-                        self.standbys.give_turn(token, time);
-                    }
+                    self.record_standby(request, lease, wait);
                 }
-                if is_held {
-                    self.lease = None;
-                    let wake = server.wake.filter(|_| operation.notifies());
-                    let has_successor =
-                        wake.is_some_and(|wake| self.standbys.wake_successor(token, time, wake));
-                    return Ok(if has_successor { Answer::HandedOver } else { Answer::Released }.into());
-                }
+                Ok(reply)
             }
-            Action::Announce { .. } => return Ok(Answer::Released.into()),
-            Action::ConfirmParked if self.is_parked_by(id) && names_this_data_set => {
-                let strict = strict.expect("only strict mode parks a lease");
-                server.check_replicas(strict.replicas)?;
-                let (lease, term) = self.lease_and_term();
-                let expires = Some(server.now.saturating_add(term.longest_ttl(strict)));
-                (lease.expires, term.until, term.data_set) =
-                    (expires, expires, Some(server.data_set.clone()));
-            }
-            Action::ForgetReplica { missing_since } => {
-                let configured = strict.map_or(0, |strict| strict.replicas);
-                let is_missing = |it: &mut CountedReplicas| it.missing_since == Some(missing_since);
-                if let Some(term) = &mut self.term
-                    && let Some(counted) = term.counted.take_if(is_missing)
-                {
-                    let replicas: u32 = counted.replicas - 1;
-                    term.counted =
-                        (replicas > configured).then_some(CountedReplicas { replicas, missing_since: None });
-                    return Ok(Answer::Recorded.into());
-                }
-                return Ok(Answer::Outdated.into());
-            }
-            Action::Resign => {
-                let answer = self.look(server.now);
-                if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
-                    self.resign = Some(*token);
-                    self.standbys.name_successor(Some(id.clone()).filter(|id| !id.as_str().is_empty()));
-                }
-                return Ok(answer.into());
-            }
-            Action::RecordFailure { token } => {
-                let is_latest =
-                    self.term.as_ref().is_some_and(|term| term.token == token && term.holder == *id);
-                if is_latest {
-                    self.standbys.terms.end(operation.end_reason().0, None);
-                }
-                return Ok(if is_latest { Answer::Recorded } else { Answer::Outdated }.into());
-            }
-            Action::Renew { .. } | Action::ConfirmParked | Action::Look => {}
+            Action::Renew { token } => self.renew(operation, token, server),
+            Action::Release { token } => Ok(self.release(operation, token, server).into()),
+            Action::Look => Ok(self.look(server.now).into()),
+            Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
+            Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
+            Action::Announce { .. } => Ok(Answer::Released.into()),
+            Action::Withdraw { token } => Ok(self.withdraw(id, token, server.now).into()),
+            Action::ConfirmParked => Ok(self.confirm_parked(operation, server)?.into()),
+            Action::ForgetReplica { missing_since } => Ok(self.forget_replica(missing_since, strict).into()),
         }
-        Ok(self.look(server.now).into())
     }
 
+    /// Tries to win the lease, by the steps of `attempt.lua`.
     fn acquire(
         &mut self,
-        operation: &LeaseOperation,
-        caller: &StoredStandby,
-        attempt: u64,
-        floor: u64,
-        after_outage: bool,
+        request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         self.shorten(server.now);
-        let is_parked_by_us = strict.is_some() && self.is_parked_by(id);
-        if !is_parked_by_us && self.lease.as_ref().is_some_and(|lease| lease.holder != *id) {
+        if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
         }
-        let parked_id = parked_by(id);
-        let mut term = self.term.clone().unwrap_or_default();
-        if (term.holder == *id || term.holder == parked_id) && attempt <= term.attempt {
+        let last = self.term.clone().unwrap_or_default();
+        if request.is_outdated_by(&last) {
             return Ok(Answer::Outdated.into());
         }
-        let last = term.token;
-        let token = next_token(last, server.time_us, floor).ok_or_else(|| {
-            CallError::new(
-                Outcome::Refused,
-                ErrorClass::Permanent,
-                format!("no token is left above {last} and {floor}; tokens end at {LONGEST_TOKEN}"),
-            )
-        })?;
-        let mut counted: Option<CountedReplicas> = None;
-        if let Some(strict) = strict {
-            server.check_replicas(strict.replicas)?;
-            let is_known = term.data_set.as_ref() == Some(server.data_set);
-            if is_parked_by_us && is_known {
-                return Ok(self.look(server.now).into());
-            }
-            // The last holder may have known of a longer ttl than this instance does.
-            let longest = term.longest_ttl(strict);
-            counted = term.count_replicas(Strictness { longest, ..strict }, server);
-            self.term.get_or_insert_default().counted = term.counted;
-            let parked_for = if is_parked_by_us {
-                // Too few replicas acknowledged the parked lease in time. It is written again for the rest of its time.
-                let left = self.lease.as_ref().and_then(|lease| remaining(lease, server.now));
-                left.filter(|left| !left.is_zero()).unwrap_or(longest)
-            } else if !is_known {
-                longest
-            } else if self.lease.is_none() && term.holder != *id {
-                // If the lease vanished before its expiry, its holder may still lead.
-                term.until.unwrap_or_default().saturating_sub(server.now).min(longest)
-            } else {
-                Duration::ZERO
-            };
-            if !parked_for.is_zero() {
-                let expires = Some(server.now.saturating_add(parked_for));
-                self.lease = Some(Lease { holder: parked_id.clone(), expires });
-                let strict = Some(Strictness { longest, ..strict });
-                self.term = Some(StoredTerm { holder: parked_id, attempt, until: expires, strict, ..term });
-                let data_set = Some(server.data_set.clone()).filter(|_| !is_known);
-                return Ok(ScriptReply {
-                    answer: self.look(server.now),
-                    data_set,
-                    counted: counted.filter(|_| !is_known),
-                });
-            }
-        }
+        let token = next_token(last.token, server.time_us, request.floor)
+            .ok_or_else(|| no_token_left(last.token, request.floor))?;
+
+        let counted = match self.park(request, server)? {
+            Parking::Parked(reply) => return Ok(reply),
+            Parking::NotNeeded(counted) => counted,
+        };
         if self.lease.is_none()
-            && server.wake.is_some_and(|wake| self.standbys.is_reserved(caller, after_outage, last, wake))
+            && let Some(wake) = server.wake
+            && self.standbys.reserve_for_better(&request.caller, request.after_outage, last.token, wake)
         {
-            let (holder, remaining) = (PARKED_PREFIX.into(), Some(RESERVED_RETRY));
-            return Ok(Answer::Held(HeldLease { holder, token: None, remaining, strict: None }).into());
+            return Ok(Answer::Held(reserved_lease()).into());
         }
-        if server.wake.is_some() {
-            self.standbys.term_began(caller);
-        }
-        let expires = Some(server.now.saturating_add(ttl));
-        self.lease = Some(Lease { holder: id.clone(), expires });
-        self.term = Some(StoredTerm {
-            token,
-            holder: id.clone(),
-            attempt,
-            ttl,
-            // After an instance that is not strict, the next one that is strict must park the lease first.
-            data_set: strict.and(term.data_set),
-            until: strict.and(expires),
-            strict,
-            counted: term.counted,
-        });
+
+        self.begin_term(request, token, server);
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
-        let data_set = strict.map(|_| server.data_set.clone());
+        let data_set = request.strict.is_some().then(|| server.data_set.clone());
         Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set, counted })
     }
 
+    /// Writes the lease and the term of a win.
+    fn begin_term(&mut self, request: &AcquireRequest, token: u64, server: ServerState<'_>) {
+        let &AcquireRequest { ref caller, ttl, strict, attempt, .. } = request;
+        if server.has_standbys() {
+            self.standbys.term_began(caller);
+        }
+        let expires = Some(server.now.saturating_add(ttl));
+        self.lease = Some(Lease { holder: caller.id.clone(), expires });
+
+        let last = self.term.take().unwrap_or_default();
+        let mut term =
+            StoredTerm { token, holder: caller.id.clone(), attempt, ttl, strict, until: expires, ..last };
+        if strict.is_none() {
+            // After an instance that is not strict, the next one that is strict must park the lease first.
+            term.data_set = None;
+            term.until = None;
+        }
+        self.term = Some(term);
+    }
+
+    /// Records a caller that has not won. Its entry lasts until one ttl after its next attempt is due.
+    fn record_standby(&mut self, request: AcquireRequest, lease: &HeldLease, wait: Duration) {
+        let next_attempt_in = lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
+        let standby = StoredStandby { lifetime: next_attempt_in + request.ttl, ..request.caller };
+        self.standbys.register(standby, request.after_outage);
+    }
+
+    /// Gives the lease its full ttl again, if the caller holds it with this token.
+    fn renew(
+        &mut self,
+        operation: &LeaseOperation,
+        token: u64,
+        server: ServerState<'_>,
+    ) -> Result<ScriptReply, CallError> {
+        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
+        if !self.is_held(id, token) {
+            return Ok(self.look(server.now).into());
+        }
+        if let Some(strict) = strict {
+            server.check_replicas(strict.replicas)?;
+        }
+
+        let resign = self.resign == Some(token);
+        let (lease, term) = self.lease_and_term();
+        // If somebody removed the expiry, the lease gets one again.
+        let left = remaining(lease, server.now).unwrap_or(ttl);
+        lease.expires = Some(server.now.saturating_add(ttl));
+        let answer = Answer::Renewed { left, resign };
+        let Some(strict) = strict else { return Ok(answer.into()) };
+
+        // Strict mode also records the expiry, the data set and the replicas.
+        term.until = lease.expires;
+        if operation.data_set.as_ref() == Some(server.data_set) {
+            term.data_set = Some(server.data_set.clone());
+        }
+        let longest = term.strict.map_or(ttl, |recorded| recorded.longest);
+        let counted = term.count_replicas(Strictness { longest, ..strict }, server);
+        Ok(ScriptReply { answer, data_set: Some(server.data_set.clone()), counted })
+    }
+
+    /// Deletes the lease if the caller holds it with this token, and wakes the successor.
+    fn release(&mut self, operation: &LeaseOperation, token: u64, server: ServerState<'_>) -> Answer {
+        let id = &operation.id;
+        if self.lease.is_some() && !self.is_held(id, token) {
+            return self.look(server.now);
+        }
+        if let Some(term) = self.term_of(id, token) {
+            // This term has ended, so strict instances need not wait for its expiry.
+            term.update_expiry(Duration::ZERO);
+        }
+        if self.lease.is_none() {
+            return Answer::Vacant;
+        }
+
+        self.lease = None;
+        if self.term_of(id, token).is_some() {
+            self.standbys.terms.end(operation.reason_name(), Some(server.time()));
+            self.standbys.give_turn(token, server.time());
+        }
+        if operation.notifies()
+            && let Some(wake) = server.wake
+            && self.standbys.wake_successor(token, server.time(), wake)
+        {
+            return Answer::HandedOver;
+        }
+        Answer::Released
+    }
+
+    /// Asks the leader to step down with its next renewal. An empty `successor` names nobody.
+    fn ask_to_resign(&mut self, successor: &InstanceId, now: Duration) -> Answer {
+        let answer = self.look(now);
+        if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
+            self.resign = Some(*token);
+            let successor = if successor.as_str().is_empty() { None } else { Some(successor.clone()) };
+            self.standbys.name_successor(successor);
+        }
+        answer
+    }
+
+    /// Records why the term with this token has failed, unless a later one has begun.
+    fn record_failure(&mut self, operation: &LeaseOperation, token: u64) -> Answer {
+        if self.term_of(&operation.id, token).is_none() {
+            return Answer::Outdated;
+        }
+        self.standbys.terms.end(operation.reason_name(), None);
+        Answer::Recorded
+    }
+
     /// Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked.
+    ///
+    /// More time is left only if the server's clock was set back, or somebody removed the expiry.
     fn shorten(&mut self, now: Duration) {
-        let Some((lease, term)) = self.lease.as_mut().zip(self.term.as_mut()) else { return };
-        let limit = match lease.holder.as_str().starts_with(PARKED_PREFIX) {
-            true => term.strict.map(|strict| strict.longest),
-            false => Some(term.ttl),
-        };
-        let Some(limit) = limit.filter(|_| term.holder == lease.holder) else { return };
+        let (Some(lease), Some(term)) = (&mut self.lease, &mut self.term) else { return };
+        // A Go instance records no term, so its ttl is unknown.
+        if term.holder != lease.holder {
+            return;
+        }
+        let is_parked = lease.holder.as_str().starts_with(PARKED_PREFIX);
+        let limit = if is_parked { term.strict.map(|strict| strict.longest) } else { Some(term.ttl) };
+        let Some(limit) = limit else { return };
+
         let latest = now.saturating_add(limit);
         if lease.expires.is_none_or(|expires| expires > latest) {
             lease.expires = Some(latest);
-            term.until = term.until.and(Some(latest));
+            term.update_expiry(latest);
         }
+    }
+
+    fn is_held_by_another(&self, request: &AcquireRequest) -> bool {
+        let id = &request.caller.id;
+        let is_parked_by_caller = request.strict.is_some() && self.is_parked_by(id);
+        !is_parked_by_caller && self.lease.as_ref().is_some_and(|lease| lease.holder != *id)
+    }
+
+    /// The latest term, if this instance has won it with this token.
+    fn term_of(&mut self, id: &InstanceId, token: u64) -> Option<&mut StoredTerm> {
+        self.term.as_mut().filter(|term| term.token == token && term.holder == *id)
     }
 
     fn is_held(&self, id: &InstanceId, token: u64) -> bool {
@@ -297,6 +309,7 @@ impl GroupKeys {
         (lease, self.term.get_or_insert_default())
     }
 
+    /// Says who holds the lease. The term key counts only if it is the holder's, since a Go instance does not write it.
     fn look(&self, now: Duration) -> Answer {
         let Some(lease) = &self.lease else { return Answer::Vacant };
         let mut held = HeldLease {
@@ -315,7 +328,140 @@ impl GroupKeys {
     }
 }
 
+/// Strict mode. `store/strict.rs` has its rules.
+impl GroupKeys {
+    /// Parks the lease if the caller is strict and another instance may still lead.
+    fn park(&mut self, request: &AcquireRequest, server: ServerState<'_>) -> Result<Parking, CallError> {
+        let Some(strict) = request.strict else { return Ok(Parking::NotNeeded(None)) };
+        server.check_replicas(strict.replicas)?;
+        let id = &request.caller.id;
+        let is_known_data_set = self.has_recorded(server.data_set);
+        if self.is_parked_by(id) && is_known_data_set {
+            return Ok(Parking::Parked(self.look(server.now).into()));
+        }
+
+        let term = self.term.get_or_insert_default();
+        // The last holder may have known of a longer ttl than this instance does.
+        let strict = Strictness { longest: term.longest_ttl(strict), ..strict };
+        let counted = term.count_replicas(strict, server);
+        let duration = self.time_to_park(id, strict.longest, server);
+        if duration.is_zero() {
+            return Ok(Parking::NotNeeded(counted));
+        }
+
+        self.write_parked_lease(request, strict, server.now.saturating_add(duration));
+        let mut reply = ScriptReply::from(self.look(server.now));
+        if !is_known_data_set {
+            // The caller confirms the data set once enough replicas have acknowledged the parked lease.
+            reply.data_set = Some(server.data_set.clone());
+            reply.counted = counted;
+        }
+        Ok(Parking::Parked(reply))
+    }
+
+    /// How long the lease must stay parked before this instance can win it.
+    fn time_to_park(&self, id: &InstanceId, longest_ttl: Duration, server: ServerState<'_>) -> Duration {
+        if self.is_parked_by(id) {
+            // Too few replicas acknowledged the parked lease in time. It is written again for the rest of its time.
+            let left = self.lease.as_ref().and_then(|lease| remaining(lease, server.now));
+            left.filter(|left| !left.is_zero()).unwrap_or(longest_ttl)
+        } else if !self.has_recorded(server.data_set) {
+            // This data set may lack a lease that was won in another one.
+            longest_ttl
+        } else if self.lease.is_none()
+            && let Some(term) = &self.term
+            && term.holder != *id
+        {
+            // If the lease vanished before its expiry, its holder may still lead.
+            term.until.unwrap_or_default().saturating_sub(server.now).min(longest_ttl)
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    fn has_recorded(&self, data_set: &DataSetId) -> bool {
+        self.term.as_ref().is_some_and(|term| term.data_set.as_ref() == Some(data_set))
+    }
+
+    fn write_parked_lease(&mut self, request: &AcquireRequest, strict: Strictness, expires: Duration) {
+        let holder = parked_by(&request.caller.id);
+        self.lease = Some(Lease { holder: holder.clone(), expires: Some(expires) });
+
+        let term = self.term.get_or_insert_default();
+        term.holder = holder;
+        term.attempt = request.attempt;
+        term.until = Some(expires);
+        term.strict = Some(strict);
+    }
+
+    /// Records the data set in which replicas have acknowledged the caller's parked lease, and parks it for the longest ttl.
+    fn confirm_parked(
+        &mut self,
+        operation: &LeaseOperation,
+        server: ServerState<'_>,
+    ) -> Result<Answer, CallError> {
+        if self.is_parked_by(&operation.id) && operation.data_set.as_ref() == Some(server.data_set) {
+            let strict = operation.strict.expect("only strict mode parks a lease");
+            server.check_replicas(strict.replicas)?;
+
+            let (lease, term) = self.lease_and_term();
+            lease.expires = Some(server.now.saturating_add(term.longest_ttl(strict)));
+            term.until = lease.expires;
+            term.data_set = Some(server.data_set.clone());
+        }
+        Ok(self.look(server.now))
+    }
+
+    /// Takes back a win that too few replicas have acknowledged. Nobody has led with it, so it leaves the history.
+    fn withdraw(&mut self, id: &InstanceId, token: u64, now: Duration) -> Answer {
+        if self.lease.is_some() && !self.is_held(id, token) {
+            return self.look(now);
+        }
+        if let Some(term) = self.term_of(id, token) {
+            term.update_expiry(Duration::ZERO);
+            term.holder = parked_by(id);
+            self.standbys.terms.withdraw();
+        }
+        let deleted = self.lease.take();
+        if deleted.is_some() { Answer::Released } else { Answer::Vacant }
+    }
+
+    /// Counts one replica fewer, if one has been missing since this time.
+    fn forget_replica(&mut self, missing_since: Duration, strict: Option<Strictness>) -> Answer {
+        let Some(term) = &mut self.term else { return Answer::Outdated };
+        let Some(counted) = term.counted else { return Answer::Outdated };
+        // A late call must not forget a replica that has returned, or a second one.
+        if counted.missing_since != Some(missing_since) {
+            return Answer::Outdated;
+        }
+
+        // Only a count above the configured one is recorded.
+        let configured = strict.map_or(0, |strict| strict.replicas);
+        let replicas = counted.replicas - 1;
+        term.counted = (replicas > configured).then_some(CountedReplicas { replicas, missing_since: None });
+        Answer::Recorded
+    }
+}
+
+impl AcquireRequest {
+    /// Whether the caller has moved on to a later attempt. If this one won now, nobody would know of its term.
+    fn is_outdated_by(&self, last: &StoredTerm) -> bool {
+        let is_own = last.holder == self.caller.id || last.holder == parked_by(&self.caller.id);
+        is_own && self.attempt <= last.attempt
+    }
+}
+
 impl ServerState<'_> {
+    /// The Unix time.
+    fn time(self) -> Duration {
+        Duration::from_micros(self.time_us)
+    }
+
+    /// False for a shard.
+    fn has_standbys(self) -> bool {
+        self.wake.is_some()
+    }
+
     fn check_replicas(self, configured: u32) -> Result<(), CallError> {
         if self.replicas > most_replicas(configured) {
             return Err(CallError::new(
@@ -329,18 +475,36 @@ impl ServerState<'_> {
 }
 
 impl StoredTerm {
-    /// Raises the count to the server's replicas, and records since when one is missing. Returns what the reply has.
+    /// Changes the recorded expiry of the lease. Only a strict term has one.
+    fn update_expiry(&mut self, expires: Duration) {
+        if self.until.is_some() {
+            self.until = Some(expires);
+        }
+    }
+
+    /// Raises the recorded count to the attached replicas, and records since when one is missing.
+    ///
+    /// Returns the count for the reply, which reports a replica as missing only after the longest ttl.
     fn count_replicas(&mut self, strict: Strictness, server: ServerState<'_>) -> Option<CountedReplicas> {
-        let attached: u32 = server.replicas;
+        let attached = server.replicas;
         if attached > strict.with_counted(self.counted).replicas {
             self.counted = Some(CountedReplicas { replicas: attached, missing_since: None });
         }
-        let counted: &mut CountedReplicas = self.counted.as_mut()?;
-        let since: Option<Duration> = counted.missing_since.filter(|since| *since <= server.now);
-        let is_missing: bool = attached < counted.replicas;
-        counted.missing_since = is_missing.then(|| since.unwrap_or(server.now));
-        let is_overdue = |since: &Duration| is_missing && server.now.saturating_sub(*since) >= strict.longest;
-        Some(CountedReplicas { missing_since: since.filter(is_overdue), ..*counted })
+
+        let counted = self.counted.as_mut()?;
+        if attached >= counted.replicas {
+            counted.missing_since = None;
+        } else if let Some(since) = counted.missing_since
+            && since <= server.now
+        {
+            if server.now - since >= strict.longest {
+                return Some(*counted);
+            }
+        } else {
+            // It has just gone missing, or the clock was set back.
+            counted.missing_since = Some(server.now);
+        }
+        Some(CountedReplicas { missing_since: None, ..*counted })
     }
 
     /// The longest ttl that this term or these settings know of.
@@ -349,6 +513,17 @@ impl StoredTerm {
     }
 }
 
+fn no_token_left(last: u64, floor: u64) -> CallError {
+    let message = format!("no token is left above {last} and {floor}; tokens end at {LONGEST_TOKEN}");
+    CallError::new(Outcome::Refused, ErrorClass::Permanent, message)
+}
+
+/// A lease that is reserved for a better standby looks briefly parked, so that the caller soon tries again.
+fn reserved_lease() -> HeldLease {
+    HeldLease { holder: PARKED_PREFIX.into(), token: None, remaining: Some(RESERVED_RETRY), strict: None }
+}
+
+/// The value of a lease that this instance has parked.
 fn parked_by(id: &InstanceId) -> InstanceId {
     InstanceId::from(&*format!("{PARKED_PREFIX}{id}"))
 }

@@ -5,9 +5,11 @@ use std::collections::HashMap;
 use crate::election::model::{Action, Answer, LeaseOperation};
 use crate::election::store::record::ring_field;
 
+type RecordFields = HashMap<String, String>;
+
 /// The fields of each group's record, by lease key.
 #[derive(Default)]
-pub(crate) struct MemoryRecords(pub(crate) HashMap<String, HashMap<String, String>>);
+pub(crate) struct MemoryRecords(pub(crate) HashMap<String, RecordFields>);
 
 impl MemoryRecords {
     pub(super) fn has_runs(&self, lease: &str) -> bool {
@@ -16,38 +18,52 @@ impl MemoryRecords {
 
     /// Does what `term_began.lua`, `term_ended.lua` and `record_failure.lua` do, except for shards.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
-        let is_attempt = matches!(operation.action, Action::Acquire { .. });
-        if operation.group.is_shard()
-            || !(is_attempt || matches!(answer, Answer::Released | Answer::HandedOver | Answer::Recorded))
-        {
+        let LeaseOperation { group, id, action, .. } = operation;
+        let is_attempt = matches!(action, Action::Acquire { .. });
+        let ends_term = matches!(answer, Answer::Released | Answer::HandedOver | Answer::Recorded);
+        if group.is_shard() || !(is_attempt || ends_term) {
             return;
         }
-        let LeaseOperation { group, id, .. } = operation;
+
         let fields = self.0.entry(group.lease().to_owned()).or_default();
         fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
         fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
-        let count: u64 = fields.get("terms").and_then(|count| count.parse().ok()).unwrap_or(0);
-        if let Answer::Won { token, .. } = answer {
-            let mut set = |name: &str, value: String| fields.insert(name.to_owned(), value);
-            set("kind", group.kind().to_string());
-            set("since", time_us.to_string());
-            set("terms", (count + 1).to_string());
-            set(&ring_field("term", count + 1), format!("{token} {time_us} - open {id}"));
-            if let Some(metadata) = id.metadata() {
-                set("metadata", metadata.to_owned());
-                set("metadata_by", id.to_string());
-            }
-        }
-        let (reason, error) = operation.end_reason();
-        let (token, ended) = match operation.action {
-            Action::Release { token } => (token, time_us.to_string()),
-            Action::RecordFailure { token } => {
+        match (*action, answer) {
+            (_, Answer::Won { token, .. }) => begin_term(fields, operation, *token, time_us),
+            (Action::Release { token }, _) => end_term(fields, operation, token, Some(time_us)),
+            (Action::RecordFailure { token }, _) => {
+                let error = operation.error_text();
                 fields.insert("failure".to_owned(), format!("{token} {time_us} {id}\n{error}"));
-                (token, "-".to_owned())
+                end_term(fields, operation, token, None);
             }
-            _ => return,
-        };
-        let since = fields.get("since").cloned().unwrap_or_default();
-        fields.insert(ring_field("term", count), format!("{token} {since} {ended} {reason} {id}"));
+            _ => {}
+        }
     }
+}
+
+/// Appends an open term to the history, and stores its leader's metadata.
+fn begin_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64, time_us: u64) {
+    let LeaseOperation { group, id, .. } = operation;
+    let number = term_count(fields) + 1;
+    fields.insert("kind".to_owned(), group.kind().to_string());
+    fields.insert("since".to_owned(), time_us.to_string());
+    fields.insert("terms".to_owned(), number.to_string());
+    fields.insert(ring_field("term", number), format!("{token} {time_us} - open {id}"));
+
+    if let Some(metadata) = id.metadata() {
+        fields.insert("metadata".to_owned(), metadata.to_owned());
+        fields.insert("metadata_by".to_owned(), id.to_string());
+    }
+}
+
+/// Records why the latest term has ended, and when it was released if it has been.
+fn end_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64, released_us: Option<u64>) {
+    let since = fields.get("since").map_or("", String::as_str);
+    let ended = released_us.map_or("-".to_owned(), |time| time.to_string());
+    let entry = format!("{token} {since} {ended} {} {}", operation.reason_name(), operation.id);
+    fields.insert(ring_field("term", term_count(fields)), entry);
+}
+
+fn term_count(fields: &RecordFields) -> u64 {
+    fields.get("terms").and_then(|count| count.parse().ok()).unwrap_or(0)
 }

@@ -33,15 +33,23 @@ pub(crate) struct StoredStandby {
 }
 
 impl StoredStandbys {
+    /// Adds or refreshes a standby's entry. In a full list it replaces the last standby, if that ranks lower.
     pub(super) fn register(&mut self, standby: StoredStandby, after_outage: bool) {
+        let now = standby.seen;
         self.is_ranked |= standby.rank != Rank::DEFAULT;
-        let keeps_expired = after_outage && self.is_ranked;
-        let only_refreshes = !self.is_ranked && self.entries.iter().any(|it| it.id == standby.id);
-        self.entries.retain(|it| {
-            it.id != standby.id && (only_refreshes || keeps_expired || it.is_alive(standby.seen))
-        });
+        let had_entry = self.entries.iter().any(|entry| entry.id == standby.id);
+        self.entries.retain(|entry| entry.id != standby.id);
+
+        // After an outage, an expired entry is no sign that a better standby has gone.
+        let awaits_expired = self.is_ranked && after_outage;
+        // Among equals, expired entries do no harm until a slot is needed.
+        let ignores_expired = !self.is_ranked && had_entry;
+        if !awaits_expired && !ignores_expired {
+            self.entries.retain(|entry| entry.is_alive(now));
+        }
+
         if self.entries.len() == SLOTS
-            && let Some(ranked) = self.ranked(standby.seen, keeps_expired)
+            && let Some(ranked) = self.ranked(now, awaits_expired)
         {
             self.entries = ranked;
             self.entries.pop_if(|last| last.rank < standby.rank);
@@ -51,81 +59,125 @@ impl StoredStandbys {
         }
     }
 
+    /// Records a new term. Its leader is no longer a standby, and the choice of a successor starts again.
     pub(super) fn term_began(&mut self, leader: &StoredStandby) {
         self.is_ranked |= leader.rank != Rank::DEFAULT;
         self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
-        (self.requested, self.reserved_at) = (None, None);
+        self.requested = None;
+        self.reserved_at = None;
         self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
     }
 
+    /// Sets or clears the standby that should lead next, whatever its rank.
     pub(super) fn name_successor(&mut self, id: Option<InstanceId>) {
-        self.is_ranked |= id.is_some();
-        self.terms.since_named = id.is_some().then_some(0);
+        if id.is_some() {
+            self.is_ranked = true;
+            self.terms.since_named = Some(0);
+        } else {
+            self.terms.since_named = None;
+        }
         self.requested = id;
     }
 
-    /// Names a standby with a lower priority, if it is due a turn after the term with this token.
+    /// If leaders keep stepping down, names a standby with a lower priority to succeed the term with this token.
     pub(super) fn give_turn(&mut self, token: u64, now: Duration) {
         let Some(lowest) = self.terms.turn_below(now) else { return };
-        let lower = self.entries.iter().filter(|it| it.is_alive(now) && it.rank.priority < lowest);
-        let mut lower = Vec::from_iter(lower.map(|it| it.id.clone()));
-        lower.sort_by(|a, b| a.as_str().cmp(b.as_str()));
-        if let Some(at) = token.checked_rem(lower.len() as u64) {
-            self.name_successor(Some(lower.swap_remove(at as usize)));
+        let mut candidates: Vec<_> =
+            self.entries.iter().filter(|entry| entry.is_alive(now) && entry.rank.priority < lowest).collect();
+        if candidates.is_empty() {
+            return;
         }
+
+        // The token serves as a random number, so that the script makes the same choice.
+        candidates.sort_by_key(|entry| entry.id.as_str());
+        let chosen = candidates[(token % candidates.len() as u64) as usize];
+        self.name_successor(Some(chosen.id.clone()));
     }
 
+    /// Wakes the best standby that is listening. Returns whether there was one.
     pub(super) fn wake_successor(&self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {
-        self.ranked(now, false).iter().flatten().any(|standby| wake(&standby.id, token))
+        for standby in self.ranked(now, false).unwrap_or_default() {
+            let is_listening = wake(&standby.id, token);
+            if is_listening {
+                return true;
+            }
+        }
+        false
     }
 
-    /// Whether the free lease is reserved for a better instance than the caller.
-    pub(super) fn is_reserved(
+    /// Reserves the free lease for better instances than the caller, and wakes them once. Returns whether there are any.
+    pub(super) fn reserve_for_better(
         &mut self,
         caller: &StoredStandby,
         after_outage: bool,
         token: u64,
         wake: WakeFunction<'_>,
     ) -> bool {
-        let Some(standbys) = self.ranked(caller.seen, after_outage).filter(|_| !self.is_requested(caller))
-        else {
+        if self.is_requested(caller) {
             return false;
-        };
-        let since = self.reserved_at.unwrap_or(caller.seen);
-        let is_awaited = |rank: Option<Rank>, has_answered: bool| {
-            let may_be_cut_off =
-                after_outage && rank.is_some_and(|rank| rank.priority > caller.rank.priority);
-            let limit = if may_be_cut_off { OUTAGE_RESERVATION } else { RESERVATION };
-            rank.is_none_or(|rank| rank > caller.rank)
-                && caller.seen.abs_diff(since) < limit + RESERVATION * has_answered.into()
-        };
-        // The standby that was asked for has no rank, and comes before all.
-        let standbys = standbys
-            .iter()
-            .filter(|it| is_awaited((!self.is_requested(it)).then_some(it.rank), it.seen >= since));
-        let leader = self.terms.cut_off().filter(|term| after_outage && is_awaited(Some(term.rank), false));
-        let better: Vec<_> = standbys
-            .map(|it| &it.id)
-            .chain(leader.map(|term| &term.leader))
-            .filter(|id| **id != caller.id)
-            .collect();
-        if !better.is_empty() && self.reserved_at.replace(since).is_none() {
-            better.iter().for_each(|id| _ = wake(id, token));
         }
-        !better.is_empty()
+        let better = self.awaited_instances(caller, after_outage);
+        if better.is_empty() {
+            return false;
+        }
+
+        if self.reserved_at.is_none() {
+            self.reserved_at = Some(caller.seen);
+            for id in &better {
+                wake(id, token);
+            }
+        }
+        true
     }
 
-    /// The fields that a server would have.
+    /// The instances that come before the caller, and still have time to take the free lease.
+    fn awaited_instances(&self, caller: &StoredStandby, after_outage: bool) -> Vec<InstanceId> {
+        let now = caller.seen;
+        let Some(standbys) = self.ranked(now, after_outage) else { return Vec::new() };
+        let reserved_at = self.reserved_at.unwrap_or(now);
+        let waited = now.abs_diff(reserved_at);
+        let limit_for = |rank: Rank| {
+            let may_be_cut_off = after_outage && rank.priority > caller.rank.priority;
+            if may_be_cut_off { OUTAGE_RESERVATION } else { RESERVATION }
+        };
+
+        let mut awaited = Vec::new();
+        for standby in standbys {
+            let is_requested = self.is_requested(&standby);
+            let mut limit = if is_requested { RESERVATION } else { limit_for(standby.rank) };
+            // A standby that has made an attempt meanwhile is alive, so it gets more time.
+            if standby.seen >= reserved_at {
+                limit += RESERVATION;
+            }
+            if (is_requested || standby.rank > caller.rank) && waited < limit {
+                awaited.push(standby.id);
+            }
+        }
+
+        // A leader that was cut off has no entry as a standby until it returns.
+        if after_outage
+            && let Some(term) = self.terms.cut_off()
+            && term.rank > caller.rank
+            && waited < limit_for(term.rank)
+        {
+            awaited.push(term.leader.clone());
+        }
+        awaited.retain(|id| *id != caller.id);
+        awaited
+    }
+
+    /// The names and values of the fields in which a server would store these standbys.
     pub(crate) fn fields(&self, date_shift: Duration) -> impl Iterator<Item = (String, String)> {
-        slot_fields().zip(&self.entries).flat_map(
-            move |(names, StoredStandby { id, rank, seen, lifetime })| {
-                let (seen, lifetime) = ((*seen + date_shift).as_millis(), lifetime.as_millis());
-                let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
-                names
-                    .into_iter()
-                    .zip([format!("{seen} {lifetime} {id}{metadata}"), format!("{rank} {seen} {id}")])
-            },
-        )
+        let mut fields = Vec::new();
+        for ([entry_field, rank_field], standby) in slot_fields().zip(&self.entries) {
+            let StoredStandby { id, rank, .. } = standby;
+            let seen = (standby.seen + date_shift).as_millis();
+            let lifetime = standby.lifetime.as_millis();
+            let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
+            fields.push((entry_field, format!("{seen} {lifetime} {id}{metadata}")));
+            fields.push((rank_field, format!("{rank} {seen} {id}")));
+        }
+        fields.into_iter()
     }
 
     fn is_requested(&self, standby: &StoredStandby) -> bool {
@@ -134,16 +186,25 @@ impl StoredStandbys {
 
     /// The standbys, the best first. `None` if the group is unstable, unless a successor was asked for.
     fn ranked(&self, now: Duration, with_expired: bool) -> Option<Vec<StoredStandby>> {
+        // Among equals, chance decides anyway, so short terms need not cost the group its quick handover.
+        let only_failures = !self.is_ranked;
+        if self.requested.is_none() && self.terms.is_unstable(now, only_failures) {
+            return None;
+        }
+
         let mut ranked = self.entries.clone();
-        ranked.retain(|it| with_expired || it.is_alive(now));
-        let chance =
-            |id: &InstanceId| BuildHasherDefault::<DefaultHasher>::new().hash_one((id.as_str(), now));
-        ranked.sort_by_key(|it| Reverse((self.is_requested(it), it.rank, chance(&it.id))));
-        (self.requested.is_some() || !self.terms.is_unstable(now, !self.is_ranked)).then_some(ranked)
+        ranked.retain(|standby| with_expired || standby.is_alive(now));
+        ranked.sort_by_key(|standby| {
+            // A hash instead of a random number, so that a simulation can be repeated.
+            let tie_breaker = BuildHasherDefault::<DefaultHasher>::new().hash_one((standby.id.as_str(), now));
+            Reverse((self.is_requested(standby), standby.rank, tie_breaker))
+        });
+        Some(ranked)
     }
 }
 
 impl StoredStandby {
+    /// The lifetime counts in both directions, because the clock may have been set back.
     fn is_alive(&self, now: Duration) -> bool {
         now.abs_diff(self.seen) < self.lifetime
     }

@@ -28,20 +28,25 @@ pub(super) struct PastTerm {
 }
 
 impl PastTerms {
+    /// Adds an open term, and forgets the oldest if the history is full.
     pub(super) fn begin(&mut self, leader: InstanceId, rank: Rank, since: Duration, standbys: usize) {
         let terms = Arc::make_mut(&mut self.terms);
         terms.insert(0, PastTerm { leader, rank, since, standbys, released_at: None, ending: "open" });
         terms.truncate(KEPT as usize);
+
+        // After enough terms the count is dropped, which allows the next turn.
         self.since_named = self.since_named.map(|count| count + 1).filter(|count| *count < TERMS_PER_TURN);
     }
 
     /// Records why the latest term has ended, unless it was released already.
     pub(super) fn end(&mut self, ending: &'static str, released_at: Option<Duration>) {
         if let Some(term) = Arc::make_mut(&mut self.terms).first_mut().filter(|it| it.released_at.is_none()) {
-            (term.ending, term.released_at) = (ending, released_at);
+            term.ending = ending;
+            term.released_at = released_at;
         }
     }
 
+    /// Removes the latest term, in which nobody has led.
     pub(super) fn withdraw(&mut self) {
         self.terms = Arc::new(self.terms.iter().skip(1).cloned().collect());
         self.since_named = self.since_named.map(|count| count.saturating_sub(1));
@@ -54,29 +59,43 @@ impl PastTerms {
 
     /// If a turn is due, the priority that a standby must be below to get it.
     pub(super) fn turn_below(&self, now: Duration) -> Option<i64> {
-        self.terms.first().filter(|term| term.ending == "stepped_down" && self.since_named.is_none())?;
-        let counts = |term: &&PastTerm| term.is_recent(now) && (term.has_failed() || term.is_short());
-        let in_a_row = self.terms.iter().take_while(counts).count();
-        let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
-        let terms = latest.find(|terms| has_repeated_leader(terms) || outnumber_instances(terms))?;
-        terms.iter().map(|term| term.rank.priority).min()
+        let has_stepped_down = self.terms.first()?.ending == "stepped_down";
+        let had_recent_turn = self.since_named.is_some();
+        if !has_stepped_down || had_recent_turn {
+            return None;
+        }
+
+        let mut streaks = self.streaks(now, |term| term.has_failed() || term.is_short());
+        // A rolling deploy causes short terms too, but only one for each instance.
+        let streak = streaks.find(|terms| has_repeated_leader(terms) || outnumber_instances(terms))?;
+        streak.iter().map(|term| term.rank.priority).min()
     }
 
+    /// Whether the latest terms have all failed or ended early, and no deploy explains that.
     pub(super) fn is_unstable(&self, now: Duration, only_failures: bool) -> bool {
-        let is_short = |term: &PastTerm| {
-            !self.has_runs
-                && !only_failures
-                && !matches!(term.ending, "stepped_down" | "resigned")
-                && term.is_short()
+        // A group with runs records whether they succeed, so the length of its terms says nothing.
+        let counts_short_terms = !only_failures && !self.has_runs;
+        let is_unhealthy = |term: &PastTerm| {
+            let was_voluntary = matches!(term.ending, "stepped_down" | "resigned");
+            term.has_failed() || (counts_short_terms && term.is_short() && !was_voluntary)
         };
-        let counts = |term: &&PastTerm| term.is_recent(now) && (term.has_failed() || is_short(term));
-        let in_a_row = self.terms.iter().take_while(counts).count();
-        let mut latest = (UNSTABLE_TERMS..=in_a_row).map(|count| &self.terms[..count]);
-        latest.any(|terms| terms.iter().all(PastTerm::has_failed) || !may_be_deploy(terms))
+        self.streaks(now, is_unhealthy)
+            .any(|terms| terms.iter().all(PastTerm::has_failed) || !may_be_deploy(terms))
+    }
+
+    /// Yields the latest [`UNSTABLE_TERMS`] terms, then one more each time, for as long as all are recent and unhealthy.
+    fn streaks(
+        &self,
+        now: Duration,
+        is_unhealthy: impl Fn(&PastTerm) -> bool,
+    ) -> impl Iterator<Item = &[PastTerm]> {
+        let longest = self.terms.iter().take_while(|term| term.is_recent(now) && is_unhealthy(term)).count();
+        (UNSTABLE_TERMS..=longest).map(|length| &self.terms[..length])
     }
 }
 
 impl PastTerm {
+    /// Whether its leader has crashed and left it open, or its job has failed or hung.
     fn has_failed(&self) -> bool {
         matches!(self.ending, "open" | "lead_ended" | "silent")
     }
@@ -90,12 +109,14 @@ impl PastTerm {
     }
 }
 
-/// A deploy may raise the priority.
+/// Whether a rolling deploy explains these short terms, which are sorted newest first.
 fn may_be_deploy(terms: &[PastTerm]) -> bool {
-    terms[1..].iter().all(|term| term.rank < terms[0].rank) || !outnumber_instances(terms)
+    let newest = &terms[0];
+    let has_raised_rank = terms[1..].iter().all(|earlier| earlier.rank < newest.rank);
+    has_raised_rank || !outnumber_instances(terms)
 }
 
-/// A deploy stops each instance once: the standbys, the leader, and one that is restarting.
+/// Whether there are more terms than instances: the standbys, the leader, and one that is restarting.
 fn outnumber_instances(terms: &[PastTerm]) -> bool {
     terms.iter().all(|term| terms.len() > term.standbys + 2)
 }

@@ -45,7 +45,8 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
     #[cfg(test)]
     let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
     let LeaseOperation { group, strict, .. } = operation;
-    let (id, ttl) = (operation.id.as_str(), millis(operation.ttl));
+    let id = operation.id.as_str();
+    let ttl = millis(operation.ttl);
     // Without strict mode these three are `None`, which adds no argument.
     let longest = strict.map(|strict| millis(strict.longest));
     let replicas = strict.map(|strict| strict.replicas);
@@ -55,7 +56,7 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
     command.arg(script).arg(2).arg(group.lease()).arg(group.term());
     match operation.action {
         Action::Acquire { attempt, floor, wait, rank, after_outage } => {
-            // The mark tells empty metadata from none.
+            // `follow.lua` describes these arguments. The `=` distinguishes empty metadata from none.
             let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
             command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(rank).arg(millis(wait)).arg(metadata);
@@ -63,12 +64,14 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
         }
         Action::Renew { token } => command.arg(id).arg(token).arg(ttl).arg(replicas).arg(data_set),
         Action::Release { token } => {
-            command.arg(id).arg(token).arg(u8::from(operation.notifies())).arg(operation.end_reason().0)
+            command.arg(id).arg(token).arg(u8::from(operation.notifies())).arg(operation.reason_name())
         }
         Action::Announce { token } => command.arg(token),
         Action::Look => &mut command,
         Action::Resign => command.arg(id),
-        Action::RecordFailure { token } => command.arg(id).arg(token).arg(operation.end_reason()),
+        Action::RecordFailure { token } => {
+            command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
+        }
         Action::Withdraw { token } => command.arg(id).arg(token),
         Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest).arg(replicas),
         Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
@@ -81,7 +84,8 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
     match reply {
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => {
-            let (lease, term) = (operation.group.lease(), operation.group.term());
+            let lease = operation.group.lease();
+            let term = operation.group.term();
             let advice = format!(
                 "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
             );
@@ -105,17 +109,11 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
     let is_strict = operation.strict.is_some();
     match (operation.action, text(word)?, rest) {
         (Action::Acquire { floor, .. }, "won", [token, time, data_set @ ..]) => {
-            let (token, time) = (parse_token(text(token)?)?, parse_token(text(time)?)?);
-            // Even if the server has lost its data, the script returns a larger token than this instance has seen.
-            (token > floor).then_some(())?;
-            let ahead = Duration::from_micros(token.saturating_sub(time));
-            with_data_set(Answer::Won { token, ahead }, data_set, is_strict)
+            with_data_set(parse_win(token, time, floor)?, data_set, is_strict)
         }
         (Action::Acquire { .. }, "parked", [holder, left, data_set @ ..]) if is_strict => {
-            let held = parse_lease(operation, holder, left)?;
-            let is_own = held.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
-            is_own.then_some(())?;
-            with_data_set(Answer::Held(held), data_set, !data_set.is_empty())
+            // It names a data set only if that must be confirmed.
+            with_data_set(parse_parked(operation, holder, left)?, data_set, !data_set.is_empty())
         }
         (
             Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. },
@@ -138,24 +136,47 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
         }
         (Action::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
-        (_, "held", [holder, left, token, rest @ ..]) => {
-            let (strict, metadata) = match rest {
-                [strict @ .., Value::Array(metadata)] => (strict, metadata.first().and_then(text)),
-                strict => (strict, None),
-            };
-            let mut held = parse_lease(operation, holder, left)?;
-            held.holder = held.holder.with_metadata(metadata);
-            let strict = match strict {
-                [] => None,
-                [replicas, longest, ttl] => parse_strict_holder(replicas, longest, ttl),
-                _ => return None,
-            };
-            // The token of a Go instance is empty. Anything else that is no token counts as missing, too.
-            let token = text(token).and_then(parse_token);
-            Some(Answer::Held(HeldLease { token, strict, ..held }).into())
-        }
+        (_, "held", details) => Some(parse_held(operation, details)?.into()),
         _ => None,
     }
+}
+
+/// Parses the token of a win, and the server's time in microseconds.
+fn parse_win(token: &Value, time: &Value, floor: u64) -> Option<Answer> {
+    let token = parse_token(text(token)?)?;
+    let time_us = parse_token(text(time)?)?;
+    // Even if the server has lost its data, the script returns a larger token than this instance has seen.
+    if token <= floor {
+        return None;
+    }
+    Some(Answer::Won { token, ahead: Duration::from_micros(token.saturating_sub(time_us)) })
+}
+
+/// Parses a lease that this attempt has parked. `None` if it names another instance.
+fn parse_parked(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<Answer> {
+    let lease = parse_lease(operation, holder, left)?;
+    let is_own = lease.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
+    is_own.then_some(Answer::Held(lease))
+}
+
+/// Parses the rest of a `held` reply, which `held.lua` describes.
+fn parse_held(operation: &LeaseOperation, details: &[Value]) -> Option<Answer> {
+    let [holder, left, token, optional @ ..] = details else { return None };
+    let (settings, metadata) = match optional {
+        [settings @ .., Value::Array(metadata)] => (settings, metadata.first().and_then(text)),
+        settings => (settings, None),
+    };
+
+    let mut lease = parse_lease(operation, holder, left)?;
+    lease.holder = lease.holder.with_metadata(metadata);
+    // The token of a Go instance is empty. An invalid token counts as missing, too.
+    lease.token = text(token).and_then(parse_token);
+    lease.strict = match settings {
+        [] => None,
+        [replicas, longest, ttl] => parse_strict_holder(replicas, longest, ttl),
+        _ => return None,
+    };
+    Some(Answer::Held(lease))
 }
 
 fn warn_of_failed_publish(group: &str, error: &str) {
@@ -173,10 +194,12 @@ fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Opti
     let Value::BulkString(holder) = holder else { return None };
     let own_id = operation.id.as_str().as_bytes();
     // Any value is possible here, and a long one is shortened. Only the own id must stay complete.
-    let holder = match holder.strip_prefix(PARKED_PREFIX.as_bytes()) {
-        _ if holder == own_id => operation.id.clone(),
-        Some(id) if id == own_id => InstanceId::from(&*format!("{PARKED_PREFIX}{}", operation.id)),
-        _ => InstanceId::from(&*shortened(&String::from_utf8_lossy(holder))),
+    let holder = if holder == own_id {
+        operation.id.clone()
+    } else if holder.strip_prefix(PARKED_PREFIX.as_bytes()) == Some(own_id) {
+        InstanceId::from(&*format!("{PARKED_PREFIX}{}", operation.id))
+    } else {
+        InstanceId::from(&*shortened(&String::from_utf8_lossy(holder)))
     };
     Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
 }
@@ -184,25 +207,31 @@ fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Opti
 /// Parses the holder's strict settings. `None` if they are missing or not numbers.
 fn parse_strict_holder(replicas: &Value, longest: &Value, ttl: &Value) -> Option<StrictHolder> {
     let duration = |millis: &Value| text(millis)?.parse().ok().map(Duration::from_millis);
-    let settings: Strictness =
-        Strictness { replicas: text(replicas)?.parse().ok()?, longest: duration(longest)? };
+    let settings = Strictness { replicas: text(replicas)?.parse().ok()?, longest: duration(longest)? };
     Some(StrictHolder { settings, ttl: duration(ttl)? })
 }
 
-/// Adds the data set at the end of a reply to its answer, with the replicas counted there. `None` if the reply is invalid.
-fn with_data_set(answer: Answer, rest: &[Value], is_expected: bool) -> Option<ScriptReply> {
-    let (id, counted): (&Value, Option<CountedReplicas>) = match rest {
-        [] if !is_expected => return Some(answer.into()),
-        [Value::Array(items)] if is_expected => (items.first()?, Some(parse_counted(&items[1..])?)),
-        [id] if is_expected => (id, None),
+/// Completes an answer with the `rest` of its reply, where strict mode names the data set. `None` if that is invalid.
+fn with_data_set(answer: Answer, rest: &[Value], expects_data_set: bool) -> Option<ScriptReply> {
+    if !expects_data_set {
+        return rest.is_empty().then(|| answer.into());
+    }
+    let (id, counted) = match rest {
+        // The group counts more replicas than are configured.
+        [Value::Array(items)] => {
+            let (id, counted) = items.split_first()?;
+            (id, Some(parse_counted(counted)?))
+        }
+        [id] => (id, None),
         _ => return None,
     };
     Some(ScriptReply { answer, data_set: Some(DataSetId::from(text(id)?)), counted })
 }
 
+/// Parses the number of replicas. If one is missing, the time since then follows.
 fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
     let [Value::Int(replicas), rest @ ..] = items else { return None };
-    let missing_since: Option<Duration> = match rest {
+    let missing_since = match rest {
         [] => None,
         [Value::Int(millis)] => Some(Duration::from_millis(u64::try_from(*millis).ok()?)),
         _ => return None,

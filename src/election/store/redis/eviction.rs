@@ -5,26 +5,28 @@ use redis::{FromRedisValue, Value};
 use crate::base::log::{self, WarnOnce};
 use crate::redis::shortened;
 
-/// Takes the policy out of the reply to an acquire that has read it, and logs the warning.
+/// If the server evicts keys, `eviction.lua` wraps an acquire's reply with the policy. Unwraps it, and warns once per server.
 pub(super) fn take_policy(group: &str, reply: &mut Value) {
     static REPORTED: WarnOnce = WarnOnce::new();
-    if let Ok((word, policy, server, own)) = <(String, String, String, Value)>::from_redis_value_ref(reply)
-        && word == "evicts"
-    {
-        *reply = own;
-        if REPORTED.is_first(&server) {
-            log::warn!(
-                "the Redis server of group {group:?} has maxmemory-policy {}: when its memory is full it can evict \
-                 {}; set maxmemory-policy to noeviction, but first move any cache to another server, because a full \
-                 server then refuses every program's writes",
-                shortened(&policy).escape_debug(),
-                endangered(&policy),
-            );
-        }
+    let wrapper = <(String, String, String, Value)>::from_redis_value_ref(reply);
+    let Ok((tag, policy, server_id, inner_reply)) = wrapper else { return };
+    if tag != "evicts" {
+        return;
+    }
+
+    *reply = inner_reply;
+    if REPORTED.is_first(&server_id) {
+        log::warn!(
+            "the Redis server of group {group:?} has maxmemory-policy {}: when its memory is full it can evict \
+             {}; set maxmemory-policy to noeviction, but first move any cache to another server, because a full \
+             server then refuses every program's writes",
+            shortened(&policy).escape_debug(),
+            endangered(&policy),
+        );
     }
 }
 
-/// The `volatile` policies evict only keys with an expiry, which tasks do not have.
+/// What this policy can evict. The `volatile` policies evict only keys with an expiry, which tasks do not have.
 fn endangered(policy: &str) -> &'static str {
     match policy.starts_with("volatile") {
         true => {

@@ -33,11 +33,8 @@ impl Listener for RedisListener {
                     }
                 }
                 // An ACL may allow only the release channel, which is enough.
-                Err(error)
-                    if (error.class(), error.outcome()) == (ErrorClass::Permanent, Outcome::Refused)
-                        && self.channels.len() > 1 =>
-                {
-                    self.channels.truncate(1);
+                Err(error) if is_refused_for_good(&error) && self.channels.len() > 1 => {
+                    self.channels.truncate(1)
                 }
                 Err(error) => {
                     // The next connection tries all channels again.
@@ -57,10 +54,15 @@ impl Listener for RedisListener {
     }
 }
 
+fn is_refused_for_good(error: &CallError) -> bool {
+    error.outcome() == Outcome::Refused && error.class() == ErrorClass::Permanent
+}
+
 fn release_channel(group: &Group) -> String {
     format!("{}:wake", group.lease())
 }
 
+/// The channel on which this instance hears that it is the successor. `None` if it is not a candidate.
 fn own_channel(group: &Group) -> Option<String> {
     Some(format!("{}:{}:wake", group.lease(), group.candidate()?))
 }

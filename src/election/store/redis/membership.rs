@@ -1,6 +1,6 @@
 //! Membership records in Redis.
 
-use redis::Value;
+use redis::{Cmd, Value};
 
 use super::codec::explain_wrong_type;
 use crate::base::Instant;
@@ -22,23 +22,18 @@ impl MembershipSession for RedisMembership {
         until: Instant,
     ) -> Result<MembershipReply, CallError> {
         let key = Group::membership_of(group.lease());
-        let mut command = redis::cmd("EVAL");
-        let roster = request.entry.as_ref().map(|_| Group::roster_of(group.lease()));
-        command.arg(SCRIPT).arg(1 + roster.iter().len()).arg(&key).arg(roster).arg(request.known.join(" "));
-        if let Some((entry, lifetime)) = &request.entry {
-            command.arg(group.name()).arg(format!("{}:wake", group.membership_changes().lease()));
-            command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);
-            for digest in &entry.digests {
-                command.arg(request.texts.get(digest).map_or("", |text| &**text));
-            }
-        }
-        let mut replies = self.0.call(&Request::one(&key, &command), &Deadline::new(until, &self.0.waker()));
-        let explain = |error| explain_wrong_type(error, format!("the key {key} must be a hash; delete it"));
-        let reply = replies.pop().transpose().map_err(explain)?;
-        reply.as_ref().and_then(parse_reply).ok_or_else(|| {
+        let command = command(&key, group, request);
+        let deadline = Deadline::new(until, &self.0.waker());
+        let reply =
+            self.0.call(&Request::one(&key, &command), &deadline).pop().expect("one reply for each command");
+        let reply = reply
+            .map_err(|error| explain_wrong_type(error, format!("the key {key} must be a hash; delete it")))?;
+
+        let Some(reply) = parse_reply(&reply) else {
             self.0.disconnect();
-            self.0.unexpected_reply()
-        })
+            return Err(self.0.unexpected_reply());
+        };
+        Ok(reply)
     }
 
     fn lookups(&self) -> Lookups {
@@ -46,21 +41,45 @@ impl MembershipSession for RedisMembership {
     }
 }
 
-fn parse_reply(reply: &Value) -> Option<MembershipReply> {
-    let (entries, texts) = match reply.as_sequence()? {
-        [] => return Some(MembershipReply::TextMissing),
-        [entries, texts] => (rows(entries)?, rows(texts)?),
-        _ => return None,
+/// The call of `membership.lua` for the record at this key. Without an entry, it only reads.
+fn command(key: &str, group: &Group, request: &MembershipRequest) -> Cmd {
+    let known_digests = request.known.join(" ");
+    let mut command = redis::cmd("EVAL");
+    let Some((entry, lifetime)) = &request.entry else {
+        command.arg(SCRIPT).arg(1).arg(key).arg(known_digests);
+        return command;
     };
-    let entry = |[id, names, state]: [String; 3]| MemberEntry { id, digests: [names, state] };
-    let mut entries: Vec<_> = entries.into_iter().map(entry).collect();
-    entries.sort_by(|one, two| one.id.cmp(&two.id));
-    Some(MembershipReply::Members(
-        entries,
-        texts.into_iter().map(|[digest, text]| (digest, text.into())).collect(),
-    ))
+
+    let channel = format!("{}:wake", group.membership_changes().lease());
+    command.arg(SCRIPT).arg(2).arg(key).arg(Group::roster_of(group.lease()));
+    command.arg(known_digests).arg(group.name()).arg(channel);
+    command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);
+    for digest in &entry.digests {
+        // An empty text means that the store should have it already.
+        command.arg(request.texts.get(digest).map_or("", |text| &**text));
+    }
+    command
 }
 
+/// Parses the reply of `membership.lua`. `None` if it is invalid.
+fn parse_reply(reply: &Value) -> Option<MembershipReply> {
+    match reply.as_sequence()? {
+        [] => Some(MembershipReply::TextMissing),
+        [entry_rows, text_rows] => {
+            let mut entries = Vec::new();
+            for [id, names, state] in rows(entry_rows)? {
+                entries.push(MemberEntry { id, digests: [names, state] });
+            }
+            entries.sort_by(|one, two| one.id.cmp(&two.id));
+
+            let texts = rows(text_rows)?.into_iter().map(|[digest, text]| (digest, text.into()));
+            Some(MembershipReply::Members(entries, texts.collect()))
+        }
+        _ => None,
+    }
+}
+
+/// Parses a list of rows that have `N` strings each.
 fn rows<const N: usize>(value: &Value) -> Option<Vec<[String; N]>> {
     let row = |row| redis::from_redis_value_ref::<Vec<String>>(row).ok()?.try_into().ok();
     value.as_sequence()?.iter().map(row).collect()

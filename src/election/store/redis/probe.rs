@@ -23,6 +23,7 @@ impl Probe {
         Ok((Self(RedisSession::new(connection)), RedisListener::new(subscription)))
     }
 
+    /// Takes one of the store's idle probes, or opens a new one.
     pub(crate) fn lend(store: &RedisStore) -> Result<LentSession<'_, Self>, Error> {
         let open = || Ok(Box::new(Self(RedisSession::new(store.endpoint.connection(&USAGE)?))));
         LentSession::new(store.kept.as_deref(), open)
@@ -91,6 +92,8 @@ impl Probe {
         let slot = |key: &String| if is_cluster { crate::redis::slot(key.as_bytes()) } else { 0 };
         keys.sort_by_key(slot);
 
+        // PTTL shows whether a key that could not be deleted exists at all.
+        const NO_SUCH_KEY: i64 = -2;
         let mut replies = Vec::new();
         for keys in keys.chunk_by(|one, next| slot(one) == slot(next)) {
             let mut request = Request::about(&keys[0]);
@@ -103,8 +106,10 @@ impl Probe {
 
         let mut left = Vec::new();
         for (key, replies) in keys.into_iter().zip(replies.chunks_exact(2)) {
-            match (&replies[0], &replies[1]) {
-                (Ok(_), _) | (_, Ok(Value::Int(-2))) => {}
+            let deleted = &replies[0];
+            let time_left = &replies[1];
+            match (deleted, time_left) {
+                (Ok(_), _) | (_, Ok(Value::Int(NO_SUCH_KEY))) => {}
                 // This user cannot have created it.
                 (Err(error), _) if error.code() == Some(ErrorCode::NoKeyPermission) => {}
                 (Err(error), Ok(_)) => left.push((key, error.clone())),

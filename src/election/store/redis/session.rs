@@ -29,6 +29,7 @@ impl Session for RedisSession {
         } else {
             self.exchange_with_quorum(batch, deadline)
         };
+
         // A batch has at most one handover, because shards name no successor.
         for (operation, result) in batch.iter().zip(&mut results) {
             if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
@@ -64,24 +65,30 @@ impl RedisSession {
         deadline: &Deadline,
     ) -> (Replies, Option<Reply>) {
         let Some(first) = batch.first() else { return (Vec::new(), None) };
-        let first_acquire = batch.iter().position(|it| matches!(it.action, Action::Acquire { .. }));
-        let reads_policy = first_acquire.filter(|_| !self.has_read_policy);
+        let is_acquire = |operation: &LeaseOperation| matches!(operation.action, Action::Acquire { .. });
+        // The session's first acquire also reads the eviction policy.
+        let policy_position = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
+
         let mut request = Request::about(first.group.lease()).in_any_order();
         for (position, operation) in batch.iter().enumerate() {
-            request.add(&command(operation, reads_policy == Some(position)));
+            request.add(&command(operation, policy_position == Some(position)));
         }
         let (mut replies, wait_reply) = self.connection.call_and_wait(&request, wait, deadline);
-        if let Some(Ok(reply)) = reads_policy.map(|position| &mut replies[position]) {
+
+        if let Some(position) = policy_position
+            && let Ok(reply) = &mut replies[position]
+        {
             self.has_read_policy = true;
             take_policy(first.group.name(), reply);
         }
         (self.read_replies(batch, replies), wait_reply)
     }
 
+    /// Parses one reply for each operation. An invalid reply fails its operation and all later ones.
     fn read_replies(&mut self, batch: &[LeaseOperation], replies: Vec<Reply>) -> Replies {
         let mut read: Replies =
             batch.iter().zip(replies).map_while(|(operation, reply)| read_reply(operation, reply)).collect();
-        // After an unexpected reply nobody knows what the next ones are about.
+        // The later replies can no longer be matched to their commands.
         if read.len() < batch.len() {
             read.resize(batch.len(), Err(self.connection.unexpected_reply()));
             self.connection.disconnect();
@@ -89,7 +96,7 @@ impl RedisSession {
         read
     }
 
-    /// If this fails, the followers learn of the successor with their next attempt.
+    /// Notifies all followers of a release, after the successor's head start. If this fails, their next attempt tells them.
     fn announce(&mut self, announcement: &LeaseOperation, deadline: &Deadline) {
         deadline.pause(HEAD_START).ok();
         let request = Request::one(announcement.group.lease(), &command(announcement, false));
@@ -97,7 +104,9 @@ impl RedisSession {
     }
 }
 
-/// A primary that was replaced may answer that a lease is lost. A new connection checks whether it is still the primary.
+/// Whether to reconnect after this result: its outcome is unknown, or a renewal has found its lease gone.
+///
+/// A primary that was replaced can cause either. A new connection checks whether the server is still the primary.
 fn is_doubtful(operation: &LeaseOperation, result: &Result<Answer, CallError>) -> bool {
     match result {
         Ok(Answer::Held(_) | Answer::Vacant) => matches!(operation.action, Action::Renew { .. }),

@@ -23,56 +23,89 @@ impl RedisSession {
         batch: &[LeaseOperation],
         deadline: &Deadline,
     ) -> Vec<Result<Answer, CallError>> {
-        let (lease, now) = (batch[0].group.lease(), Instant::now());
-        let prepared: Vec<_> = batch.iter().map(|it| self.strict.state.prepare(it, now)).collect();
+        let now = Instant::now();
+        let prepared: Vec<_> =
+            batch.iter().map(|operation| self.strict.state.prepare(operation, now)).collect();
         let configured = ReplicaWait::for_batch(batch);
         let (replies, wait_reply) = self.exchange(&prepared, configured.map(wait_command).as_ref(), deadline);
         let mut acknowledged = wait_reply.map_or(Ok(0), replica_count);
 
-        // The first WAIT was for the configured quorum. Only the replies tell whether the group counts more replicas.
-        let needed = configured.map(|wait| replies.iter().flatten().fold(wait, ReplicaWait::raised_by));
-        if let (Some(configured), Some(needed), Ok(count)) = (configured, needed, &acknowledged)
-            && (configured.replicas..needed.replicas).contains(count)
-            && let Some(reply) = self.connection.ask_again(lease, &wait_command(needed), deadline)
-        {
-            acknowledged = replica_count(reply);
+        let mut has_quorum = true;
+        if let Some(configured) = configured {
+            // Only the replies tell whether the group counts more replicas than are configured. If so, wait for those too.
+            let needed = replies.iter().flatten().fold(configured, ReplicaWait::raised_by);
+            if reaches(&acknowledged, configured)
+                && !reaches(&acknowledged, needed)
+                && let Some(reply) =
+                    self.connection.ask_again(batch[0].group.lease(), &wait_command(needed), deadline)
+            {
+                acknowledged = replica_count(reply);
+            }
+            has_quorum = reaches(&acknowledged, needed);
         }
 
-        let for_wins = acknowledged
-            .clone()
-            .and_then(|count| self.confirm_wins(batch, &replies, count, deadline).map(|()| count));
-        let (now, mut evaluations) = (Instant::now(), Vec::new());
-        for (operation, reply) in batch.iter().zip(replies) {
-            let count = if reply.as_ref().is_ok_and(is_win) { &for_wins } else { &acknowledged };
-            evaluations.push(self.strict.state.evaluate(operation, reply, count, now));
-        }
-        self.follow_up(&mut evaluations, deadline);
+        let mut evaluations = self.evaluate(batch, replies, &acknowledged, deadline);
+        self.send_follow_ups(&mut evaluations, deadline);
         // A primary that was replaced has too few replicas. A new connection checks whether it is still the primary.
-        if needed.is_some_and(|needed| !acknowledged.is_ok_and(|count| count >= needed.replicas)) {
+        if !has_quorum {
             self.connection.disconnect();
         }
         evaluations.into_iter().map(|evaluation| evaluation.result).collect()
     }
 
-    /// Shows readers the wins that have their quorum with this many acknowledgements. Fails if those may come from a replica
-    /// that has just left another primary.
+    /// Decides what each reply means, given how many replicas have acknowledged the batch.
+    fn evaluate(
+        &mut self,
+        batch: &[LeaseOperation],
+        replies: Replies,
+        acknowledged: &Result<u32, CallError>,
+        deadline: &Deadline,
+    ) -> Vec<Evaluation> {
+        // For a win, the acknowledgements count only if the server confirms them.
+        let mut confirmed = acknowledged.clone();
+        if let Ok(count) = acknowledged
+            && let Err(error) = self.confirm_wins(batch, &replies, *count, deadline)
+        {
+            confirmed = Err(error);
+        }
+
+        let now = Instant::now();
+        let mut evaluations = Vec::new();
+        for (operation, reply) in batch.iter().zip(replies) {
+            let count = if reply.as_ref().is_ok_and(is_win) { &confirmed } else { acknowledged };
+            evaluations.push(self.strict.state.evaluate(operation, reply, count, now));
+        }
+        evaluations
+    }
+
+    /// Makes the wins that have their quorum visible to readers.
+    ///
+    /// Fails if a replica may have begun a full sync meanwhile, because it could have acknowledged another primary's lease before.
     fn confirm_wins(
         &mut self,
         batch: &[LeaseOperation],
         replies: &Replies,
-        count: u32,
+        acknowledged: u32,
         deadline: &Deadline,
     ) -> Result<(), CallError> {
-        let wins = batch.iter().zip(replies).filter_map(|(operation, reply)| {
-            let win = reply.as_ref().ok().filter(|reply| is_win(reply))?;
-            let quorum = operation.strict?.with_counted(win.counted).quorum();
-            (1..=count).contains(&quorum).then_some((operation.group.term(), win.data_set.as_ref()?))
-        });
-        let (keys, data_sets): (Vec<_>, Vec<_>) = wins.unzip();
-        let Some(data_set) = data_sets.first() else { return Ok(()) };
-        let confirm = cmd("EVAL").arg(script!("confirm_wins.lua")).arg(keys.len()).arg(&keys).take();
-        let stats = self.connection.ask_again(keys[0], &confirm, deadline).transpose()?;
-        let cause = match stats.and_then(|stats| redis::from_redis_value::<String>(stats).ok()) {
+        let mut term_keys = Vec::new();
+        let mut first_data_set = None;
+        for (operation, reply) in batch.iter().zip(replies) {
+            if let Ok(reply) = reply
+                && is_replicated_win(operation, reply, acknowledged)
+                && let Some(data_set) = &reply.data_set
+            {
+                term_keys.push(operation.group.term());
+                first_data_set.get_or_insert(data_set);
+            }
+        }
+        let Some(data_set) = first_data_set else { return Ok(()) };
+
+        let confirm =
+            cmd("EVAL").arg(script!("confirm_wins.lua")).arg(term_keys.len()).arg(&term_keys).take();
+        let reply = self.connection.ask_again(term_keys[0], &confirm, deadline).transpose()?;
+        let stats = reply.and_then(|reply| redis::from_redis_value::<String>(reply).ok());
+        let cause = match stats {
             Some(stats) if !data_set.is_outdated_by(&stats) => return Ok(()),
             Some(_) => "a replica began a full sync meanwhile",
             None => "the server could not be asked whether a replica began a full sync meanwhile",
@@ -80,35 +113,51 @@ impl RedisSession {
         Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, cause))
     }
 
-    /// Sends the follow-ups, and updates the results.
-    fn follow_up(&mut self, evaluations: &mut [Evaluation], deadline: &Deadline) {
-        let (batch, results): (Vec<_>, Vec<_>) =
-            evaluations.iter_mut().filter_map(|it| Some((it.follow_up.take()?, &mut it.result))).unzip();
-        let Some(first) = batch.first() else { return };
-        let mut request = Request::about(first.group.lease()).in_any_order();
-        for operation in &batch {
-            self.strict.warn_if_parked_again(operation);
-            request.add(&command(operation, false));
+    /// Sends the operations that the replies have made necessary, such as withdrawing a win, and updates the results.
+    fn send_follow_ups(&mut self, evaluations: &mut [Evaluation], deadline: &Deadline) {
+        let mut follow_ups = Vec::new();
+        let mut results = Vec::new();
+        for evaluation in evaluations {
+            if let Some(follow_up) = evaluation.follow_up.take() {
+                self.strict.warn_if_parked_again(&follow_up);
+                follow_ups.push(follow_up);
+                results.push(&mut evaluation.result);
+            }
         }
-        // Over a new connection they could reach another server, where they would be wrong.
-        let Some(replies) = self.connection.call_again(&request, deadline) else { return };
-        for (result, reply) in results.into_iter().zip(self.read_replies(&batch, replies)) {
-            // An unsent follow-up only delays other instances.
-            if !reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent) {
+
+        let Some(replies) = self.call_on_same_connection(&follow_ups, deadline) else { return };
+        for (result, reply) in results.into_iter().zip(replies) {
+            // An unsent follow-up only delays other instances, so the result stays.
+            let is_unsent = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent);
+            if !is_unsent {
                 *result = after_follow_up(result.clone(), reply);
             }
         }
     }
+
+    /// Calls the scripts over the last call's connection, since a new one could reach another server.
+    /// `None` if that connection is closed, or the batch is empty.
+    fn call_on_same_connection(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Option<Replies> {
+        let mut request = Request::about(batch.first()?.group.lease()).in_any_order();
+        for operation in batch {
+            request.add(&command(operation, false));
+        }
+        let replies = self.connection.call_again(&request, deadline)?;
+        Some(self.read_replies(batch, replies))
+    }
 }
 
 impl StrictMode {
-    /// A parked lease is no error, but nobody leads while the data set's id keeps changing.
+    /// Warns if the lease is parked in two data sets within ten ttls. Nobody leads while the data set keeps changing.
     fn warn_if_parked_again(&mut self, follow_up: &LeaseOperation) {
         // Only the confirmation of a parked lease names a data set.
         let (Some(data_set), Some(strict)) = (&follow_up.data_set, follow_up.strict) else { return };
         let now = Instant::now();
         let last = self.last_parked.replace((data_set.clone(), now));
-        if last.is_some_and(|(last, at)| last != *data_set && now < at + strict.longest * 10) {
+        if let Some((last_data_set, parked_at)) = last
+            && last_data_set != *data_set
+            && now < parked_at + strict.longest * 10
+        {
             log::warn!(
                 "group {:?}: strict mode has parked the lease again, after another restart, failover or full sync; if a \
                  replica keeps restarting its sync, repair it or shut it down",
@@ -120,6 +169,18 @@ impl StrictMode {
 
 fn is_win(reply: &ScriptReply) -> bool {
     matches!(reply.answer, Answer::Won { .. })
+}
+
+/// Whether this is a win that needs replicas, and enough of them have acknowledged it.
+fn is_replicated_win(operation: &LeaseOperation, reply: &ScriptReply, acknowledged: u32) -> bool {
+    let Some(strict) = operation.strict else { return false };
+    let quorum = strict.with_counted(reply.counted).quorum();
+    is_win(reply) && quorum > 0 && acknowledged >= quorum
+}
+
+/// Whether as many replicas have acknowledged as this wait asks for.
+fn reaches(acknowledged: &Result<u32, CallError>, wait: ReplicaWait) -> bool {
+    acknowledged.as_ref().is_ok_and(|count| *count >= wait.replicas)
 }
 
 fn wait_command(wait: ReplicaWait) -> Cmd {
