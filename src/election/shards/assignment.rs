@@ -18,60 +18,85 @@ pub(super) struct Placement {
     pub(super) assignee: Option<usize>,
     /// Whether a member knows it but will not take it, usually because it has just failed there.
     pub(super) is_avoided: bool,
+    /// The members that may hold it, until it is put into its class.
     eligible: Vec<usize>,
+}
+
+/// Shards that the same members may hold, and that are therefore interchangeable. Usually all shards form one class.
+struct ShardClass<'a> {
+    eligible: Vec<usize>,
+    shards: Vec<&'a mut Placement>,
 }
 
 /// Places every shard that any member knows. If several claim a shard, the claim of `caller` is the most recent.
 pub(super) fn assign<'a>(members: &[Member<'a>], caller: usize) -> BTreeMap<&'a str, Placement> {
-    let mut shards: BTreeMap<_, Placement> = BTreeMap::new();
-    for (index, member) in members.iter().enumerate() {
-        for known in &member.shards {
-            let shard = shards.entry(known.name).or_default();
-            shard.is_avoided |= !known.is_eligible;
-            if known.is_eligible && member.capacity > 0 {
-                shard.eligible.push(index);
-            }
-            if known.is_held && shard.holder != Some(caller) {
-                shard.holder = Some(index);
-            }
-        }
+    let mut placements = read_claims(members, caller);
+    let classes = classify(placements.values_mut());
+
+    let mut shares = Shares::new(members, &classes);
+    let free_shards = shares.keep_held(&classes);
+    for class in free_shards {
+        shares.place_free(class);
     }
-    // Shards with the same eligible members are interchangeable, and form a class. Usually there is only one. Classes
-    // with the fewest choices go first.
-    let mut classes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for shard in shards.values_mut() {
-        classes.entry((shard.eligible.len(), mem::take(&mut shard.eligible))).or_default().push(shard);
-    }
-    let mut shares = Shares {
-        members,
-        loads: vec![0; members.len()],
-        classes: classes.keys().map(|(_, eligible)| eligible.iter().map(|it| (*it, 0)).collect()).collect(),
-    };
-    let mut free = Vec::new();
-    for (class, shards) in classes.values().enumerate() {
-        for shard in shards {
-            match shard.holder.filter(|it| shares.classes[class].contains_key(it) && shares.has_room(*it)) {
-                Some(holder) => shares.give(class, holder),
-                None => free.push(class),
-            }
-        }
-    }
-    free.into_iter().for_each(|class| shares.place_free(class));
     shares.move_surplus();
-    classes.into_values().zip(shares.classes).for_each(|(shards, counts)| deal(shards, counts));
-    shards
+
+    for (class, counts) in classes.into_iter().zip(shares.classes) {
+        deal(class.shards, counts);
+    }
+    placements
 }
 
-/// Lets the holders keep up to their count, and deals out the rest.
-fn deal(mut shards: Vec<&mut Placement>, mut counts: BTreeMap<usize, u32>) {
-    for shard in &mut shards {
-        if let Some(count @ 1..) = shard.holder.and_then(|holder| counts.get_mut(&holder)) {
-            *count -= 1;
-            shard.assignee = shard.holder;
+/// Collects who holds each shard, and who may hold it.
+fn read_claims<'a>(members: &[Member<'a>], caller: usize) -> BTreeMap<&'a str, Placement> {
+    let mut placements = BTreeMap::<_, Placement>::new();
+    for (index, member) in members.iter().enumerate() {
+        for shard in &member.shards {
+            let placement = placements.entry(shard.name).or_default();
+            if !shard.is_eligible {
+                placement.is_avoided = true;
+            } else if member.capacity > 0 {
+                placement.eligible.push(index);
+            }
+            // Another member's claim may be outdated, but the caller's is not.
+            if shard.is_held && placement.holder != Some(caller) {
+                placement.holder = Some(index);
+            }
         }
     }
+    placements
+}
+
+/// Groups shards by the members that may hold them. The classes with the fewest choices come first.
+fn classify<'a>(shards: impl Iterator<Item = &'a mut Placement>) -> Vec<ShardClass<'a>> {
+    let mut by_members = BTreeMap::<_, Vec<_>>::new();
+    for shard in shards {
+        let eligible = mem::take(&mut shard.eligible);
+        by_members.entry(eligible).or_default().push(shard);
+    }
+    let mut classes: Vec<_> =
+        by_members.into_iter().map(|(eligible, shards)| ShardClass { eligible, shards }).collect();
+    classes.sort_by_key(|class| class.eligible.len());
+    classes
+}
+
+/// Assigns the shards of one class, given how many each member gets. Holders keep theirs as far as possible.
+fn deal(shards: Vec<&mut Placement>, mut counts: BTreeMap<usize, u32>) {
+    let mut unassigned = Vec::new();
+    for shard in shards {
+        if let Some(holder) = shard.holder
+            && let Some(count) = counts.get_mut(&holder)
+            && *count > 0
+        {
+            *count -= 1;
+            shard.assignee = Some(holder);
+        } else {
+            unassigned.push(shard);
+        }
+    }
+
+    // Each member appears once for every shard that it still gets.
     let takers = counts.into_iter().flat_map(|(member, count)| iter::repeat_n(member, count as usize));
-    for (shard, taker) in shards.into_iter().filter(|shard| shard.assignee.is_none()).zip(takers) {
+    for (shard, taker) in unassigned.into_iter().zip(takers) {
         shard.assignee = Some(taker);
     }
 }
@@ -79,12 +104,47 @@ fn deal(mut shards: Vec<&mut Placement>, mut counts: BTreeMap<usize, u32>) {
 /// How many shards each member gets.
 struct Shares<'a> {
     members: &'a [Member<'a>],
+    /// For each member, its count over all classes.
     loads: Vec<u32>,
     /// For each class, the count of each eligible member.
     classes: Vec<BTreeMap<usize, u32>>,
 }
 
-impl Shares<'_> {
+/// The members to which shards can be passed on, directly or through others.
+struct Reachable {
+    /// The nearest first, beginning with the givers themselves.
+    members: Vec<usize>,
+    /// For each member, who would pass it a shard, and of which class. `None` for a giver.
+    sources: Vec<Option<(usize, usize)>>,
+}
+
+impl<'a> Shares<'a> {
+    /// Shares in which no member has a shard yet.
+    fn new(members: &'a [Member<'a>], classes: &[ShardClass<'_>]) -> Self {
+        let zero_counts = |class: &ShardClass<'_>| class.eligible.iter().map(|&member| (member, 0)).collect();
+        Self { members, loads: vec![0; members.len()], classes: classes.iter().map(zero_counts).collect() }
+    }
+
+    /// Counts each shard for its holder, if that may keep it. Returns the class of each remaining shard.
+    fn keep_held(&mut self, classes: &[ShardClass<'_>]) -> Vec<usize> {
+        let mut free = Vec::new();
+        for (class, ShardClass { shards, .. }) in classes.iter().enumerate() {
+            for shard in shards {
+                match shard.holder {
+                    Some(holder) if self.is_eligible(class, holder) && self.has_room(holder) => {
+                        self.give(class, holder)
+                    }
+                    _ => free.push(class),
+                }
+            }
+        }
+        free
+    }
+
+    fn is_eligible(&self, class: usize, member: usize) -> bool {
+        self.classes[class].contains_key(&member)
+    }
+
     fn has_room(&self, member: usize) -> bool {
         self.loads[member] < self.members[member].capacity
     }
@@ -94,61 +154,95 @@ impl Shares<'_> {
         self.loads[member] += 1;
     }
 
+    fn take_away(&mut self, class: usize, member: usize) {
+        *self.classes[class].entry(member).or_default() -= 1;
+        self.loads[member] -= 1;
+    }
+
+    /// Gives one free shard of this class to a member, if any can take it.
     fn place_free(&mut self, class: usize) {
-        let eligible = || self.classes[class].keys().copied();
-        let is_settled = |member: usize| self.members[member].is_settled;
-        let highest = eligible().filter(|it| is_settled(*it)).map(|it| self.loads[it]).max().unwrap_or(0);
-        // A shard that was released for a settled member must not go to a new one, or another would have to move.
-        let is_owed = |member: usize| is_settled(member) && self.loads[member] + 1 < highest;
-        let taker =
-            eligible().filter(|it| self.has_room(*it)).min_by_key(|it| (!is_owed(*it), self.loads[*it]));
-        let taker = taker.or_else(|| self.relieve(self.classes[class].keys().copied().collect(), u32::MAX));
+        let mut taker = self.best_taker(class);
+        if taker.is_none() {
+            // All eligible members are full, but one may be able to pass another shard on.
+            let eligible = self.classes[class].keys().copied().collect();
+            taker = self.move_one(eligible, u32::MAX);
+        }
         if let Some(taker) = taker {
             self.give(class, taker);
         }
     }
 
+    /// The least loaded member with room for a shard of this class. Settled members that are owed a shard come first.
+    fn best_taker(&self, class: usize) -> Option<usize> {
+        let eligible = self.classes[class].keys().copied();
+        let settled = eligible.clone().filter(|&member| self.members[member].is_settled);
+        let highest_load = settled.map(|member| self.loads[member]).max().unwrap_or(0);
+
+        eligible.filter(|&member| self.has_room(member)).min_by_key(|&member| {
+            let load = self.loads[member];
+            // A shard that was released for a settled member must not go to a new one, or another would have to move.
+            let is_owed = self.members[member].is_settled && load + 1 < highest_load;
+            (Reverse(is_owed), load)
+        })
+    }
+
+    /// Moves shards away from the most loaded members, until no move makes the shares more even.
     fn move_surplus(&mut self) {
-        let mut givers: Vec<_> = (0..self.members.len()).rev().collect();
-        while let Some(giver) = givers.iter().copied().min_by_key(|it| Reverse(self.loads[*it])) {
-            if self.relieve(vec![giver], self.loads[giver].saturating_sub(1)).is_none() {
-                givers.retain(|it| *it != giver);
+        let mut givers: Vec<_> = (0..self.members.len()).collect();
+        while let Some(giver) = givers.iter().copied().max_by_key(|&member| self.loads[member]) {
+            // A move helps only if the taker has at least two shards fewer.
+            let below = self.loads[giver].saturating_sub(1);
+            let has_moved = self.move_one(vec![giver], below).is_some();
+            if !has_moved {
+                givers.retain(|&member| member != giver);
             }
         }
     }
 
     /// Moves one shard from one of `givers` to the least loaded settled member, if its load is less than `below`.
     /// Returns the giver. If the two have no class in common, members in between each take one shard and pass on another.
-    fn relieve(&mut self, givers: Vec<usize>, below: u32) -> Option<usize> {
+    fn move_one(&mut self, givers: Vec<usize>, below: u32) -> Option<usize> {
+        let Reachable { members, sources } = self.reachable_from(givers);
+        let takers =
+            members.into_iter().filter(|&member| self.has_room(member) && self.loads[member] < below);
+        let mut member = takers.min_by_key(|&member| self.loads[member])?;
+
+        // Walk back from the taker to the giver.
+        while let Some((source, class)) = sources[member] {
+            self.take_away(class, source);
+            self.give(class, member);
+            member = source;
+        }
+        Some(member)
+    }
+
+    /// A breadth-first search, in which a member leads to every settled member that may hold one of its shards.
+    fn reachable_from(&self, givers: Vec<usize>) -> Reachable {
         let mut is_reached = vec![false; self.members.len()];
-        givers.iter().for_each(|giver| is_reached[*giver] = true);
-        let mut is_searched = vec![false; self.classes.len()];
-        let mut reached_by = vec![None; self.members.len()];
-        let (mut reached, mut next) = (givers, 0);
-        while let Some(&from) = reached.get(next) {
+        for &giver in &givers {
+            is_reached[giver] = true;
+        }
+        let mut is_class_searched = vec![false; self.classes.len()];
+        let mut reachable = Reachable { members: givers, sources: vec![None; self.members.len()] };
+
+        let mut next = 0;
+        while let Some(&source) = reachable.members.get(next) {
             next += 1;
             for (class, counts) in self.classes.iter().enumerate() {
-                if is_searched[class] || counts.get(&from).is_none_or(|count| *count == 0) {
+                if is_class_searched[class] || counts.get(&source).is_none_or(|count| *count == 0) {
                     continue;
                 }
-                is_searched[class] = true;
-                for &to in counts.keys() {
-                    if self.members[to].is_settled && !mem::replace(&mut is_reached[to], true) {
-                        reached_by[to] = Some((from, class));
-                        reached.push(to);
+                is_class_searched[class] = true;
+                for &taker in counts.keys() {
+                    if self.members[taker].is_settled && !is_reached[taker] {
+                        is_reached[taker] = true;
+                        reachable.sources[taker] = Some((source, class));
+                        reachable.members.push(taker);
                     }
                 }
             }
         }
-        let takers = reached.into_iter().filter(|it| self.has_room(*it) && self.loads[*it] < below);
-        let mut member = takers.min_by_key(|it| self.loads[*it])?;
-        while let Some((from, class)) = reached_by[member] {
-            self.give(class, member);
-            *self.classes[class].entry(from).or_default() -= 1;
-            self.loads[from] -= 1;
-            member = from;
-        }
-        Some(member)
+        reachable
     }
 }
 

@@ -25,6 +25,9 @@ const STARTS_PER_ROUND: usize = 256;
 /// The other members that claim shards, by shard.
 pub(crate) type Holders = HashMap<Box<str>, Arc<Leader>>;
 
+/// By shard name.
+type Placements<'a> = BTreeMap<&'a str, Placement>;
+
 /// What to do with a shard's election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShardOrder {
@@ -65,16 +68,59 @@ impl LocalShard {
             )
     }
 
+    /// Whether other members should hold it if they can.
     fn is_avoided(&self) -> bool {
         self.is_impaired() || self.is_last_resort
     }
 
+    /// Whether this instance cannot hold it at the moment.
     fn is_impaired(&self) -> bool {
         matches!(
             self.activity,
             ElectionActivity::Paused | ElectionActivity::Failed | ElectionActivity::Overrunning
         )
     }
+
+    /// Notes who holds it according to the record. `me` is this instance's index among the members.
+    fn note_holder(&mut self, placement: &Placement, me: usize, now: Instant) {
+        if let Some(holder) = placement.holder {
+            self.free_since = None;
+            if holder != me {
+                self.has_run_elsewhere = true;
+            }
+        } else {
+            self.free_since.get_or_insert(now);
+            // It has probably failed on its last holder.
+            if placement.is_avoided {
+                self.has_run_elsewhere = false;
+            }
+        }
+    }
+
+    /// Decides whether to contend for it. A shard that is not assigned here uses up one of `spare`.
+    ///
+    /// `is_open` means that it has been free for so long that any member may take it.
+    fn claim(&self, placement: &Placement, me: usize, is_open: bool, spare: &mut usize) -> bool {
+        let is_available = placement.holder.is_none_or(|holder| holder == me);
+        if placement.assignee == Some(me) {
+            return is_available;
+        }
+
+        let can_hold = !self.is_removed && !self.is_impaired() && *spare > 0;
+        let is_needed_as_last_resort = self.is_last_resort && placement.assignee.is_none();
+        if can_hold && (is_open || is_needed_as_last_resort) {
+            *spare -= 1;
+            return is_available;
+        }
+        false
+    }
+}
+
+/// When the first and the latest heartbeat of an unbroken membership were sent.
+#[derive(Clone, Copy, Debug)]
+struct MembershipSpan {
+    first: Instant,
+    latest: Instant,
 }
 
 #[derive(Debug)]
@@ -92,8 +138,7 @@ pub(crate) struct Balancer {
     entries: Vec<MemberEntry>,
     texts: Texts,
     holders: Arc<Holders>,
-    /// The first and the latest heartbeat of this instance's unbroken membership.
-    registered: Option<(Instant, Instant)>,
+    membership: Option<MembershipSpan>,
     lease_probation: LeaseProbation,
     work_probation: WorkProbation,
     /// Whether it has been a member for a ttl, and is not on probation.
@@ -126,7 +171,7 @@ impl Balancer {
             own_texts: Texts::new(),
             entries: Vec::new(),
             texts: Texts::new(),
-            registered: None,
+            membership: None,
             holders: Arc::default(),
             lease_probation: LeaseProbation::default(),
             work_probation: WorkProbation::default(),
@@ -142,7 +187,7 @@ impl Balancer {
         }
     }
 
-    /// A removed shard whose work still runs keeps its election, so the work cannot start twice.
+    /// Adds a shard. One that was removed but is still ending keeps its election, so that its work cannot start twice.
     pub(crate) fn add(&mut self, name: &Arc<str>) {
         if !self.shards.contains_key(name) {
             self.orders.push((Arc::clone(name), ShardOrder::Start));
@@ -151,36 +196,53 @@ impl Balancer {
         self.has_changed = true;
     }
 
+    /// Stops contending for a shard. It is forgotten once its lease and work are gone.
     pub(crate) fn remove(&mut self, name: &Arc<str>) {
         let Some(shard) = self.shards.get_mut(name) else { return };
-        (shard.is_removed, self.has_changed) = (true, true);
-        if mem::take(&mut shard.is_candidate) {
+        shard.is_removed = true;
+        self.has_changed = true;
+        if shard.is_candidate {
+            shard.is_candidate = false;
             self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(false)));
         }
     }
 
+    /// With `false`, gives up all shards at once. With `true`, the next round assigns some again.
     pub(crate) fn set_candidate(&mut self, is_candidate: bool) {
-        (self.is_candidate, self.has_changed) = (is_candidate, true);
+        self.is_candidate = is_candidate;
+        self.has_changed = true;
         for (name, shard) in &mut self.shards {
-            if !is_candidate && mem::take(&mut shard.is_candidate) {
+            if !is_candidate && shard.is_candidate {
+                shard.is_candidate = false;
                 self.orders.push((Arc::clone(name), ShardOrder::SetCandidate(false)));
             }
         }
     }
 
+    /// Sets whether to hold this shard only while no other member will.
     #[cfg(feature = "cli")]
     pub(crate) fn set_last_resort(&mut self, name: &str, is_last_resort: bool) {
-        if let Some(shard) = self.shards.get_mut(name) {
-            self.has_changed |= mem::replace(&mut shard.is_last_resort, is_last_resort) != is_last_resort;
+        if let Some(shard) = self.shards.get_mut(name)
+            && shard.is_last_resort != is_last_resort
+        {
+            shard.is_last_resort = is_last_resort;
+            self.has_changed = true;
         }
     }
 
+    /// Notes what a shard's election is doing now.
     pub(crate) fn observe(&mut self, name: &str, activity: ElectionActivity) {
-        let Some(shard) = self.shards.get_mut(name).filter(|it| it.activity != activity) else { return };
-        (shard.activity, self.has_changed) = (activity, true);
+        let Some(shard) = self.shards.get_mut(name) else { return };
+        if shard.activity == activity {
+            return;
+        }
+
+        shard.activity = activity;
+        self.has_changed = true;
         shard.held_since = None;
         shard.has_failed_only_here = activity == ElectionActivity::Failed && shard.has_run_elsewhere;
         if activity == ElectionActivity::Holding {
+            // This instance has shown that it can win a lease.
             self.lease_probation = LeaseProbation::default();
         }
     }
@@ -188,11 +250,16 @@ impl Balancer {
     /// Says which shards' services are starting.
     pub(crate) fn set_starting(&mut self, is_starting: impl Fn(&str) -> bool) {
         for (name, shard) in &mut self.shards {
-            let is_starting = shard.is_candidate && is_starting(name);
-            self.has_changed |= mem::replace(&mut shard.is_starting, is_starting) && !is_starting;
+            let was_starting = shard.is_starting;
+            shard.is_starting = shard.is_candidate && is_starting(name);
+            // A move may have been waiting for this start.
+            if was_starting && !shard.is_starting {
+                self.has_changed = true;
+            }
         }
     }
 
+    /// Asks for a round soon, because the record may have changed.
     pub(crate) fn notify(&mut self) {
         self.is_notified = true;
     }
@@ -210,8 +277,8 @@ impl Balancer {
     /// Whether this instance is a member, and has acquired all free shards that are assigned to it.
     pub(crate) fn is_ready(&self) -> bool {
         let is_current = self.failures == 0 && !self.has_changed && !self.is_notified;
-        is_current
-            && !self.shards.values().any(|it| it.is_candidate && it.activity != ElectionActivity::Holding)
+        let mut wanted = self.shards.values().filter(|shard| shard.is_candidate);
+        is_current && wanted.all(|shard| shard.activity == ElectionActivity::Holding)
     }
 
     /// Whether this instance's work keeps failing on shards that run well elsewhere.
@@ -232,6 +299,7 @@ impl Balancer {
         self.shards.values().filter(|shard| shard.free_since.is_some()).count()
     }
 
+    /// When the next round is due: as soon as allowed after a change or a failure, and at the latest with the next heartbeat.
     pub(crate) fn next_round(&self) -> Instant {
         if self.has_changed || self.is_notified || self.failures > 0 {
             return self.next_round_from;
@@ -241,26 +309,21 @@ impl Balancer {
 
     /// Starts a round. Nothing else may change the balancer until [`answered`](Self::answered) is called.
     pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
-        let lifetime = self.lifetime();
-        self.registered.take_if(|(_, latest)| now >= *latest + lifetime);
-        let is_established = !self.update_probations(now)
-            && self.registered.is_some_and(|(first, _)| now >= first + self.timing.ttl);
-        self.has_changed |= mem::replace(&mut self.is_established, is_established) != is_established;
-        let is_starved =
-            self.starved_since.is_some_and(|since| now >= since + self.timing.wait + self.timing.ttl);
-        self.has_changed |= mem::replace(&mut self.is_starved, is_starved) != is_starved;
-        if mem::take(&mut self.has_changed) {
+        self.update_standing(now);
+        if self.has_changed {
+            self.has_changed = false;
             self.forget_removed();
-            let texts = self.member().encode();
-            self.entry.digests = texts.each_ref().map(|text| digest(text));
-            self.own_texts = self.entry.digests.clone().into_iter().zip(texts.map(Arc::from)).collect();
+            self.encode_entry();
             self.reassign_at = now;
         }
-        (self.sent_at, self.is_notified) = (now, false);
+        self.sent_at = now;
+        self.is_notified = false;
+
+        // Neither side sends a text that the other has.
         let mut texts = self.own_texts.clone();
         texts.retain(|digest, _| !self.texts.contains_key(digest));
         let known = self.texts.keys().chain(texts.keys()).cloned().collect();
-        MembershipRequest { entry: Some((self.entry.clone(), lifetime)), texts, known }
+        MembershipRequest { entry: Some((self.entry.clone(), self.lifetime())), texts, known }
     }
 
     /// The request that removes this instance from the record.
@@ -272,53 +335,103 @@ impl Balancer {
     /// Ends a round. Without a reply, the last assignment stays in force.
     pub(crate) fn answered(&mut self, now: Instant, reply: Option<MembershipReply>) {
         self.failures = if reply.is_some() { 0 } else { self.failures.saturating_add(1) };
+        // The pause doubles with each failure.
         let pause = ROUND_PAUSE.saturating_mul(1 << self.failures.min(30));
         self.next_round_from = now + pause.min(self.heartbeat_interval()).min(self.timing.wait);
+
         match reply {
             None => {}
             Some(MembershipReply::TextMissing) => {
+                // The store has lost our texts, so the next request must send them again.
                 self.texts.retain(|digest, _| !self.own_texts.contains_key(digest));
                 self.is_notified = true;
             }
             Some(MembershipReply::Members(entries, texts)) => {
-                self.registered =
-                    Some((self.registered.map_or(self.sent_at, |(first, _)| first), self.sent_at));
-                self.texts.extend(texts.into_iter().chain(self.own_texts.clone()));
-                let used: HashSet<_> = entries.iter().flat_map(|entry| &entry.digests).collect();
-                self.texts.retain(|digest, _| used.contains(digest));
-                if mem::replace(&mut self.entries, entries) != self.entries || now >= self.reassign_at {
+                let first = self.membership.map_or(self.sent_at, |membership| membership.first);
+                self.membership = Some(MembershipSpan { first, latest: self.sent_at });
+
+                let has_record_changed = entries != self.entries;
+                self.cache_record(entries, texts);
+                if has_record_changed || now >= self.reassign_at {
                     self.reassign(now);
                 }
             }
         }
     }
 
-    /// Returns whether this instance is on probation.
-    fn update_probations(&mut self, now: Instant) -> bool {
-        let open_after = self.open_after();
-        let (mut is_contending, mut held, mut failed) = (false, 0, 0);
+    /// Keeps these entries, and exactly the texts that they refer to.
+    fn cache_record(&mut self, entries: Vec<MemberEntry>, new_texts: Texts) {
+        self.texts.extend(new_texts);
+        self.texts.extend(self.own_texts.clone());
+        let used: HashSet<_> = entries.iter().flat_map(|entry| &entry.digests).collect();
+        self.texts.retain(|digest, _| used.contains(digest));
+        self.entries = entries;
+    }
+
+    /// Encodes this instance's shard names and state for the record, where an entry refers to them by their digests.
+    fn encode_entry(&mut self) {
+        let [names, state] = self.member().encode();
+        let names_digest = digest(&names);
+        let state_digest = digest(&state);
+        self.entry.digests = [names_digest.clone(), state_digest.clone()];
+        self.own_texts = Texts::from([(names_digest, names.into()), (state_digest, state.into())]);
+    }
+
+    /// Updates `is_established` and `is_starved`, which decide whether other members hand shards over to this instance.
+    fn update_standing(&mut self, now: Instant) {
+        let Timing { ttl, wait, .. } = self.timing;
+        let has_expired = self.membership.is_some_and(|it| now >= it.latest + self.lifetime());
+        if has_expired {
+            self.membership = None;
+        }
+
+        let cannot_work = self.update_work_probation(now);
+        let cannot_acquire = self.lease_probation.update(now, self.awaits_own_lease(now), ttl);
+        let is_member_for_a_ttl = self.membership.is_some_and(|it| now >= it.first + ttl);
+        let is_established = is_member_for_a_ttl && !cannot_work && !cannot_acquire;
+        let is_starved = self.starved_since.is_some_and(|since| now >= since + wait + ttl);
+
+        if is_established != self.is_established || is_starved != self.is_starved {
+            self.is_established = is_established;
+            self.is_starved = is_starved;
+            self.has_changed = true;
+        }
+    }
+
+    /// Returns whether this instance is on probation because its work fails on more shards than it holds.
+    fn update_work_probation(&mut self, now: Instant) -> bool {
+        let mut held = 0;
         for shard in self.shards.values_mut() {
-            // A shard that is open to all and still free says nothing about this instance.
-            let is_open = shard.free_since.is_some_and(|since| now >= since + open_after);
-            is_contending |= shard.is_candidate && shard.activity == ElectionActivity::Contending && !is_open;
-            failed += usize::from(shard.has_failed_only_here);
             if shard.activity == ElectionActivity::Holding {
                 shard.held_since.get_or_insert(now);
                 held += 1;
             }
         }
+        let failed = self.shards.values().filter(|shard| shard.has_failed_only_here).count();
+
         let was_failing = self.is_failing();
         let term_starts = self.shards.values().filter_map(|shard| shard.held_since);
-        let cannot_work = self.work_probation.update(now, failed > held, term_starts, &self.timing);
-        self.has_changed |= was_failing != self.is_failing();
-        self.lease_probation.update(now, is_contending, self.timing.ttl) || cannot_work
+        let is_on_probation = self.work_probation.update(now, failed > held, term_starts, &self.timing);
+        if was_failing != self.is_failing() {
+            self.has_changed = true;
+        }
+        is_on_probation
+    }
+
+    /// Whether this instance is still trying to win a shard that is reserved for it.
+    fn awaits_own_lease(&self, now: Instant) -> bool {
+        self.shards.values().any(|shard| {
+            // A shard that is open to all and still free says nothing about this instance.
+            let is_open = shard.free_since.is_some_and(|since| now >= since + self.open_after());
+            shard.is_candidate && shard.activity == ElectionActivity::Contending && !is_open
+        })
     }
 
     fn heartbeat_interval(&self) -> Duration {
         self.timing.ttl / 4
     }
 
-    /// The next heartbeat of another member notices an expiry, so a dead member is gone within one ttl.
+    /// How long an entry lasts. The others notice its expiry with their next heartbeat, so a dead member is gone within one ttl.
     fn lifetime(&self) -> Duration {
         self.timing.ttl - self.heartbeat_interval()
     }
@@ -332,6 +445,7 @@ impl Balancer {
         if self.is_candidate { self.max } else { 0 }
     }
 
+    /// Forgets the removed shards whose lease and work are gone, and orders their elections to stop.
     fn forget_removed(&mut self) {
         self.shards.retain(|name, shard| {
             let is_gone = shard.is_removed && !shard.is_active();
@@ -342,6 +456,7 @@ impl Balancer {
         });
     }
 
+    /// What this instance publishes about itself.
     fn member(&self) -> Member<'_> {
         let shards = self.shards.iter().map(|(name, shard)| KnownShard {
             name,
@@ -364,76 +479,119 @@ impl Balancer {
         }
     }
 
+    /// Computes the assignment from the record, and acts on this instance's part of it.
     fn reassign(&mut self, now: Instant) {
         self.reassign_at = Instant::NEVER;
-        let members: Vec<_> = self.entries.iter().filter_map(|it| Member::decode(it, &self.texts)).collect();
+        // Cloned, because the members borrow from them while `self` changes. The clone shares the texts.
+        let entries = self.entries.clone();
+        let texts = self.texts.clone();
+        let members: Vec<_> = entries.iter().filter_map(|entry| Member::decode(entry, &texts)).collect();
         let Some(me) = members.iter().position(|member| member.id == self.entry.id) else { return };
+
         let placements = assign(&members, me);
         self.holders = Arc::new(holders(&members, me, &placements));
         if !members.iter().any(|member| member.id != self.entry.id && member.is_working()) {
-            self.has_changed |= self.work_probation.is_reported();
-            self.work_probation = WorkProbation::default();
-            self.shards.values_mut().for_each(|shard| shard.has_failed_only_here = false);
+            self.excuse_failures();
         }
-        let assigned = placements.values().filter(|it| it.assignee == Some(me)).count();
-        let mut spare = (members[me].capacity as usize).saturating_sub(assigned);
-        let active = self.shards.values().filter(|shard| shard.is_active()).count();
-        // Enforces the maximum whatever the assignment says, counting shards that are still being handed over.
-        let mut room = (self.capacity() as usize).saturating_sub(active).min(STARTS_PER_ROUND);
-        let known = self.shards.keys().filter_map(|name| placements.get(&**name));
-        let is_starved = self.shards.values().any(LocalShard::is_avoided) && is_starved(&members, me, known);
-        self.starved_since = is_starved.then(|| self.starved_since.unwrap_or(now));
+        if self.is_share_too_small(&members, me, &placements) {
+            self.starved_since.get_or_insert(now);
+        } else {
+            self.starved_since = None;
+        }
+        self.follow_assignment(&placements, me, members[me].capacity, now);
+    }
+
+    /// Forgets this instance's failures. If the work runs nowhere else either, they are not its fault.
+    fn excuse_failures(&mut self) {
+        if self.is_failing() {
+            self.has_changed = true;
+        }
+        self.work_probation = WorkProbation::default();
+        for shard in self.shards.values_mut() {
+            shard.has_failed_only_here = false;
+        }
+    }
+
+    /// Whether this instance avoids some shard, but would have less than its share even if it held every failing one.
+    ///
+    /// A few shards that fail everywhere must not stop rebalancing. Counting them all towards `me` still holds back an
+    /// instance on which a whole share fails, and keeps healthy shards in place while the failing ones move around.
+    fn is_share_too_small(&self, members: &[Member<'_>], me: usize, placements: &Placements<'_>) -> bool {
+        if !self.shards.values().any(LocalShard::is_avoided) {
+            return false;
+        }
+
+        let mut loads = vec![0; members.len()];
+        for placement in self.shards.keys().filter_map(|name| placements.get(&**name)) {
+            if placement.is_avoided {
+                loads[me] += 1;
+            } else if let Some(holder) = placement.holder {
+                loads[holder] += 1;
+            }
+        }
+        loads[me] < members[me].capacity && loads.iter().any(|load| loads[me] + 1 < *load)
+    }
+
+    /// Orders each shard's election to start or stop contending, as the assignment requires.
+    fn follow_assignment(&mut self, placements: &Placements<'_>, me: usize, capacity: u32, now: Instant) {
+        let assigned = placements.values().filter(|placement| placement.assignee == Some(me)).count();
+        let mut spare = (capacity as usize).saturating_sub(assigned);
+        let mut starts_left = self.allowed_starts();
         let open_after = self.open_after();
+
         for (name, shard) in &mut self.shards {
             let Some(placement) = placements.get(&**name) else { continue };
-            shard.free_since = placement.holder.is_none().then(|| shard.free_since.unwrap_or(now));
-            match placement.holder {
-                Some(holder) => shard.has_run_elsewhere |= holder != me,
-                None => shard.has_run_elsewhere &= !placement.is_avoided,
-            }
+            shard.note_holder(placement, me, now);
+
+            // A shard that stays free opens to all members, so look again at that time.
             let opens_at = shard.free_since.map_or(Instant::NEVER, |since| since + open_after);
-            if now < opens_at {
+            let is_open = now >= opens_at;
+            if !is_open {
                 self.reassign_at = self.reassign_at.min(opens_at);
             }
-            let can_hold = !shard.is_removed && !shard.is_impaired();
-            let steps_in =
-                shard.is_last_resort && can_hold && placement.assignee.is_none() && take_one(&mut spare);
-            let is_wanted = match placement.assignee == Some(me) || steps_in {
-                true => placement.holder.is_none_or(|holder| holder == me),
-                false => now >= opens_at && can_hold && take_one(&mut spare),
+
+            let is_wanted = shard.claim(placement, me, is_open, &mut spare);
+            let order = if is_wanted && !shard.is_candidate && (shard.is_active() || starts_left > 0) {
+                ShardOrder::SetCandidate(true)
+            } else if !is_wanted && shard.is_candidate && !shard.is_starting {
+                ShardOrder::Rebalance
+            } else {
+                continue;
             };
-            let is_wanted = is_wanted || shard.is_candidate && shard.is_starting;
-            if is_wanted != shard.is_candidate && (shard.is_active() || take_one(&mut room)) {
-                (shard.is_candidate, self.has_changed) = (is_wanted, true);
-                let order = if is_wanted { ShardOrder::SetCandidate(true) } else { ShardOrder::Rebalance };
-                self.orders.push((Arc::clone(name), order));
+            if !shard.is_active() {
+                starts_left -= 1;
             }
+            shard.is_candidate = is_wanted;
+            self.has_changed = true;
+            self.orders.push((Arc::clone(name), order));
         }
     }
-}
 
-fn holders(members: &[Member<'_>], me: usize, placements: &BTreeMap<&str, Placement>) -> Holders {
-    let leader = |it: &Member<'_>| {
-        Arc::new(Leader { id: it.id.to_owned(), token: None, metadata: it.metadata.clone() })
-    };
-    let leaders: Vec<_> = members.iter().map(leader).collect();
-    let held =
-        placements.iter().filter_map(|(name, it)| Some((*name, it.holder.filter(|holder| *holder != me)?)));
-    held.map(|(name, holder)| (name.into(), Arc::clone(&leaders[holder]))).collect()
-}
-
-/// Whether `me` would be owed surplus even if it held every failing shard.
-///
-/// A few shards that fail everywhere must not stop rebalancing. Counting them all towards `me` still holds back an
-/// instance on which a whole share fails, and keeps healthy shards in place while the failing ones move around.
-fn is_starved<'a>(members: &[Member<'_>], me: usize, shards: impl Iterator<Item = &'a Placement>) -> bool {
-    let mut loads = vec![0; members.len()];
-    for member in shards.filter_map(|shard| if shard.is_avoided { Some(me) } else { shard.holder }) {
-        loads[member] += 1;
+    /// How many idle shards may start to contend in this round.
+    ///
+    /// This enforces the maximum whatever the assignment says, and counts shards that are still being handed over.
+    fn allowed_starts(&self) -> usize {
+        let active = self.shards.values().filter(|shard| shard.is_active()).count();
+        (self.capacity() as usize).saturating_sub(active).min(STARTS_PER_ROUND)
     }
-    loads[me] < members[me].capacity && loads.iter().any(|load| loads[me] + 1 < *load)
 }
 
-fn take_one(count: &mut usize) -> bool {
-    mem::replace(count, count.saturating_sub(1)) > 0
+/// The shards that members other than `me` hold, each with its holder.
+fn holders(members: &[Member<'_>], me: usize, placements: &Placements<'_>) -> Holders {
+    let leaders: Vec<_> = members
+        .iter()
+        .map(|member| {
+            Arc::new(Leader { id: member.id.to_owned(), token: None, metadata: member.metadata.clone() })
+        })
+        .collect();
+
+    let mut holders = Holders::new();
+    for (&name, placement) in placements {
+        if let Some(holder) = placement.holder
+            && holder != me
+        {
+            holders.insert(name.into(), Arc::clone(&leaders[holder]));
+        }
+    }
+    holders
 }

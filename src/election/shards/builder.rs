@@ -252,14 +252,21 @@ impl ShardsBuilder {
                 "max_per_instance must be at least 1; use candidate(false) to hold nothing",
             ));
         }
-        self.names.iter().try_for_each(|name| check_name(name))?;
+        for name in &self.names {
+            check_name(name)?;
+        }
+
         let is_candidate = self.settings.is_candidate;
         let has_service = self.settings.work_kind() == Some(WorkKind::Service);
         let Started { runtime, mut stopper, store, reports_open } = Runtime::start(self.settings)?;
-        let (state, started_at) = (SharedShards::default(), Instant::now());
+
+        let state = SharedShards::default();
+        let started_at = Instant::now();
         let mut balancer = Balancer::new(&runtime.id, runtime.timing, self.max, started_at);
         balancer.set_candidate(is_candidate);
-        self.names.iter().for_each(|name| balancer.add(name));
+        for name in &self.names {
+            balancer.add(name);
+        }
         let coordinator = Coordinator {
             runtime: Arc::clone(&runtime),
             started_at,
@@ -273,6 +280,7 @@ impl ShardsBuilder {
             stop_began_at: Instant::NEVER,
             stop_by: Instant::NEVER,
         };
+
         let (commands, received) = unbounded();
         let stops = commands.clone();
         // This fails if the coordinator has ended already.
@@ -280,6 +288,7 @@ impl ShardsBuilder {
         stopper.lookups.push(coordinator.session.lookups());
         let coordinator_ended = stopper.spawn(ThreadRole::Engine, "tr-shards", move || {
             coordinator.run(&received);
+            // The coordinator can report errors until here.
             drop(reports_open);
         })?;
         Ok(Shards { stopper, runtime, names: Mutex::new(self.names), state, commands, coordinator_ended })

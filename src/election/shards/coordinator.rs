@@ -63,38 +63,64 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
+    /// The body of the thread: takes part in the group until the driver ends.
     pub(super) fn run(mut self, commands: &Receiver<ShardsCommand>) {
-        let (sender, reports) = self.reports.clone();
-        let watcher = Box::new(move |result| _ = sender.send(ShardReport::Notification(result)));
-        self.runtime.driver.watch(self.runtime.group.membership_changes(), self.runtime.timing.wait, watcher);
-        let (driver_ended, mut commands) = (self.runtime.driver.ended(), commands.clone());
+        self.watch_membership();
         self.carry_out_orders();
+        self.run_rounds(commands.clone());
+
+        // The driver can end before this thread has read the stop.
+        for command in commands.try_iter() {
+            if matches!(command, ShardsCommand::Stop(_)) {
+                self.execute(command);
+            }
+        }
+        self.leave_group();
+    }
+
+    /// Asks the driver to report each change of the membership record.
+    fn watch_membership(&self) {
+        let reports = self.report_sender();
+        let watcher = Box::new(move |result| _ = reports.send(ShardReport::Notification(result)));
+        self.runtime.driver.watch(self.runtime.group.membership_changes(), self.runtime.timing.wait, watcher);
+    }
+
+    /// Handles reports and commands, and runs each round when it is due. Returns when the driver has ended.
+    fn run_rounds(&mut self, mut commands: Receiver<ShardsCommand>) {
+        let driver_ended = self.runtime.driver.ended();
+        let (_, reports) = self.reports.clone();
         loop {
-            let due = self.balancer.next_round();
-            // After the deadline of a stop, only the driver's end matters.
-            let due =
-                if Instant::now() < self.stop_by { due } else { Instant::now() + self.runtime.timing.ttl };
+            let due = if Instant::now() < self.stop_by {
+                self.balancer.next_round()
+            } else {
+                // After the deadline of a stop, only the driver's end matters.
+                Instant::now() + self.runtime.timing.ttl
+            };
             select! {
-                recv(driver_ended) -> _ => break,
-                recv(reports) -> report => report.into_iter().for_each(|report| self.note(report)),
+                recv(driver_ended) -> _ => return,
+                recv(reports) -> report => if let Ok(report) = report {
+                    self.note(report);
+                },
                 recv(commands) -> command => match command {
                     Ok(command) => self.execute(command),
                     Err(_) => commands = crossbeam_channel::never(),
                 },
                 default(due.time_left()) => {}
             }
+
             if Instant::now() >= due {
-                commands.try_iter().take(commands.len()).for_each(|command| self.execute(command));
+                for command in already_queued(&commands) {
+                    self.execute(command);
+                }
                 self.round();
             }
         }
-        // The driver can end before this thread has read the stop.
-        commands
-            .try_iter()
-            .filter(|it| matches!(it, ShardsCommand::Stop(_)))
-            .for_each(|stop| self.execute(stop));
+    }
+
+    /// Removes this instance from the membership record.
+    fn leave_group(&mut self) {
         if self.is_stopping() {
-            // The rest of the grace period is not for the store.
+            // If the work has ended early, a slow store must not use up the rest of the grace period.
             let cleaned_up_at = self.runtime.cleaned_up_since(self.stop_began_at);
             self.stop_by = self.stop_by.min(cleaned_up_at + self.runtime.timing.release_limit());
         }
@@ -103,18 +129,29 @@ impl Coordinator {
         self.state.lock().holders = Arc::default();
     }
 
+    fn report_sender(&self) -> Sender<ShardReport> {
+        self.reports.0.clone()
+    }
+
     fn is_stopping(&self) -> bool {
         self.stop_by != Instant::NEVER
     }
 
     fn execute(&mut self, command: ShardsCommand) {
+        if self.is_stopping() {
+            return;
+        }
         match command {
-            _ if self.is_stopping() => {}
             ShardsCommand::ChangeNames { added, removed } => {
-                added.iter().for_each(|name| self.balancer.add(name));
-                removed.iter().for_each(|name| self.balancer.remove(name));
+                for name in &added {
+                    self.balancer.add(name);
+                }
+                for name in &removed {
+                    self.balancer.remove(name);
+                }
             }
             ShardsCommand::WaitUntilReady(until, done) => {
+                // Forget the callers that have timed out.
                 self.waiting.retain(|(until, _)| Instant::now() < *until);
                 self.waiting.push((until, done));
                 self.balancer.notify();
@@ -122,6 +159,7 @@ impl Coordinator {
             ShardsCommand::SetCandidate(is_candidate, done) => {
                 self.balancer.set_candidate(is_candidate);
                 self.draining.push(done);
+                // Becoming a candidate takes effect at once, and cancels any drain.
                 if is_candidate {
                     self.answer_draining();
                 }
@@ -151,21 +189,27 @@ impl Coordinator {
         }
     }
 
+    /// Sends this instance's state to the store, reads everybody's, and acts on the new assignment.
     fn round(&mut self) {
         // After the ping, the reports cover all earlier orders. A driver that hangs renews no lease, so its instance
         // must drop out of the record, too.
         if !self.runtime.driver.ping(self.runtime.timing.call_limit) {
-            return self.balancer.answered(Instant::now(), None);
+            self.balancer.answered(Instant::now(), None);
+            return;
         }
-        let reports = self.reports.1.clone();
-        reports.try_iter().take(reports.len()).for_each(|report| self.note(report));
+        let (_, reports) = self.reports.clone();
+        for report in already_queued(&reports) {
+            self.note(report);
+        }
         if self.has_service {
             self.note_starting_services();
         }
+
         let request = self.balancer.request(Instant::now());
         let reply = self.exchange(&request);
         let refusal = reply.as_ref().err().filter(|error| error.kind() == ErrorKind::Permanent).cloned();
         self.balancer.answered(Instant::now(), reply.ok());
+
         self.carry_out_orders();
         self.publish();
         self.answer_waiting(refusal);
@@ -174,6 +218,7 @@ impl Coordinator {
         }
     }
 
+    /// Tells the balancer which shards must not move yet, because their service is still starting.
     fn note_starting_services(&mut self) {
         self.balancer.set_starting(|name| {
             let term = self.runtime.elections().get(name).and_then(|election| election.shared.leadership());
@@ -184,7 +229,8 @@ impl Coordinator {
     /// Shows the result of a round to the user's threads.
     fn publish(&self) {
         let mut state = self.state.lock();
-        (state.members, state.unheld) = (self.balancer.members(), self.balancer.unheld());
+        state.members = self.balancer.members();
+        state.unheld = self.balancer.unheld();
         state.holders = self.balancer.holders();
         let was_failing = mem::replace(&mut state.is_failing, self.balancer.is_failing());
         drop(state);
@@ -198,45 +244,61 @@ impl Coordinator {
         if self.waiting.is_empty() {
             return;
         }
-        let outcome = match refusal {
-            Some(error) => Err(error),
-            None if self.balancer.is_ready() => Ok(()),
-            None => match self.runtime.elections().values().find_map(|it| it.shared.obstacle()) {
-                Some(error) => Err(error),
-                None => return,
-            },
+        let outcome = if let Some(error) = refusal {
+            Err(error)
+        } else if self.balancer.is_ready() {
+            Ok(())
+        } else if let Some(error) = self.runtime.elections().values().find_map(|it| it.shared.obstacle()) {
+            Err(error)
+        } else {
+            return;
         };
         // A caller may have timed out.
-        self.waiting.drain(..).for_each(|(_, done)| _ = done.try_send(outcome.clone()));
+        for (_, done) in self.waiting.drain(..) {
+            done.try_send(outcome.clone()).ok();
+        }
     }
 
+    /// Sends a request to the store. A failure is also counted and reported.
     fn exchange(&mut self, request: &MembershipRequest) -> Result<MembershipReply, Error> {
         let sent_at = Instant::now();
         let until = self.stop_by.min(sent_at + self.runtime.timing.call_limit);
         let result = self.session.exchange(&self.runtime.group, request, until);
+
         let mut state = self.state.lock();
-        match &result {
-            Ok(_) => state.totals.status.failing_since = None,
+        match result {
+            Ok(reply) => {
+                state.totals.status.failing_since = None;
+                Ok(reply)
+            }
             Err(error) => {
                 state.totals.status.failing_since.get_or_insert(sent_at);
                 state.totals.measurements.failed(error.class());
+                drop(state);
+
+                let error = Error::store(Operation::Register, self.runtime.group.name(), error);
+                self.report(error.clone());
+                Err(error)
             }
         }
-        drop(state);
-        result
-            .map_err(|error| Error::store(Operation::Register, self.runtime.group.name(), error))
-            .inspect_err(|error| self.report(error.clone()))
     }
 
+    /// Lets the waiting calls of `set_candidate` return.
     fn answer_draining(&mut self) {
         // A caller may have timed out.
-        self.draining.drain(..).for_each(|done| _ = done.try_send(()));
+        for done in self.draining.drain(..) {
+            done.try_send(()).ok();
+        }
     }
 
     fn carry_out_orders(&mut self) {
-        for (name, order) in self.balancer.take_orders() {
+        let orders = self.balancer.take_orders();
+        // During a stop, the driver ends all elections itself.
+        if self.is_stopping() {
+            return;
+        }
+        for (name, order) in orders {
             match order {
-                _ if self.is_stopping() => {}
                 ShardOrder::Start => self.start_election(name),
                 ShardOrder::SetCandidate(is_candidate) => {
                     self.send(&name, Command::SetCandidate { is_candidate, done: None });
@@ -245,40 +307,48 @@ impl Coordinator {
                     let longest_start = if self.has_service { LONGEST_START } else { Duration::ZERO };
                     self.send(&name, Command::Rebalance { longest_start });
                 }
-                ShardOrder::Stop => {
-                    self.send(&name, Command::Stop);
-                    let mut state = self.state.lock();
-                    let removed = self.runtime.elections().remove(&name);
-                    removed.inspect(|election| state.totals.add(&election.shared));
-                }
+                ShardOrder::Stop => self.stop_election(&name),
             }
         }
     }
 
+    /// Ends a removed shard's election. Its counts go into the totals, so that no metric decreases.
+    fn stop_election(&self, name: &str) {
+        self.send(name, Command::Stop);
+        let mut state = self.state.lock();
+        let removed = self.runtime.elections().remove(name);
+        if let Some(election) = removed {
+            state.totals.add(&election.shared);
+        }
+    }
+
     fn send(&self, shard: &str, command: Command) {
+        // Cloned, so that the elections are not locked while sending.
         let commands = self.runtime.elections().get(shard).map(|it| it.commands.clone());
         if let Some(commands) = commands {
             commands.send_surely(command);
         }
     }
 
+    /// Adds a shard's election to the driver. It reports its permanent errors and its activity to this thread.
     fn start_election(&mut self, name: Arc<str>) {
-        let refusals = self.reports.0.clone();
+        let refusals = self.report_sender();
         let events = EventSenders::forwarding(move |event| {
             if matches!(event, Event::Error(error) if error.kind() == ErrorKind::Permanent) {
                 _ = refusals.send(ShardReport::Refused);
             }
         });
-        let (reports, shard) = (self.reports.0.clone(), Arc::clone(&name));
+
+        let reports = self.report_sender();
+        let shard = Arc::clone(&name);
         let report = Box::new(move |activity| {
             _ = reports.send(ShardReport::ElectionActivity(Arc::clone(&shard), activity));
         });
-        let (group, uptime) = (self.runtime.group.shard(&name), self.started_at.elapsed());
-        let participant = Participant::Shard { uptime };
+
         self.runtime.add(ElectionSetup {
-            group,
+            group: self.runtime.group.shard(&name),
             shard: name,
-            participant,
+            participant: Participant::Shard { uptime: self.started_at.elapsed() },
             events,
             on_activity: Some(report),
         });
@@ -289,6 +359,11 @@ impl Coordinator {
         self.runtime.warnings.log(&error);
         self.runtime.reports.error(None, error);
     }
+}
+
+/// The messages that are in the channel now. Later ones are left, so that a busy sender cannot delay a round for ever.
+fn already_queued<T>(channel: &Receiver<T>) -> impl Iterator<Item = T> {
+    channel.try_iter().take(channel.len())
 }
 
 impl Drop for Coordinator {

@@ -134,9 +134,10 @@ impl Shards {
     /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If an error occurred meanwhile, it is the source.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn wait_until_ready(&self, timeout: impl Into<Option<Duration>>) -> Result<(), Error> {
-        let (from, (done, answer)) = (Instant::now(), bounded(1));
+        let called_at = Instant::now();
+        let (done, answer) = bounded(1);
         let timeout = timeout.into().unwrap_or(Duration::MAX);
-        self.send(ShardsCommand::WaitUntilReady(from + timeout, done))?;
+        self.send(ShardsCommand::WaitUntilReady(called_at + timeout, done))?;
         select! {
             recv(answer) -> outcome => if let Ok(outcome) = outcome {
                 return outcome;
@@ -145,10 +146,11 @@ impl Shards {
             default(timeout) => {}
         }
         self.check_running()?;
+
+        // An error explains the timeout only if it is from this wait, or from an outage that still lasts.
         let status = self.status();
-        let cause = status
-            .last_error
-            .filter(|(_, at)| *at >= status.failing_since.map_or(from, |since| since.min(from)));
+        let relevant_since = status.failing_since.unwrap_or(called_at).min(called_at);
+        let cause = status.last_error.filter(|(_, at)| *at >= relevant_since);
         Err(Error::not_ready(self.runtime.group.name(), timeout, cause.map(|(error, _)| error)))
     }
 
@@ -169,7 +171,8 @@ impl Shards {
     pub fn add(&self, shard: &str) -> Result<bool, Error> {
         check_name(shard)?;
         // The lock keeps the commands in the order of the changes. Sending never waits.
-        let (mut names, name) = (locked(&self.names), Arc::<str>::from(shard));
+        let mut names = locked(&self.names);
+        let name = Arc::<str>::from(shard);
         self.check_running()?;
         if !names.contains(shard) {
             self.send(ShardsCommand::ChangeNames { added: vec![Arc::clone(&name)], removed: Vec::new() })?;
@@ -199,10 +202,13 @@ impl Shards {
         let new: BTreeSet<Arc<str>> = names.into_iter().map(|name| name.as_ref().into()).collect();
         // Checking can log a warning, which must neither repeat with every reload nor happen under the lock.
         let unchecked: Vec<_> = new.difference(&locked(&self.names)).cloned().collect();
-        unchecked.iter().try_for_each(|name| check_name(name))?;
+        for name in &unchecked {
+            check_name(name)?;
+        }
+
         let mut names = locked(&self.names);
-        let (added, removed) =
-            (new.difference(&names).cloned().collect(), names.difference(&new).cloned().collect());
+        let added = new.difference(&names).cloned().collect();
+        let removed = names.difference(&new).cloned().collect();
         self.send(ShardsCommand::ChangeNames { added, removed })?;
         *names = new;
         Ok(())
@@ -228,15 +234,17 @@ impl Shards {
             return Ok(());
         }
         let limit = self.runtime.timing.release_limit() + self.runtime.timing.call_limit;
-        self.runtime.wait_for_release(&answer, limit).map(drop).or_else(|_| {
-            self.check_running()?;
-            let message = format!(
-                "this instance has not handed over all shards of group {:?} in time; \
-                 leader work still runs, or the store does not answer",
-                self.runtime.group.name(),
-            );
-            Err(Error::new(ErrorKind::Timeout, message))
-        })
+        if self.runtime.wait_for_release(&answer, limit).is_ok() {
+            return Ok(());
+        }
+
+        self.check_running()?;
+        let message = format!(
+            "this instance has not handed over all shards of group {:?} in time; \
+             leader work still runs, or the store does not answer",
+            self.runtime.group.name(),
+        );
+        Err(Error::new(ErrorKind::Timeout, message))
     }
 
     /// Whether this process should keep running, for a liveness probe. Blocks for at most a second.
@@ -250,12 +258,16 @@ impl Shards {
         self.runtime.owner.check_process()?;
         let responds = self.runtime.driver.ping(PING_LIMIT);
         self.runtime.check_health()?;
-        match self.state.lock().is_failing {
-            _ if self.stopper.is_stopping() => Ok(()),
-            _ if !responds => Err(Error::hangs(self.group())),
-            true => Err(Error::keeps_failing(self.group())),
-            false => Ok(()),
+        if self.stopper.is_stopping() {
+            return Ok(());
         }
+        if !responds {
+            return Err(Error::hangs(self.group()));
+        }
+        if self.state.lock().is_failing {
+            return Err(Error::keeps_failing(self.group()));
+        }
+        Ok(())
     }
 
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.

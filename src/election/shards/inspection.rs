@@ -7,7 +7,7 @@ use super::member::Member;
 use crate::base::Instant;
 use crate::election::model::{Error, ErrorKind, Group, INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
-use crate::election::store::{Deadline, IntoLeaseStore, lend_membership, lend_session};
+use crate::election::store::{Deadline, IntoLeaseStore, Session, lend_membership, lend_session};
 
 /// How many leases one pipeline reads.
 const BATCH: usize = 500;
@@ -78,10 +78,9 @@ pub fn inspect_shards(
 ) -> Result<ShardsInspection, Error> {
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
-    let mut membership = lend_membership(store)?;
-    let reply = membership.exchange(&group, &MembershipRequest::default(), Instant::now() + INSPECT_LIMIT);
+    let read_only = MembershipRequest::default();
+    let reply = lend_membership(store)?.exchange(&group, &read_only, Instant::now() + INSPECT_LIMIT);
     let reply = reply.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
-    drop(membership);
     let MembershipReply::Members(entries, texts) = reply else {
         return Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up"));
     };
@@ -92,20 +91,36 @@ pub fn inspect_shards(
     let mut session = lend_session(store)?;
     let mut shards = Vec::with_capacity(names.len());
     for names in Vec::from_iter(names).chunks(BATCH) {
-        let looks: Vec<_> = names.iter().map(|name| look(&group.shard(name))).collect();
-        let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
-        for ((name, look), result) in names.iter().zip(&looks).zip(session.execute(&looks, &deadline)) {
-            let answer = result.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
-            let Inspection { key, leader, remaining, .. } = inspection(&look.group, Ok(answer))?;
-            shards.push(ShardInspection { name: (*name).to_owned(), key, leader, remaining });
-        }
+        shards.extend(inspect_leases(&mut *session, &group, names)?);
     }
-    let members = members.iter().map(|member| ShardMember {
+    Ok(ShardsInspection { members: members.iter().map(summarize).collect(), shards })
+}
+
+/// Reads the leases of these shards in one round trip.
+fn inspect_leases(
+    session: &mut dyn Session,
+    group: &Group,
+    names: &[&str],
+) -> Result<Vec<ShardInspection>, Error> {
+    let looks: Vec<_> = names.iter().map(|name| look(&group.shard(name))).collect();
+    let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
+    let results = session.execute(&looks, &deadline);
+
+    let mut shards = Vec::new();
+    for (index, result) in results.into_iter().enumerate() {
+        let answer = result.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
+        let Inspection { key, leader, remaining, .. } = inspection(&looks[index].group, Ok(answer))?;
+        shards.push(ShardInspection { name: names[index].to_owned(), key, leader, remaining });
+    }
+    Ok(shards)
+}
+
+fn summarize(member: &Member<'_>) -> ShardMember {
+    ShardMember {
         id: member.id.to_owned(),
         is_candidate: member.capacity > 0,
         is_failing: member.is_failing,
         known: member.shards.len(),
         held: member.shards.iter().filter(|shard| shard.is_held).count(),
-    });
-    Ok(ShardsInspection { members: members.collect(), shards })
+    }
 }

@@ -37,7 +37,8 @@ impl<'a> Member<'a> {
     /// Whether it holds shards, and at least as many as it avoids.
     pub(super) fn is_working(&self) -> bool {
         let held = self.shards.iter().filter(|shard| shard.is_held).count();
-        held > 0 && held >= self.shards.iter().filter(|shard| !shard.is_held && !shard.is_eligible).count()
+        let avoided = self.shards.iter().filter(|shard| !shard.is_held && !shard.is_eligible).count();
+        held > 0 && held >= avoided
     }
 
     /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`, with one flag
@@ -57,7 +58,7 @@ impl<'a> Member<'a> {
         if let Some(metadata) = &self.metadata {
             state.extend([" ", METADATA, &base32::encode(BASE32, metadata.as_bytes())]);
         }
-        // The store takes an empty text for an omitted one.
+        // The final newline keeps the text from being empty, which the store would take for an omitted one.
         [names.join("\n") + "\n", state]
     }
 
@@ -65,24 +66,27 @@ impl<'a> Member<'a> {
     pub(super) fn decode(entry: &'a MemberEntry, texts: &'a Texts) -> Option<Self> {
         let [names, state] = &entry.digests;
         let mut words = texts.get(state)?.split(' ');
-        let (capacity, is_settled) = (words.next()?.parse().ok()?, words.next()? == "1");
+        let capacity = words.next()?.parse().ok()?;
+        let is_settled = words.next()? == "1";
         let flags = words.next()?;
         let is_failing = words.clone().any(|word| word == FAILING);
-        let metadata = words
-            .find_map(|word| String::from_utf8(base32::decode(BASE32, word.strip_prefix(METADATA)?)?).ok());
+        let metadata = words.find_map(decode_metadata);
+
         let shards = texts.get(names)?.lines().zip(flags.bytes()).map(|(name, flag)| KnownShard {
             name,
             is_held: matches!(flag, b'h' | b'r'),
             is_eligible: matches!(flag, b'h' | b'.'),
         });
         let shards: Vec<_> = shards.collect();
-        (shards.len() == flags.len()).then_some(Self {
-            id: &entry.id,
-            capacity,
-            is_settled,
-            is_failing,
-            metadata,
-            shards,
-        })
+        if shards.len() != flags.len() {
+            return None;
+        }
+        Some(Self { id: &entry.id, capacity, is_settled, is_failing, metadata, shards })
     }
+}
+
+/// Decodes `metadata=BASE32`. `None` for any other word.
+fn decode_metadata(word: &str) -> Option<String> {
+    let bytes = base32::decode(BASE32, word.strip_prefix(METADATA)?)?;
+    String::from_utf8(bytes).ok()
 }

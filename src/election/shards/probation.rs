@@ -2,6 +2,7 @@
 //!
 //! Otherwise the others would take its shards over only to release them for it again.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::base::Instant;
@@ -21,15 +22,26 @@ pub(super) struct LeaseProbation {
 }
 
 impl LeaseProbation {
-    /// Returns whether the instance is on probation. That starts before its shards open to the others.
+    /// Returns whether the instance is on probation.
+    ///
+    /// A probation begins after half a ttl of contending in vain, which is before its shards open to the others.
     pub(super) fn update(&mut self, now: Instant, is_contending: bool, ttl: Duration) -> bool {
-        self.contending_since = is_contending.then(|| self.contending_since.unwrap_or(now));
-        self.until.take_if(|until| now >= *until);
-        if self.contending_since.is_some_and(|since| now >= since + ttl / 2) {
-            self.count = MOST_DOUBLINGS.min(self.count + u32::from(self.until.is_none()));
-            self.until = Some(now + ttl * (1 << self.count));
+        let is_on_probation = self.until.is_some_and(|until| now < until);
+        if !is_contending {
+            self.contending_since = None;
+            return is_on_probation;
         }
-        self.until.is_some()
+        let since = *self.contending_since.get_or_insert(now);
+        if now < since + ttl / 2 {
+            return is_on_probation;
+        }
+
+        // A running probation is extended. A new one lasts twice as long as the last.
+        if !is_on_probation {
+            self.count = MOST_DOUBLINGS.min(self.count + 1);
+        }
+        self.until = Some(now + ttl * 2_u32.pow(self.count));
+        true
     }
 }
 
@@ -39,7 +51,7 @@ impl LeaseProbation {
 #[derive(Debug, Default)]
 pub(super) struct WorkProbation {
     /// The start and the end of the last probation.
-    last: Option<(Instant, Instant)>,
+    last: Option<Range<Instant>>,
     count: u32,
     /// How many of the probations came since a term last ran here for a ttl.
     count_since_recovery: u32,
@@ -55,31 +67,57 @@ impl WorkProbation {
         mut term_starts: impl Iterator<Item = Instant>,
         timing: &Timing,
     ) -> bool {
-        if let Some((from, until)) = &mut self.last {
-            let has_recovered = term_starts.any(|start| start > *from && now >= start + timing.ttl);
+        let ttl = timing.ttl;
+        if let Some(period) = &mut self.last {
+            // A new term that lasts for a ttl ends the probation early.
+            let has_recovered = term_starts.any(|start| start > period.start && now >= start + ttl);
             if has_recovered {
-                (*until, self.count_since_recovery) = (now.min(*until), 0);
+                period.end = period.end.min(now);
+                self.count_since_recovery = 0;
+                self.is_reported = false;
             }
-            if now < *until {
-                // The report waits for one ttl, in case the other members fail too. Work that fails after more than a ttl
-                // looks like a recovery each time, so it is reported only at the fourth probation.
-                let is_repeated = self.count_since_recovery >= 2 || self.count >= 4;
-                self.is_reported |= is_repeated && now >= *from + timing.ttl;
+
+            let Range { start, end } = *period;
+            if now < end {
+                // The report waits for one ttl, in case the other members fail too.
+                if self.is_repeated() && now >= start + ttl {
+                    self.is_reported = true;
+                }
                 return true;
             }
-            // The report lasts through the next trial, so that it does not flap.
-            self.is_reported &= !has_recovered && now < *until + 2 * timing.ttl;
-            if now >= *until + TRIAL_TTLS * timing.ttl {
-                *self = Self::default();
-            }
+            self.forget_over_time(end, now, ttl);
         }
+
         if has_failed {
-            self.count = MOST_DOUBLINGS.min(self.count + 1);
-            self.count_since_recovery = self.count_since_recovery.saturating_add(1);
-            // The instance avoids the failed shards for one `wait` anyway.
-            self.last = Some((now, now + timing.wait + timing.ttl * (1 << self.count)));
+            self.begin(now, timing);
         }
         has_failed
+    }
+
+    /// Begins a probation, which is longer than the last one.
+    fn begin(&mut self, now: Instant, timing: &Timing) {
+        self.count = MOST_DOUBLINGS.min(self.count + 1);
+        self.count_since_recovery = self.count_since_recovery.saturating_add(1);
+        // The instance avoids the failed shards for one `wait` anyway.
+        let end = now + timing.wait + timing.ttl * 2_u32.pow(self.count);
+        self.last = Some(now..end);
+    }
+
+    /// Whether the probations are too many for a transient fault.
+    fn is_repeated(&self) -> bool {
+        // Work that fails after more than a ttl looks like a recovery each time, so the total counts too.
+        self.count_since_recovery >= 2 || self.count >= 4
+    }
+
+    /// After a probation has ended, first withdraws the report, and later resets the counts.
+    fn forget_over_time(&mut self, ended_at: Instant, now: Instant, ttl: Duration) {
+        // The report lasts while the instance tries its next shards, so that it does not flap.
+        if now >= ended_at + 2 * ttl {
+            self.is_reported = false;
+        }
+        if now >= ended_at + TRIAL_TTLS * ttl {
+            *self = Self::default();
+        }
     }
 
     /// Whether the work has failed repeatedly, which a passing fault does not explain.

@@ -55,6 +55,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
+    /// Adds an election's counts and measurements, and keeps the later of the two last errors.
     pub(super) fn add(&mut self, election: &SharedState) {
         let Status { counters, last_error, .. } = election.status();
         self.status.last_error =
@@ -80,7 +81,9 @@ impl ShardsState {
     }
 
     pub(super) fn metrics(&self, runtime: &Runtime) -> String {
-        let (totals, held, known) = (self.sum(runtime), held(runtime), runtime.elections().len());
+        let totals = self.sum(runtime);
+        let held = held(runtime);
+        let known = runtime.elections().len();
         let gauges = [
             ("leader_election_shards_known", "Shards that this instance knows.", known),
             ("leader_election_shards_held", "Shards that this instance leads.", held),
@@ -116,7 +119,9 @@ impl ShardsState {
 
     fn sum(&self, runtime: &Runtime) -> Totals {
         let mut totals = self.totals.clone();
-        runtime.elections().values().for_each(|election| totals.add(&election.shared));
+        for election in runtime.elections().values() {
+            totals.add(&election.shared);
+        }
         totals
     }
 }
