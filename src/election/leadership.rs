@@ -207,6 +207,7 @@ impl Leadership {
     pub fn fail(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) {
         match self.as_failure(error.into()) {
             Some(error) if self.is_valid() => self.fail_with(error, IfEnded::Ignore),
+            // The term has ended already, so this matters only to a run of `every`.
             Some(error) => self.note_setback(Setback::Failed(error.to_string())),
             None => self.note_setback(Setback::Interrupted),
         }
@@ -229,13 +230,9 @@ impl Leadership {
     pub fn for_test(token: u64) -> Self {
         let shared = Arc::new_cyclic(|shared: &Weak<SharedState>| {
             let shared = Weak::clone(shared);
-            SharedState::new(move |_| {
-                let Some(shared) = shared.upgrade() else { return };
-                if shared.is_leader() {
-                    shared.end_term();
-                }
-                if !shared.decide(|_| false) {
-                    shared.set_lease_until(None);
+            SharedState::new(move |_token| {
+                if let Some(shared) = shared.upgrade() {
+                    shared.step_down_without_driver();
                 }
             })
         });
@@ -267,7 +264,7 @@ impl Leadership {
         self.wait_until(Instant::NEVER).expect_err("only the end of the term ends this wait");
     }
 
-    /// Fails if the term ends first.
+    /// Waits until `end`. Fails if the term ends first.
     fn wait_until(&self, end: Instant) -> Result<(), Error> {
         loop {
             self.check()?;
@@ -285,11 +282,14 @@ impl Leadership {
         (!self.only_says_term_ended(&*error)).then(|| Error::work_failed(error))
     }
 
+    /// Whether a job's error merely reports the end of this term, as that of [`check`](Self::check) does.
     pub(crate) fn only_says_term_ended(&self, error: &(dyn std::error::Error + 'static)) -> bool {
-        let is_not_leading =
-            error.downcast_ref::<Error>().is_some_and(|it| it.kind() == ErrorKind::NotLeading);
-        // A job that passes on the end of another term would otherwise leave this one without a job.
-        Error::is_end_of_term(error, self.token) || is_not_leading && !self.is_valid()
+        if Error::is_end_of_term(error, self.token) {
+            return true;
+        }
+        // The error may be about another term. While this one lasts, that is a failure, or we would lead without a job.
+        let kind = error.downcast_ref::<Error>().map(Error::kind);
+        kind == Some(ErrorKind::NotLeading) && !self.is_valid()
     }
 
     /// Reports the error, and ends the term because of it unless it has ended.
@@ -297,10 +297,12 @@ impl Leadership {
         self.fail_with(error, IfEnded::Report);
     }
 
+    /// Sends the job's failure to the driver, and makes the term invalid at once.
     fn fail_with(&self, error: Error, if_ended: IfEnded) {
         self.note_setback(Setback::Failed(error.to_string()));
         match &self.shared.link {
             Some(link) => (link.fail)(self.token, error, if_ended),
+            // A term made for a test has no driver.
             None => self.step_down(),
         }
         self.shared.give_up(self.token);
@@ -322,10 +324,12 @@ impl Leadership {
 
     /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
     pub(crate) fn holds_lease(&self) -> Option<bool> {
+        let link = self.shared.link.as_ref()?;
         let (done, answer) = bounded(1);
-        (self.shared.link.as_ref()?.look)(done);
-        let leader = answer.recv_timeout(LOOK_LIMIT).ok()?.ok()?.leader;
-        Some(leader.is_some_and(|leader| leader.token == Some(self.token)))
+        (link.look)(done);
+
+        let Ok(Ok(inspection)) = answer.recv_timeout(LOOK_LIMIT) else { return None };
+        Some(inspection.leader.is_some_and(|leader| leader.token == Some(self.token)))
     }
 
     /// Notes that the leader work begins to run, or has ended.
@@ -340,19 +344,16 @@ impl Leadership {
     /// Whether the term lasts, or its lease is still kept for a handover.
     pub(crate) fn is_protected(&self) -> bool {
         let state = self.shared.lock();
-        !state.lease_remaining(self.token).is_zero()
-            && state.status.overrun.is_none()
-            && state.outcome.is_none()
+        let has_lease = !state.lease_remaining(self.token).is_zero();
+        has_lease && !state.has_given_up_on_job()
     }
 
     /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
     pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
-        state.last_token == Some(self.token)
-            && state.has_ended_early
-            && (state.is_working || state.guards.count > 0)
-            && state.status.overrun.is_none()
-            && state.outcome.is_none()
+        let is_latest_term = state.last_token == Some(self.token);
+        let has_job = state.is_working || state.guards.count > 0;
+        is_latest_term && state.has_ended_early && has_job && !state.has_given_up_on_job()
     }
 }
 

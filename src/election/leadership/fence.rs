@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redis::{Arg, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
+use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Value};
 
 use super::Leadership;
 use crate::base::{Instant, log};
@@ -117,30 +117,20 @@ impl Fence {
             return Err(Error::not_leading(self.leadership.token()));
         }
         let words = words(commands)?;
-        let mut run = |mode: &str, own_keys: &[&str], remaining: Duration| {
-            let mut call = redis::cmd("EVAL");
-            call.arg(SCRIPT).arg(own_keys.len() + keys.len()).arg(own_keys).arg(keys);
-            call.arg(mode).arg(self.leadership.token()).arg(remaining.as_millis());
-            for command in &words {
-                call.arg(command.len()).arg(command);
-            }
-            call.query(connection).map_err(Error::fenced_write)
+
+        let group_in_redis = self.leadership.group().filter(|group| !group.is_in_memory());
+        let reply = if let Some(key) = &self.key {
+            let call = self.script_call("key", &[key], Duration::ZERO, keys, &words);
+            call.query(connection).map_err(Error::fenced_write)?
+        } else if let Some(group) = group_in_redis {
+            self.run_by_lease(|remaining| {
+                let call = self.script_call("lease", &[group.lease(), group.term()], remaining, keys, &words);
+                call.query(connection).map_err(Error::fenced_write)
+            })?
+        } else {
+            return self.run_without_script(connection, commands);
         };
-        let reply = match (&self.key, self.leadership.group().filter(|group| !group.is_in_memory())) {
-            (Some(key), _) => run("key", &[key], Duration::ZERO),
-            (None, Some(group)) => {
-                self.run_by_lease(|remaining| run("lease", &[group.lease(), group.term()], remaining))
-            }
-            (None, None) => return self.run_without_script(connection, commands),
-        };
-        match reply? {
-            Value::Nil => Err(self.rejected()),
-            Value::Array(replies) if !commands.is_empty() => {
-                let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
-                commands.query(&mut Replay(replies)).map_err(Error::fenced_write)
-            }
-            reply => T::from_redis_value(reply).map_err(|error| Error::fenced_write(error.into())),
-        }
+        self.read_reply(reply, commands)
     }
 
     /// Like [`query`](Self::query), but discards the replies.
@@ -157,17 +147,54 @@ impl Fence {
         self.query(connection, keys, commands)
     }
 
-    /// Runs the script, and tells a lost lease from a connection to the wrong server.
+    /// The call of `fenced_write.lua`, which describes the arguments.
+    fn script_call(
+        &self,
+        mode: &str,
+        fence_keys: &[&str],
+        lease_remaining: Duration,
+        data_keys: &[&str],
+        commands: &[Vec<&[u8]>],
+    ) -> Cmd {
+        let mut call = redis::cmd("EVAL");
+        call.arg(SCRIPT).arg(fence_keys.len() + data_keys.len()).arg(fence_keys).arg(data_keys);
+        call.arg(mode).arg(self.leadership.token()).arg(lease_remaining.as_millis());
+        for words in commands {
+            call.arg(words.len()).arg(words);
+        }
+        call
+    }
+
+    /// Turns the script's reply into what the pipeline itself would have returned.
+    fn read_reply<T: FromRedisValue>(&self, reply: Value, commands: &Pipeline) -> Result<T, Error> {
+        match reply {
+            // A later term has begun.
+            Value::Nil => Err(self.rejected()),
+            Value::Array(replies) if !commands.is_empty() => {
+                // A transaction expects all replies within that of EXEC.
+                let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
+                commands.query(&mut Replay(replies)).map_err(Error::fenced_write)
+            }
+            reply => T::from_redis_value(reply).map_err(|error| Error::fenced_write(error.into())),
+        }
+    }
+
+    /// Runs the script, and distinguishes a lost lease from a connection to the wrong server.
+    ///
+    /// `run` gets the time that the lease must have left. A server with less has missed a renewal, and replies with its own time.
     fn run_by_lease(&self, mut run: impl FnMut(Duration) -> Result<Value, Error>) -> Result<Value, Error> {
-        let (sent_at, remaining) = (Instant::now(), self.leadership.lease_remaining());
-        let mut reply = run(remaining)?;
-        // A lease outlasts its term. One that ends sooner has missed a renewal, unless the call was merely slow.
+        let sent_at = Instant::now();
+        let expected = self.leadership.lease_remaining();
+        let mut reply = run(expected)?;
+        // If a slow call explains the difference, repeat it without that check.
         if let Value::Int(left) = reply
-            && Duration::from_millis(left.unsigned_abs()) + sent_at.elapsed() >= remaining
+            && Duration::from_millis(left.unsigned_abs()) + sent_at.elapsed() >= expected
         {
             reply = run(Duration::ZERO)?;
         }
+
         match reply {
+            // A status means that this server lacks our lease. The elector's own store says whether it is really lost.
             Value::SimpleString(_) if self.leadership.holds_lease() != Some(true) => Err(self.rejected()),
             Value::SimpleString(status) if status == "NO_GROUP" => Err(Error::fenced_elsewhere()),
             Value::SimpleString(_) | Value::Int(_) => Err(Error::fenced_on_old_primary()),
@@ -175,7 +202,7 @@ impl Fence {
         }
     }
 
-    /// For a term whose lease is not in Redis. A plain pipeline is what a mock connection can answer.
+    /// Checks a lease that is not in Redis, and then sends a plain pipeline, which a mock connection can answer.
     fn run_without_script<T: FromRedisValue>(
         &self,
         connection: &mut dyn ConnectionLike,
@@ -191,7 +218,9 @@ impl Fence {
         commands.query(connection).map_err(Error::fenced_write)
     }
 
-    /// The error ends the leader work quietly, so an instance that kept its lease would lead without working.
+    /// Steps down, and returns the error for a rejected write.
+    ///
+    /// That error ends the leader work quietly, so an instance that kept its lease would lead without working.
     fn rejected(&self) -> Error {
         let token = self.leadership.token();
         let cause = match &self.key {

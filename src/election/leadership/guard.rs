@@ -61,29 +61,34 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
-        match self.shared().try_add_guard(self.token()) {
-            true => Ok(ReleaseGuard {
-                leadership: self.clone(),
-                fails_on_panic: !thread::panicking(),
-                wakes_driver: true,
-            }),
-            false => Err(Error::not_leading(self.token())),
+        if !self.shared().try_add_guard(self.token()) {
+            return Err(Error::not_leading(self.token()));
         }
+        Ok(ReleaseGuard {
+            leadership: self.clone(),
+            fails_on_panic: !thread::panicking(),
+            wakes_driver: true,
+        })
     }
 
-    /// Runs the code that stops this term's job, and passes its panic on. The job may then run for ever, so the health check
-    /// fails for good. That is needless if the job holds a guard, because the guard tells us when it ends.
+    /// Runs the user's code that stops this term's job, and passes its panic on.
+    ///
+    /// After a panic the job may run for ever, so the health check fails from then on. A job that holds a guard is exempt,
+    /// because the guard tells us when it ends.
     pub(crate) fn stop_job<T>(&self, name: &str, stop: impl FnOnce() -> T) -> T {
         HAS_UNWOUND_GUARD.set(false);
-        catch_unwind(AssertUnwindSafe(stop)).unwrap_or_else(|panic| {
-            // A guard that this panic has dropped was held by the clean-up, and says nothing about the job.
-            let is_watched = self.shared().lock().guards.covers_job && !HAS_UNWOUND_GUARD.get();
-            if !is_watched && let Some(common) = self.shared().common() {
-                let group = self.group().map_or("", |group| group.name());
-                common.unstopped_job.get_or_init(|| Error::job_unstopped(group, self.token(), name));
-            }
-            resume_unwind(panic)
-        })
+        let panic = match catch_unwind(AssertUnwindSafe(stop)) {
+            Ok(stopped) => return stopped,
+            Err(panic) => panic,
+        };
+
+        // A guard that this panic has dropped was held by `stop`, not by the job.
+        let job_has_guard = self.shared().lock().guards.covers_job && !HAS_UNWOUND_GUARD.get();
+        if !job_has_guard && let Some(common) = self.shared().common() {
+            let group = self.group().map_or("", |group| group.name());
+            common.unstopped_job.get_or_init(|| Error::job_unstopped(group, self.token(), name));
+        }
+        resume_unwind(panic)
     }
 }
 
@@ -94,7 +99,7 @@ impl ReleaseGuard {
         Self { leadership: leadership.clone(), fails_on_panic: false, wakes_driver: true }
     }
 
-    /// Only the driver may call this, and it must then give the machine an input.
+    /// Drops the guard without waking the driver. Only the driver may call this, and it must then give the machine an input.
     pub(crate) fn drop_on_driver(mut self) {
         self.wakes_driver = false;
     }
@@ -106,10 +111,13 @@ impl Drop for ReleaseGuard {
             HAS_UNWOUND_GUARD.set(true);
             self.leadership.report_failure(Error::guard_panicked());
         }
-        // A loop may check its term only by taking one guard after another.
+        // This counts as a check of the term, because some loops do nothing but take one guard after another.
         self.leadership.note_check();
+
         let shared = self.leadership.shared();
-        if shared.remove_guard() && self.wakes_driver {
+        let is_release_waiting = shared.remove_guard();
+        if is_release_waiting && self.wakes_driver {
+            // The term has ended already, so this only wakes the driver.
             (shared.step_down)(self.leadership.token());
         }
     }

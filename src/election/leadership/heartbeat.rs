@@ -4,7 +4,6 @@
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
 use std::cell::Cell;
-use std::mem;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -61,19 +60,23 @@ impl Heartbeat {
         (self.is_watched && !self.is_done).then(|| self.latest_sign())
     }
 
-    /// Whether the job would count as hanging, but for the sleep of a thread that may be a bystander.
+    /// Whether only another thread's `sleep()` keeps a silent job from counting as hung.
     pub(super) fn is_covered_by_sleep(&self, max_silence: Duration) -> bool {
         let is_recent = |at: Instant| at.elapsed() < max_silence;
-        self.alive_at().is_some()
-            && self.threads == JobThreads::Several
-            && self.others_sleep_until.is_some_and(is_recent)
-            && !self.starts_by.is_some_and(is_recent)
-            && !is_recent(self.last_sign)
+        let is_watched = self.alive_at().is_some();
+        let is_starting = self.starts_by.is_some_and(is_recent);
+        let is_silent = !is_starting && !is_recent(self.last_sign);
+        let another_thread_sleeps =
+            self.threads == JobThreads::Several && self.others_sleep_until.is_some_and(is_recent);
+        is_watched && is_silent && another_thread_sleeps
     }
 
     /// Whether another job is active while `every` waits: one that was spawned, or one that has called `alive()`.
     pub(super) fn has_job_between_runs(&self) -> bool {
-        self.is_between_runs && (self.jobs > 1 || self.starts_by.is_none())
+        // `every` itself counts as one job. It sets `starts_by` after each run, and `alive()` clears that.
+        let has_spawned_job = self.jobs > 1;
+        let was_alive_called = self.starts_by.is_none();
+        self.is_between_runs && (has_spawned_job || was_alive_called)
     }
 
     pub(crate) fn set_between_runs(&mut self, is_between_runs: bool) {
@@ -91,7 +94,8 @@ impl Heartbeat {
             self.unwatched_silence = self.latest_sign().elapsed();
         }
 
-        (self.is_watched, self.is_done) = (true, false);
+        self.is_watched = true;
+        self.is_done = false;
         self.starts_by = None;
         self.progress();
         self.note_thread();
@@ -104,6 +108,8 @@ impl Heartbeat {
         self.last_sign = self.last_sign.max(Instant::now());
     }
 
+    /// Counts a sleep as a sign of life until it ends. A thread that has never called `alive()` may not belong to the job, so
+    /// its sleep is kept apart.
     pub(super) fn sleep_until(&mut self, end: Instant) {
         self.note_thread();
         if HAS_CALLED_ALIVE.get() {
@@ -126,9 +132,11 @@ impl Heartbeat {
         self.note_thread();
     }
 
+    /// Counts a job. If all earlier ones had returned, silence counts from now.
     pub(super) fn job_began(&mut self) {
         self.jobs += 1;
-        if mem::take(&mut self.is_done) {
+        if self.is_done {
+            self.is_done = false;
             self.progress();
         }
     }
@@ -151,7 +159,9 @@ impl Heartbeat {
 
     /// Notes that `on_promote` is called. It has this long to start the job.
     pub(crate) fn begin_start(&mut self, limit: Duration) {
-        self.starts_by = self.starts_by.map(|_| Instant::now() + limit);
+        if self.starts_by.is_some() {
+            self.starts_by = Some(Instant::now() + limit);
+        }
     }
 
     /// Notes that `on_promote` has returned.
@@ -160,10 +170,12 @@ impl Heartbeat {
         self.progress();
     }
 
+    /// When silence begins to count: after the last sign of life, any sleep, and the time allowed for the start.
     fn latest_sign(&self) -> Instant {
         [self.others_sleep_until, self.starts_by].into_iter().flatten().fold(self.last_sign, Instant::max)
     }
 
+    /// Counts the calling thread as one of the job's.
     fn note_thread(&mut self) {
         let caller = JobThreads::One(thread::current().id());
         let is_alone = self.threads == JobThreads::None || self.threads == caller;

@@ -58,6 +58,7 @@ impl Leadership {
         self.run.as_ref().map(|run| run.due_since_epoch)
     }
 
+    /// Notes that a run of `every` is over. The heartbeat pauses until the next one.
     pub(crate) fn end_run(&self) {
         self.shared.lock().is_in_run = false;
         self.with_heartbeat(Heartbeat::await_start);
@@ -67,13 +68,14 @@ impl Leadership {
         self.shared.lock().run_interrupted_by == Some(Reason::Silent)
     }
 
+    /// Makes the run wait for a spawned job, until the result is dropped. `None` outside a run of `every`.
     pub(super) fn count_job_in_run(&self) -> Option<ScopedJob> {
         let scope = self.run.as_ref()?;
         locked(&scope.state).jobs += 1;
         Some(ScopedJob(Arc::clone(scope)))
     }
 
-    /// Keeps the first failure, or else any interruption.
+    /// Notes why a run of `every` did not finish. The first failure is never replaced. Does nothing outside a run.
     pub(super) fn note_setback(&self, setback: Setback) {
         let Some(scope) = &self.run else { return };
         let mut state = locked(&scope.state);

@@ -21,11 +21,12 @@ thread_local! {
 }
 
 impl Leadership {
-    /// Calls the start of this term's service.
+    /// Calls the user's function that starts this term's service, and counts how often it checks the term meanwhile.
     pub(crate) fn start_service<T>(&self, start: impl FnOnce(Self) -> T) -> T {
         let leadership = Self { start_checks: Some(Arc::default()), ..self.clone() };
         STARTING.set(Some(leadership.clone()));
         let started = start(leadership);
+        // Once its start has returned, a service can be stopped just like one that waits on the term.
         self.note_waiting();
         STARTING.set(None);
 
@@ -45,33 +46,41 @@ impl Leadership {
         self.shared().lock().term_with(self.token()).is_some_and(|term| term.can_be_stopped)
     }
 
-    /// The same term for a spawned job. A start cannot join such a job, so the job says nothing about the start.
+    /// A clone for a spawned job, whose checks of the term do not count as those of a service's start.
     pub(super) fn outside_start(&self) -> Self {
         Self { start_checks: None, ..self.clone() }
     }
 
-    /// Notes that the calling thread waits on this term.
+    /// Notes that the caller waits on this term. A start that does so will notice the term's end, like one that checks in a loop.
     pub(super) fn note_waiting(&self) {
         self.add_checks(CHECKS_OF_A_LOOP);
     }
 
+    /// Notes that the caller has checked whether this term still lasts.
     pub(super) fn note_check(&self) {
         self.add_checks(1);
     }
 
+    /// Counts checks of the term by a service's start. After enough of them, we assume that it would notice the term's end.
     fn add_checks(&self, count: u32) {
-        if let Some(checks) = self.start_checks.clone().or_else(|| self.start_on_this_thread())
-            && checks.load(Ordering::Relaxed) < CHECKS_OF_A_LOOP
-            && checks.fetch_add(count, Ordering::Relaxed) + count >= CHECKS_OF_A_LOOP
+        let Some(checks) = self.start_checks.clone().or_else(|| self.checks_of_this_thread()) else { return };
+        if checks.load(Ordering::Relaxed) >= CHECKS_OF_A_LOOP {
+            return;
+        }
+
+        let total = checks.fetch_add(count, Ordering::Relaxed) + count;
+        if total >= CHECKS_OF_A_LOOP
             && let Some(term) = self.shared().lock().term_with(self.token())
         {
             term.can_be_stopped = true;
         }
     }
 
-    fn start_on_this_thread(&self) -> Option<Arc<AtomicU32>> {
-        let is_this_term = |term: &&Self| Arc::ptr_eq(&term.shared, &self.shared) && term.token == self.token;
-        // The destructor of another thread-local value may be the caller.
-        STARTING.try_with(|term| term.borrow().as_ref().filter(is_this_term)?.start_checks.clone()).ok()?
+    /// The counter of checks, if the calling thread is starting this term's service.
+    fn checks_of_this_thread(&self) -> Option<Arc<AtomicU32>> {
+        // `with` could panic if the destructor of another thread-local value is the caller.
+        let Ok(Some(starting)) = STARTING.try_with(|term| term.borrow().clone()) else { return None };
+        let is_this_term = Arc::ptr_eq(&starting.shared, &self.shared) && starting.token == self.token;
+        if is_this_term { starting.start_checks } else { None }
     }
 }

@@ -45,20 +45,19 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
-        let Ok(guard) = self.outside_start().hold_release() else {
-            return self.note_setback(Setback::Interrupted);
+        let leadership = self.outside_start();
+        let Ok(guard) = leadership.hold_release() else {
+            // The term has ended, so the job does not start.
+            self.note_setback(Setback::Interrupted);
+            return;
         };
         self.with_heartbeat(Heartbeat::job_began);
-        let (leadership, counted) = (self.outside_start(), self.count_job_in_run());
+        let counted = self.count_job_in_run();
         let body = move || {
-            // Unless the error turns out to be a failure, it says that the term has ended.
-            let job = |it| job(it).inspect_err(|_| leadership.note_setback(Setback::Interrupted));
-            if let Some(error) = leadership.failure_of(job) {
-                leadership.report_failure(error);
-            }
-            leadership.with_heartbeat(Heartbeat::job_returned);
+            leadership.run_spawned(job);
             // Last, so that a failure is known before the run ends or the lease is released.
-            drop((counted, guard));
+            drop(counted);
+            drop(guard);
         };
 
         let spawned = match &self.shared().link {
@@ -70,10 +69,30 @@ impl Leadership {
         }
     }
 
+    /// Runs a spawned job on the calling thread, and reports how it has ended.
+    fn run_spawned(&self, job: impl FnOnce(Self) -> WorkResult) {
+        let failure = self.failure_of(|leadership| {
+            let result = job(leadership);
+            // Even an error that only reports the end of the term means that the job did not finish.
+            if result.is_err() {
+                self.note_setback(Setback::Interrupted);
+            }
+            result
+        });
+        if let Some(error) = failure {
+            self.report_failure(error);
+        }
+        self.with_heartbeat(Heartbeat::job_returned);
+    }
+
     /// Runs leader work on the calling thread, and returns its error or its panic.
     pub(crate) fn failure_of(&self, work: impl FnOnce(Self) -> WorkResult) -> Option<Error> {
-        caught(|| self.as_failure(work(self.clone()).err()?))
-            .unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)))
+        // Formatting the user's error can panic, too.
+        let outcome = caught(|| match work(self.clone()) {
+            Ok(()) => None,
+            Err(error) => self.as_failure(error),
+        });
+        outcome.unwrap_or_else(|panic| Some(Error::panicked("the leader work", &panic)))
     }
 }
 

@@ -129,9 +129,11 @@ pub(super) struct Guards {
 
 impl Guards {
     fn add(&mut self) {
-        (self.count, self.is_used) = (self.count + 1, true);
+        self.count += 1;
+        self.is_used = true;
     }
 
+    /// Whether the release of the lease must wait.
     fn hold_release(&self) -> bool {
         self.count > 0 || self.has_failed_clean_up
     }
@@ -139,7 +141,7 @@ impl Guards {
 
 impl ProvenTerm {
     pub(super) fn new(token: u64, deadline: Instant) -> Self {
-        let (since, wakers) = (Instant::now(), BTreeMap::new());
+        let since = Instant::now();
         Self {
             token,
             since,
@@ -148,7 +150,7 @@ impl ProvenTerm {
             heartbeat: Heartbeat::new(since, false),
             is_started: false,
             can_be_stopped: false,
-            wakers,
+            wakers: BTreeMap::new(),
             lost: bounded(0),
         }
     }
@@ -164,16 +166,36 @@ impl ProvenTerm {
 
 impl ElectorState {
     pub(super) fn begin(&mut self, term: ProvenTerm) {
-        (self.last_token, self.has_ended_early) = (Some(term.token), false);
+        self.last_token = Some(term.token);
+        self.has_ended_early = false;
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
         self.run_interrupted_by = None;
         self.term = Some(term);
     }
 
+    /// How long the lease still protects the term with this token. Zero unless that is the latest term.
     pub(super) fn lease_remaining(&self, token: u64) -> Duration {
-        let until = self.lease_until.filter(|_| self.last_token == Some(token));
-        until.map_or(Duration::ZERO, Instant::time_left)
+        match self.lease_until {
+            Some(until) if self.last_token == Some(token) => until.time_left(),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Whether the job has outlived its grace period, or the elector has ended.
+    pub(super) fn has_given_up_on_job(&self) -> bool {
+        self.status.overrun.is_some() || self.outcome.is_some()
+    }
+
+    /// Fails if waiting for a term is pointless: the elector has ended, or an earlier job outlives its grace period.
+    fn check_can_lead(&self) -> Result<(), Error> {
+        match &self.outcome {
+            Some(Ok(())) => Err(Error::stopped()),
+            Some(Err(error)) => Err(error.clone()),
+            // A failed clean-up is over with the grace period, and a caller of `run()` must still be there for the next term.
+            None if self.guards.has_failed_clean_up => Ok(()),
+            None => self.check_overrun(),
+        }
     }
 
     /// Fails while leader work or a guard outlives its grace period.
@@ -182,7 +204,8 @@ impl ElectorState {
         if self.guards.has_failed_clean_up {
             return Err(Error::clean_up_unfinished(token));
         }
-        Err(self.with_advice_for_run(Error::overrun(token, ended_at.elapsed(), self.guards.count > 0)))
+        let is_guarded = self.guards.count > 0;
+        Err(self.with_advice_for_run(Error::overrun(token, ended_at.elapsed(), is_guarded)))
     }
 
     fn with_advice_for_run(&self, overrun: Error) -> Error {
@@ -255,25 +278,26 @@ impl SharedState {
             if let Some(term) = state.valid_term() {
                 return Ok(self.leadership_of(term));
             }
-            match &state.outcome {
-                Some(Ok(())) => return Err(Error::stopped()),
-                Some(Err(error)) => return Err(error.clone()),
-                None => {}
-            }
-            // A failed clean-up is over with the grace period, and a caller of `run()` must still be there for the next term.
-            if !state.guards.has_failed_clean_up {
-                state.check_overrun()?;
-            }
-            if let Some(error) = state.obstacle.as_ref().filter(|_| until_obstacle) {
+            state.check_can_lead()?;
+            if until_obstacle && let Some(error) = &state.obstacle {
                 return Err(error.clone());
             }
             let left = deadline.time_left();
             if left.is_zero() {
                 return Err(Error::timeout(timeout.unwrap_or_default()));
             }
-            let woken = self.changed.wait_timeout(state, left);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            state = self.wait_for_change(state, left);
         }
+    }
+
+    /// Releases the lock until the state changes, or for at most `limit`.
+    fn wait_for_change<'a>(
+        &self,
+        state: MutexGuard<'a, ElectorState>,
+        limit: Duration,
+    ) -> MutexGuard<'a, ElectorState> {
+        let (state, _) = self.changed.wait_timeout(state, limit).unwrap_or_else(PoisonError::into_inner);
+        state
     }
 
     /// Begins a term, unless the elector has ended: `stop()` does not wait for ever for a driver that is held up, so the
@@ -290,6 +314,8 @@ impl SharedState {
         }
         state.status.counters.promotions += 1;
         state.status.renewed_at = Some(sent_at);
+
+        // Once a job of this instance has called `alive()`, every term is watched from its start.
         let is_watched = self.common().is_some_and(|it| it.sends_heartbeats.load(Ordering::Relaxed));
         let term = ProvenTerm {
             heartbeat: Heartbeat::new(Instant::now(), is_watched),
@@ -345,10 +371,23 @@ impl SharedState {
         term.given_up_at = Some(now);
         // Disconnects the channel that the job holds.
         term.lost = bounded(0);
-        (state.has_ended_early, state.status.role) = (true, Role::Releasing);
+        state.has_ended_early = true;
+        state.status.role = Role::Releasing;
     }
 
-    /// Notes why the term is about to end.
+    /// Does the driver's part for a term that was made for a test: ends it, and gives up its lease once no guard is left.
+    pub(super) fn step_down_without_driver(&self) {
+        if self.is_leader() {
+            self.end_term();
+        }
+        let still_leads = false;
+        let is_guarded = self.decide(|_| still_leads);
+        if !is_guarded {
+            self.set_lease_until(None);
+        }
+    }
+
+    /// Notes why the term is about to end, if that interrupts a run of `every`.
     pub(crate) fn note_demotion(&self, reason: Reason) {
         let mut state = self.lock();
         state.run_interrupted_by = state.is_in_run.then_some(reason);
@@ -369,12 +408,14 @@ impl SharedState {
         let term = state.term.take();
         self.changed.notify_all();
         drop(state);
+
+        // The term may have expired, or been given up, before the driver got here.
         let ended_at = term.as_ref().map_or(now, |term| term.ends_at().min(now));
         self.announce_end(term);
         ended_at
     }
 
-    /// Sets why this instance cannot lead until somebody changes something, if that is so.
+    /// Sets or clears the permanent error that keeps this instance from leading. An error wakes those who wait for a term.
     pub(crate) fn set_obstacle(&self, obstacle: Option<Error>) {
         let mut state = self.lock();
         if obstacle.is_some() {
@@ -387,16 +428,19 @@ impl SharedState {
         self.lock().obstacle.clone()
     }
 
+    /// Changes the status. Wakes the waiting threads if an overrun has begun or ended.
     pub(crate) fn update_status(&self, update: impl FnOnce(&mut Status)) {
         let mut state = self.lock();
-        let (overrun, last_error) = (state.status.overrun, state.status.last_error.clone());
+        let old_overrun = state.status.overrun;
+        // Dropping an error can run the user's code, so this clone keeps it alive until the lock is released.
+        let old_error = state.status.last_error.clone();
+
         update(&mut state.status);
-        if state.status.overrun != overrun {
+        if state.status.overrun != old_overrun {
             self.changed.notify_all();
         }
-        // An error that was replaced may hold a user's, which must not be dropped under the lock.
         drop(state);
-        drop(last_error);
+        drop(old_error);
     }
 
     pub(crate) fn measure(&self, measure: impl FnOnce(&mut Measurements)) {
@@ -413,30 +457,36 @@ impl SharedState {
     /// Fails if this instance cannot lead until its process is started again, or until its leader work returns.
     pub(crate) fn check_health(&self) -> Result<(), Error> {
         let state = self.lock();
-        match &state.outcome {
-            Some(Err(error)) if matches!(error.kind(), ErrorKind::Crashed | ErrorKind::Overrun) => {
-                return Err(error.clone());
-            }
-            _ => {}
+        if let Some(Err(error)) = &state.outcome
+            && matches!(error.kind(), ErrorKind::Crashed | ErrorKind::Overrun)
+        {
+            return Err(error.clone());
         }
         state.check_overrun()
     }
 
+    /// The status that the driver has stored, brought up to date with the clock.
     pub(crate) fn status(&self) -> Status {
         let state = self.lock();
         let mut status = state.status.clone();
-        // After its grace period leader work keeps this instance from asking anything.
-        status.failing_since = status.failing_since.filter(|_| status.overrun.is_none());
-        // One reading of the clock decides both the role and the remaining time.
-        let term = state.term.as_ref().map(|term| (term.token, term.remaining()));
-        if let Some((token, remaining)) = term.filter(|(_, remaining)| !remaining.is_zero()) {
-            status.role = Role::Leader;
-            status.token = Some(token);
-            status.remaining = remaining;
-            return status;
+        // During an overrun this instance sends no requests, so none are failing.
+        if status.overrun.is_some() {
+            status.failing_since = None;
         }
-        // The driver may not have noticed yet that the term is over.
-        status.leader.take_if(|leader| leader.token.is_some() && leader.token == state.last_token);
+
+        if let Some(term) = &state.term {
+            // One reading of the clock decides both the role and the remaining time.
+            let remaining = term.remaining();
+            if !remaining.is_zero() {
+                return Status { role: Role::Leader, token: Some(term.token), remaining, ..status };
+            }
+        }
+
+        // The driver may not have noticed yet that the term is over, and still name this instance as the leader.
+        let leader_token = status.leader.as_ref().and_then(|leader| leader.token);
+        if leader_token.is_some() && leader_token == state.last_token {
+            status.leader = None;
+        }
         if state.outcome.is_some() {
             status.role = Role::Stopped;
         }
@@ -461,8 +511,11 @@ impl SharedState {
 
     /// Whether the elector has ended without a crash.
     pub(crate) fn has_stopped(&self) -> bool {
-        let kind = |error: Error| error.kind();
-        self.outcome().is_some_and(|outcome| outcome.err().map(kind) != Some(ErrorKind::Crashed))
+        match self.outcome() {
+            None => false,
+            Some(Ok(())) => true,
+            Some(Err(error)) => error.kind() != ErrorKind::Crashed,
+        }
     }
 
     /// How the elector ended, if it has.
@@ -471,8 +524,15 @@ impl SharedState {
     }
 
     pub(super) fn leadership_of(self: &Arc<Self>, term: &ProvenTerm) -> Leadership {
-        let (token, since, lost) = (term.token, term.since, term.lost.1.clone());
-        Leadership { shared: Arc::clone(self), token, since, lost, start_checks: None, run: None }
+        let (_, lost) = &term.lost;
+        Leadership {
+            shared: Arc::clone(self),
+            token: term.token,
+            since: term.since,
+            lost: lost.clone(),
+            start_checks: None,
+            run: None,
+        }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ElectorState> {
@@ -492,16 +552,21 @@ impl Leadership {
         }
     }
 
-    /// Returns whether `on_promote` has returned within the term, or `None` if neither has ended by then.
+    /// Waits for `on_promote`. Returns `true` once it has returned, `false` if the term ends, and `None` on a timeout.
     pub(crate) fn wait_until_started(&self, until: Instant) -> Option<bool> {
         let mut state = self.shared.lock();
         loop {
-            match state.valid_term().filter(|term| term.token == self.token) {
-                Some(term) if !term.is_started => {}
-                term => return Some(term.is_some()),
+            let Some(term) = state.valid_term().filter(|term| term.token == self.token) else {
+                return Some(false);
+            };
+            if term.is_started {
+                return Some(true);
             }
-            let left = Some(until.time_left()).filter(|left| !left.is_zero())?;
-            state = self.shared.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            let left = until.time_left();
+            if left.is_zero() {
+                return None;
+            }
+            state = self.shared.wait_for_change(state, left);
         }
     }
 }
@@ -512,8 +577,9 @@ impl SharedState {
     pub(super) fn set_alive(&self, token: u64) {
         let mut state = self.lock();
         let Some(term) = state.term_with(token) else { return };
-        if term.heartbeat.alive() {
-            self.common().inspect(|it| it.sends_heartbeats.store(true, Ordering::Relaxed));
+        let begins_watch = term.heartbeat.alive();
+        if begins_watch && let Some(common) = self.common() {
+            common.sends_heartbeats.store(true, Ordering::Relaxed);
         }
     }
 
@@ -533,17 +599,19 @@ impl SharedState {
         let term = state.term.as_ref()?;
         let unwatched_silence = term.heartbeat.unwatched_silence();
 
-        // A job that `on_promote` spawns may only be a short preparation.
-        let warning = if term.heartbeat.has_job_between_runs() && term.since.elapsed() >= max_silence {
+        // Early in a term, a job may not have called `alive()` yet, or may only be a short preparation.
+        let is_past_start = term.since.elapsed() >= max_silence;
+
+        let warning = if term.heartbeat.has_job_between_runs() && is_past_start {
             HeartbeatWarning::OnlyRunsWatched
         } else if term.heartbeat.is_covered_by_sleep(max_silence) {
             HeartbeatWarning::CoveredBySleep
         } else if has_leader_work {
-            // It is watched from its start in every term.
+            // The remaining warnings are about unwatched jobs, and leader work is always watched.
             return None;
         } else if unwatched_silence > max_silence {
             HeartbeatWarning::SlowStart(unwatched_silence)
-        } else if !common.sends_heartbeats.load(Ordering::Relaxed) && term.since.elapsed() >= max_silence {
+        } else if !common.sends_heartbeats.load(Ordering::Relaxed) && is_past_start {
             HeartbeatWarning::NeverCalled
         } else {
             return None;
@@ -562,15 +630,27 @@ impl SharedState {
             (Some(term), None) => term.wakers.remove(&future),
             (None, waker) => waker,
         };
+        // Dropping a waker runs the user's code, which must not happen under the lock.
         drop(state);
         drop(unused);
     }
 
     /// Notifies [`Leadership::lost`] and [`Leadership::ended`]. The lock must not be held.
     fn announce_end(&self, term: Option<ProvenTerm>) {
-        let Some(wakers) = term.map(|term| term.wakers).filter(|wakers| !wakers.is_empty()) else { return };
-        // The program's panic hook shows a panic, which must not keep the other futures waiting.
-        let wake = move || wakers.into_values().for_each(|waker| _ = caught(|| waker.wake()));
+        let Some(ProvenTerm { lost, wakers, .. }) = term else { return };
+        // This disconnects the channel.
+        drop(lost);
+        if wakers.is_empty() {
+            return;
+        }
+
+        let wake = move || {
+            for waker in wakers.into_values() {
+                // The program's panic hook shows a panic, which must not keep the other futures waiting.
+                caught(|| waker.wake()).ok();
+            }
+        };
+        // Wakers are user code, so another thread calls them. A term made for a test has no such thread.
         let Some(common) = self.common() else { return wake() };
         if !common.wakers.push(0, wake) {
             log::error!(
@@ -582,30 +662,33 @@ impl SharedState {
 
 /// Guards. Each one is either refused, or counted before the machine decides to release the lease.
 impl SharedState {
-    /// Runs a step of the machine while no guard can be added, and returns whether one exists. `step` is given that, too,
-    /// and returns whether the machine still leads. It must not wait.
+    /// Runs a step of the machine under the lock, so that no guard is added meanwhile. Returns whether a guard exists.
+    ///
+    /// `step` is told whether one exists, and returns whether the machine still leads. It must not wait.
     pub(crate) fn decide(&self, step: impl FnOnce(bool) -> bool) -> bool {
-        let guards = &mut self.lock().guards;
-        guards.has_term_ended = !step(guards.hold_release());
-        guards.hold_release()
+        let mut state = self.lock();
+        let is_guarded = state.guards.hold_release();
+        let still_leads = step(is_guarded);
+        state.guards.has_term_ended = !still_leads;
+        is_guarded
     }
 
+    /// Counts a guard that the user's code takes. Returns false if the term has ended or the elector is stopping.
     pub(crate) fn try_add_guard(&self, token: u64) -> bool {
         let mut state = self.lock();
-        let is_open = !state.guards.has_term_ended && !state.guards.is_stopping;
-        let is_added = is_open && !state.remaining(token).is_zero();
-        if is_added {
-            state.guards.add();
-            state.guards.covers_job = true;
+        if state.guards.has_term_ended || state.guards.is_stopping || state.remaining(token).is_zero() {
+            return false;
         }
-        is_added
+        state.guards.add();
+        state.guards.covers_job = true;
+        true
     }
 
     pub(crate) fn add_guard(&self) {
         self.lock().guards.add();
     }
 
-    /// Returns whether the driver was waiting for this guard.
+    /// Counts one guard fewer. Returns whether it was the last one of an ended term, which a running driver waits for.
     pub(super) fn remove_guard(&self) -> bool {
         let mut state = self.lock();
         state.guards.count -= 1;
@@ -623,6 +706,7 @@ impl SharedState {
         self.lock().guards.has_failed_clean_up
     }
 
+    /// Stops waiting for a failed clean-up. The overrun ends too, unless a guard or the leader work remains.
     pub(crate) fn clear_failed_clean_up(&self) {
         let mut state = self.lock();
         state.guards.has_failed_clean_up = false;

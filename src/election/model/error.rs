@@ -238,20 +238,18 @@ impl Error {
         Self::new(ErrorKind::Transient, message)
     }
 
+    /// A fenced write has failed on the user's connection. The message has advice for the usual causes.
     pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
         let code = error.code().map(|code| ErrorCode::parse(code, error.detail().unwrap_or_default()));
-        let is_permanent = error.kind() == redis::ErrorKind::Parse
-            || !error.is_io_error()
-                && !matches!(
-                    code,
-                    Some(
-                        ErrorCode::ReadOnly
-                            | ErrorCode::OutOfMemory
-                            | ErrorCode::Busy
-                            | ErrorCode::NoReplicas
-                    )
-                )
-                && matches!(error.retry_method(), redis::RetryMethod::NoRetry);
+        let is_server_unready = matches!(
+            code,
+            Some(ErrorCode::ReadOnly | ErrorCode::OutOfMemory | ErrorCode::Busy | ErrorCode::NoReplicas)
+        );
+        let is_retryable = error.is_io_error()
+            || is_server_unready
+            || !matches!(error.retry_method(), redis::RetryMethod::NoRetry);
+        let is_permanent = error.kind() == redis::ErrorKind::Parse || !is_retryable;
+
         let message = match code {
             Some(ErrorCode::CrossSlot) => {
                 "the fenced write spans several slots; give all keys the tag from Leadership::hash_tag(), \

@@ -81,7 +81,8 @@ impl Group {
     /// One shard of this group. All shards are in the group's cluster slot, so their operations can share a pipeline.
     pub(crate) fn shard(&self, shard: &str) -> Self {
         let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
-        let (name, term) = (format!("{}/{shard}", self.name), Self::term_of(&lease));
+        let name = format!("{}/{shard}", self.name);
+        let term = Self::term_of(&lease);
         Self {
             name: name.into(),
             lease: lease.into(),
@@ -116,8 +117,9 @@ impl Group {
         self.kind == GroupKind::Shards
     }
 
-    /// A group without a lease, whose notification channel announces changes of the membership record. The hash tag
-    /// keeps a listener on the cluster node that has the shards.
+    /// A pseudo-group to listen to for changes of the membership record. It has a notification channel, but no lease.
+    ///
+    /// The channel has the prefix that ACLs allow, and the hash tag that keeps a listener on the shards' cluster node.
     pub(crate) fn membership_changes(&self) -> Self {
         Self { lease: format!("{LEASE_PREFIX}{}", Self::membership_of(&self.lease)).into(), ..self.clone() }
     }

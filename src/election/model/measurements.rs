@@ -24,14 +24,13 @@ pub(crate) struct Measurements {
 
 impl Default for Measurements {
     fn default() -> Self {
-        let (round_trips, lease_left) = (Histogram::new(ROUND_TRIPS), Histogram::new(LEASE_LEFT));
         Self {
             transient_failures: 0,
             permanent_failures: 0,
             failed_terms: 0,
             silent_terms: 0,
-            round_trips,
-            lease_left,
+            round_trips: Histogram::new(ROUND_TRIPS),
+            lease_left: Histogram::new(LEASE_LEFT),
         }
     }
 }
@@ -94,12 +93,14 @@ impl Measurements {
         for (name, help, value) in gauges {
             text.gauge(name, help, value);
         }
+
         text.family("leader_election_terms_total", "counter", "Terms in which this instance has led.");
         text.sample("leader_election_terms_total", "", status.counters.promotions);
         let name = "leader_election_failed_terms_total";
         text.family(name, "counter", "Terms that ended because their job failed or hung.");
         text.sample(name, ",reason=\"failed\"", self.failed_terms);
         text.sample(name, ",reason=\"hung\"", self.silent_terms);
+
         let name = "leader_election_dropped_messages_total";
         text.family(
             name,
@@ -108,6 +109,7 @@ impl Measurements {
         );
         text.sample(name, ",to=\"on_error\"", dropped_errors);
         text.sample(name, ",to=\"log\"", log::dropped());
+
         text.family("leader_election_renewals_total", "counter", "Successful renewals of the lease.");
         text.sample("leader_election_renewals_total", "", status.counters.renewals);
         text.family(
@@ -117,6 +119,7 @@ impl Measurements {
         );
         text.sample("leader_election_failures_total", ",kind=\"transient\"", self.transient_failures);
         text.sample("leader_election_failures_total", ",kind=\"permanent\"", self.permanent_failures);
+
         let help = "For how long all requests to the store have failed. 0 if the last one has succeeded.";
         let failing = status.failing_since.map_or(0.0, |since| since.elapsed().as_secs_f64());
         text.gauge("leader_election_failing_seconds", help, failing);

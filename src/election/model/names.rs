@@ -7,7 +7,10 @@ use crate::base::log::{self, WarnOnce};
 /// The name is not cleaned up: running instances may already use it, and a different key would elect a second leader.
 pub(crate) fn warn_if_odd(what: &str, name: &str) {
     static REPORTED: WarnOnce = WarnOnce::new();
-    let Some(oddity) = oddity(name).filter(|_| REPORTED.is_first(name)) else { return };
+    let Some(oddity) = oddity(name) else { return };
+    if !REPORTED.is_first(name) {
+        return;
+    }
     log::warn!(
         "the {what} name {name:?} {oddity}; it is used as is, so instances that spell it differently use a separate {what}"
     );

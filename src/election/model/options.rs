@@ -193,6 +193,7 @@ impl Options {
         if let Some(max_silence) = self.max_silence.filter(|it| *it < SHORTEST_SILENCE) {
             return refuse(format!("heartbeat ({max_silence:?}) must be at least {SHORTEST_SILENCE:?}"));
         }
+
         let safety_margin = self.safety_margin.unwrap_or(ttl / 20);
         let advice = || match ttl_for(self.safety_margin, self.jitter, ttl) {
             Some(ttl) => format!("a ttl of {ttl:?} would work"),
@@ -214,6 +215,7 @@ impl Options {
                 advice(),
             ));
         }
+
         Ok(Timing {
             ttl,
             wait: self.wait.min(LONGEST_WAIT),
@@ -263,10 +265,14 @@ impl Timing {
 
 /// The ttl closest to `near` that allows this jitter and safety margin, or the default margin.
 pub(crate) fn ttl_for(safety_margin: Option<Duration>, jitter: Duration, near: Duration) -> Option<Duration> {
+    // The rules of `check`, solved for the ttl: margin + jitter <= ttl / 4, and margin >= ttl / 50.
     let (shortest, longest) = match safety_margin {
         Some(margin) => (margin.saturating_add(jitter).saturating_mul(4), margin.saturating_mul(50)),
+        // The default margin is ttl / 20, which leaves ttl / 5 for the jitter.
         None => (jitter.saturating_mul(5), LONGEST_TTL),
     };
+
+    // Round the lower bound up, and the upper bound down.
     let shortest = whole_millis(shortest.saturating_add(Duration::from_nanos(999_999))).max(SHORTEST_TTL);
     let longest = whole_millis(longest).min(LONGEST_TTL);
     (shortest <= longest).then(|| near.clamp(shortest, longest))
@@ -276,7 +282,7 @@ fn refuse(message: String) -> Result<Timing, Error> {
     Err(Error::options(message))
 }
 
-/// Redis counts whole milliseconds, so the deadline must, too.
+/// Rounds down to whole milliseconds. Redis counts those, so the deadline must, too.
 fn whole_millis(duration: Duration) -> Duration {
     duration - Duration::from_nanos(u64::from(duration.subsec_nanos() % 1_000_000))
 }

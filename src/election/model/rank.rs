@@ -21,15 +21,21 @@ impl Rank {
         self.failures.0 > 0
     }
 
+    /// Reads the 25 digits that `Display` writes.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (health, priority) = text.split_at_checked(5)?;
-        Some(Self::new(!health.parse::<u16>().ok()?, i64::MIN.wrapping_add_unsigned(priority.parse().ok()?)))
+        let (health, priority_above_min) = text.split_at_checked(5)?;
+        let failures = u16::MAX - health.parse::<u16>().ok()?;
+        let priority = i64::MIN.wrapping_add_unsigned(priority_above_min.parse().ok()?);
+        Some(Self::new(failures, priority))
     }
 }
 
 /// 25 digits that sort as the ranks do, because Lua's numbers cannot hold every priority.
 impl fmt::Display for Rank {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:05}{:020}", !self.failures.0, self.priority.abs_diff(i64::MIN))
+        // Both numbers are unsigned, and larger for a better rank.
+        let health = u16::MAX - self.failures.0;
+        let priority_above_min = self.priority.abs_diff(i64::MIN);
+        write!(f, "{health:05}{priority_above_min:020}")
     }
 }

@@ -128,10 +128,9 @@ pub struct Inspection {
 pub(crate) fn inspection(group: &Group, result: Result<Answer, CallError>) -> Result<Inspection, Error> {
     let key = group.lease().to_owned();
     match result {
-        Ok(Answer::Held(holding)) => {
-            let leader = holding.leader();
-            let leader = Some(leader).filter(|_| !holding.is_parked());
-            Ok(Inspection { key, leader, remaining: holding.remaining })
+        Ok(Answer::Held(lease)) => {
+            let leader = if lease.is_parked() { None } else { Some(lease.leader()) };
+            Ok(Inspection { key, leader, remaining: lease.remaining })
         }
         Ok(Answer::Vacant) => Ok(Inspection { key, leader: None, remaining: None }),
         Ok(_) => Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up")),

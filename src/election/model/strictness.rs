@@ -28,8 +28,11 @@ impl Strictness {
     /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
     /// ttls.
     pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
-        self.replicas.max(other.replicas) <= most_replicas(self.replicas.min(other.replicas))
-            && ttl <= self.longest.min(other.longest)
+        let fewer = self.replicas.min(other.replicas);
+        let more = self.replicas.max(other.replicas);
+        let quorums_overlap = more <= most_replicas(fewer);
+        let both_park_long_enough = ttl <= self.longest.min(other.longest);
+        quorums_overlap && both_park_long_enough
     }
 }
 
@@ -61,8 +64,9 @@ impl DataSetId {
 
     /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`.
     pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
-        let syncs: Option<&str> = stats.lines().find_map(|line| line.strip_prefix("sync_full:"));
-        self.0.split_once(':').map_or("0", |(_, known)| known) != syncs.unwrap_or("0")
+        let syncs_then = self.0.split_once(':').map_or("0", |(_, syncs)| syncs);
+        let syncs_now = stats.lines().find_map(|line| line.strip_prefix("sync_full:")).unwrap_or("0");
+        syncs_now != syncs_then
     }
 }
 

@@ -14,8 +14,11 @@ pub(crate) fn next_token(last: u64, time_us: u64, floor: u64) -> Option<u64> {
 
 /// Reads a token: decimal digits, and no more than the limit.
 pub(crate) fn parse_token(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|token| digits && *token <= LONGEST_TOKEN)
+    // `parse` alone would accept a plus sign.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok().filter(|token| *token <= LONGEST_TOKEN)
 }
 
 #[cfg(test)]

@@ -24,8 +24,10 @@ impl Cause {
 
 impl Drop for Cause {
     fn drop(&mut self) {
+        // A user's destructor may block, so our own threads leave it to another.
         if let Self::Users(error) = self
-            && let Some(error) = error.take_if(|_| must_defer())
+            && must_defer()
+            && let Some(error) = error.take()
         {
             DROPS.push(0, move || drop(error));
         }
