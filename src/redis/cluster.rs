@@ -75,7 +75,9 @@ impl ClusterMap {
     /// Forgets which slots a node has, for it may have lost them.
     pub(super) fn forget_slots(&self, node: &Address) {
         let Learned { slots, moves, .. } = &mut *locked(&self.learned);
-        slots.extract_if(|_, other| other == node).for_each(|(slot, _)| *moves.entry(slot).or_default() += 1);
+        for (slot, _) in slots.extract_if(|_, other| other == node) {
+            *moves.entry(slot).or_default() += 1;
+        }
     }
 
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.

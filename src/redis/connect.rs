@@ -143,15 +143,20 @@ impl Connector {
         if addresses.ok()?.contains(&peer) {
             return None;
         }
-        let new = self.connect_to(&old.address, &deadline);
-        match &new {
-            Ok(_) => log::debug!("{host} no longer points to {peer}; connected again"),
-            Err(_) if mem::replace(&mut old.has_warned_of_name, true) => {}
+
+        match self.connect_to(&old.address, &deadline) {
+            Ok(new) => {
+                log::debug!("{host} no longer points to {peer}; connected again");
+                Some(new)
+            }
             Err(error) => {
-                log::warn!("{host} no longer points to {peer}, which stays in use for now: {error}");
+                if !old.has_warned_of_name {
+                    old.has_warned_of_name = true;
+                    log::warn!("{host} no longer points to {peer}, which stays in use for now: {error}");
+                }
+                None
             }
         }
-        new.ok()
     }
 
     /// A connection to replace this one, if the ACL has refused it something and the credentials now name another user.
@@ -264,15 +269,18 @@ impl Connector {
         sentinels: &Sentinels,
         deadline: &Deadline,
     ) -> Result<Connected, CallError> {
-        let (mut failed, mut connected, mut of_server) = (Vec::new(), None::<Connected>, None);
-        // Each may name another server; then one is promoted, and confirmed.
+        let mut failed = Vec::new();
+        let mut connected = None::<Connected>;
+        let mut server_error = None;
+        // Enough rounds for each Sentinel to name another server, plus one for a promotion and one to confirm it.
         for _ in 0..sentinels.len() + 2 {
-            let (mut candidates, of_sentinel) = sentinels.ask_all(deadline, |sentinel, primary, deadline| {
-                self.ask_sentinel(sentinel, primary, &mut None, deadline)
-            });
+            let (mut candidates, sentinel_error) = sentinels
+                .ask_all(deadline, |sentinel, primary, deadline| {
+                    self.ask_sentinel(sentinel, primary, &mut None, deadline)
+                });
             candidates.retain(|it| !failed.contains(&it.address));
             let Some(PrimaryCandidate { address, .. }) = candidates.first() else {
-                return Err(of_server.or(of_sentinel).expect("a server or a Sentinel has failed"));
+                return Err(server_error.or(sentinel_error).expect("a server or a Sentinel has failed"));
             };
             if let Some(connected) = connected.take().filter(|connected| connected.address == *address) {
                 return Ok(connected);
@@ -286,11 +294,11 @@ impl Connector {
                 }
                 Err(error) => {
                     failed.push(address.clone());
-                    of_server = more_useful(of_server, error);
+                    server_error = more_useful(server_error, error);
                 }
             }
         }
-        Err(of_server.unwrap_or_else(|| {
+        Err(server_error.unwrap_or_else(|| {
             CallError::not_sent("the Sentinels name another server as the primary each time they are asked")
         }))
     }
@@ -322,7 +330,9 @@ impl Connector {
     /// Starts polling the Sentinel with this number.
     fn start_poller(&self, sentinels: &Arc<Sentinels>, number: usize) -> io::Result<Poller> {
         let connector = Self::new(self.endpoint.clone(), self.usage);
-        let (sentinels, interval, mut kept) = (Arc::clone(sentinels), self.endpoint.poll_interval, None);
+        let sentinels = Arc::clone(sentinels);
+        let interval = self.endpoint.poll_interval;
+        let mut kept = None;
         Poller::start("tr-sentinel", interval, move |end| {
             let vote = sentinels.ask_one(number, &end.at_most(POLL_LIMIT), |sentinel, primary, deadline| {
                 connector.ask_sentinel(sentinel, primary, &mut kept, deadline)
@@ -381,7 +391,8 @@ impl Connector {
         tls.renew(deadline);
         let verification = self.endpoint.verification(address);
         if matches!(verification, Verification::On { .. }) && !tls.is_loaded() {
-            let (doing, of_thread) = ("reading the certificate authorities of this system", tls.clone());
+            let doing = "reading the certificate authorities of this system";
+            let of_thread = tls.clone();
             let load = move || Ok(of_thread.load());
             let loaded = self.shared.authorities.get("tr-authorities", doing, load, deadline)?;
             loaded.map_err(|why| {

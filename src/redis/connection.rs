@@ -68,6 +68,50 @@ struct Route {
     needs_text: bool,
 }
 
+/// The redirects that one call has followed.
+#[derive(Default)]
+struct FollowedRedirects {
+    in_a_row: u32,
+    has_tried_elsewhere: bool,
+}
+
+impl FollowedRedirects {
+    /// The route for the next attempt. `None` ends the call with the last node's error, and an `Err` adds a reason to that.
+    fn follow(
+        &mut self,
+        redirect: Redirect,
+        map: &ClusterMap,
+        slot: u16,
+        deadline: &Deadline,
+    ) -> Result<Option<Route>, String> {
+        let is_asking = matches!(redirect, Redirect::Ask(_));
+        let node = match redirect {
+            Redirect::Moved(node) | Redirect::Ask(node) => {
+                if self.in_a_row == MAX_REDIRECTS {
+                    return Err(format!(
+                        "gave up after {MAX_REDIRECTS} redirects, the next one to {node}: the cluster's nodes do not agree on \
+                         which of them has the slot"
+                    ));
+                }
+                self.in_a_row += 1;
+                Some(node)
+            }
+            Redirect::Later => {
+                // Each of these costs a pause, so the deadline bounds them.
+                self.in_a_row = 0;
+                deadline.pause(MOVING_PAUSE).map_err(|_| HALF_MOVED)?;
+                map.node_of(slot)
+            }
+            Redirect::Elsewhere if self.has_tried_elsewhere => return Ok(None),
+            Redirect::Elsewhere => {
+                self.has_tried_elsewhere = true;
+                map.node_of(slot)
+            }
+        };
+        Ok(Some(Route { node, is_asking, ..Route::default() }))
+    }
+}
+
 /// What came of sending commands to one server.
 struct Attempt {
     /// The server, if one was reached.
@@ -95,6 +139,15 @@ impl SendError {
     fn new(sent: usize, error: io::Error, address: Address, deadline: &Deadline) -> Self {
         let error = failed(Outcome::Unknown, "sending to", &address, error, deadline);
         Self { address: Some(address), sent, error }
+    }
+
+    /// Fails each of `count` commands. Those that were sent may have been executed.
+    fn into_attempt(self, count: usize) -> Attempt {
+        let results = (0..count).map(|position| {
+            let outcome = if position < self.sent { Outcome::Unknown } else { Outcome::NotSent };
+            Err(self.error.clone().with_outcome(outcome))
+        });
+        Attempt { results: results.collect(), address: self.address, wait: None }
     }
 }
 
@@ -177,29 +230,36 @@ impl Connection {
         wait: Option<&Cmd>,
         deadline: &Deadline,
     ) -> (Vec<Reply>, Option<Reply>) {
-        let mut pending = request.positions();
-        let map = match &self.connector.endpoint.topology {
-            Topology::Cluster(map) => Arc::clone(map),
-            Topology::Server | Topology::Sentinel(_) => {
-                let pipeline = Pipeline { request, pending: &pending, wait };
-                let attempt = self.exchange(&Route::default(), pipeline, deadline);
-                let mut attempt = self.follow_primary(attempt, pipeline, deadline);
-                let wait = attempt.wait.take();
-                return (self.replies(attempt), wait);
-            }
-        };
+        if let Topology::Cluster(map) = &self.connector.endpoint.topology {
+            return self.call_cluster(&Arc::clone(map), request, wait, deadline);
+        }
+        let pipeline = Pipeline { request, pending: &request.positions(), wait };
+        let attempt = self.exchange(&Route::default(), pipeline, deadline);
+        let mut attempt = self.follow_primary(attempt, pipeline, deadline);
+        let wait_reply = attempt.wait.take();
+        (self.replies(attempt), wait_reply)
+    }
+
+    /// Sends the commands to the node that has their slot. Those that it redirects are sent on, until all have a reply.
+    fn call_cluster(
+        &mut self,
+        map: &ClusterMap,
+        request: &Request,
+        wait: Option<&Cmd>,
+        deadline: &Deadline,
+    ) -> (Vec<Reply>, Option<Reply>) {
         let slot = request.slot();
-        let route_to = |node| Route { node, ..Route::default() };
-        let known_route = || route_to(map.node_of(slot));
-        let mut route = known_route();
-        let mut replies: Vec<Option<Reply>> = vec![None; request.len()];
+        let mut route = Route { node: map.node_of(slot), ..Route::default() };
+        let mut redirects = FollowedRedirects::default();
+        let mut pending = request.positions();
+        let mut replies = vec![None; request.len()];
         let mut wait_reply = None;
-        let (mut redirects, mut was_elsewhere) = (0, false);
         loop {
             self.was_split = pending.len() < request.len();
             let attempt = self.exchange(&route, Pipeline { request, pending: &pending, wait }, deadline);
             let redirect =
-                if self.guard.has_refused { None } else { self.learn(&map, &route, slot, &attempt) };
+                if self.guard.has_refused { None } else { self.learn(map, &route, slot, &attempt) };
+
             let mut redirected = Vec::new();
             for (index, result) in pending.into_iter().zip(attempt.results) {
                 if redirect.is_some() && is_redirected(slot, attempt.address.as_ref(), &result) {
@@ -208,36 +268,13 @@ impl Connection {
                 replies[index] = Some(self.reply("it", attempt.address.as_ref(), result));
             }
             wait_reply = fewer_replicas(wait_reply, attempt.wait);
-            let next = match redirect {
-                None => break,
-                Some(Redirect::Moved(node) | Redirect::Ask(node)) if redirects == MAX_REDIRECTS => {
-                    Err(format!(
-                        "gave up after {MAX_REDIRECTS} redirects, the next one to {node}: the cluster's nodes do not agree on \
-                         which of them has the slot"
-                    ))
+
+            let Some(redirect) = redirect else { break };
+            match redirects.follow(redirect, map, slot, deadline) {
+                Ok(Some(next)) if deadline.remaining().is_some() => {
+                    route = next;
+                    pending = redirected;
                 }
-                Some(Redirect::Moved(node)) => {
-                    redirects += 1;
-                    Ok(route_to(Some(node)))
-                }
-                Some(Redirect::Ask(node)) => {
-                    redirects += 1;
-                    Ok(Route { is_asking: true, ..route_to(Some(node)) })
-                }
-                Some(Redirect::Later) => {
-                    // The deadline bounds these, for each costs a pause.
-                    redirects = 0;
-                    let pause = deadline.pause(MOVING_PAUSE);
-                    pause.map(|()| known_route()).map_err(|_| HALF_MOVED.to_owned())
-                }
-                Some(Redirect::Elsewhere) if was_elsewhere => break,
-                Some(Redirect::Elsewhere) => {
-                    was_elsewhere = true;
-                    Ok(known_route())
-                }
-            };
-            match next {
-                Ok(next) if deadline.remaining().is_some() => (route, pending) = (next, redirected),
                 Ok(_) => break,
                 Err(why) => {
                     for index in redirected {
@@ -389,17 +426,7 @@ impl Connection {
         let Pipeline { request, pending, wait } = pipeline;
         let mut connected = match sent {
             Ok(connected) => connected,
-            Err(SendError { address, sent, error }) => {
-                let results = (0..pending.len()).map(|at| {
-                    Err(error.clone().with_outcome(if at < sent {
-                        Outcome::Unknown
-                    } else {
-                        Outcome::NotSent
-                    }))
-                });
-                let attempt = Attempt { address, results: results.collect(), wait: None };
-                return self.check_size(attempt, pipeline, deadline);
-            }
+            Err(error) => return self.check_size(error.into_attempt(pending.len()), pipeline, deadline),
         };
         log::trace!("sent {} commands to {}", pending.len(), connected.address);
         self.last_server = Some(connected.address.clone());
@@ -407,6 +434,7 @@ impl Connection {
         let results = receive_all(&mut connected, pending.len(), route.is_asking, deadline);
         connected.stream.pack_lists_at(None);
 
+        // If the ACL has refused everything, the credentials may name another user by now.
         connected.was_denied |= results.iter().any(is_denied);
         if !route.needs_kept
             && results.iter().all(is_denied_unexecuted)
@@ -426,33 +454,48 @@ impl Connection {
             return self.check_size(attempt, pipeline, deadline);
         }
 
-        // If nothing was done, waiting for the last reply would take the time that another node needs.
-        let is_refused = |result: &Result<Value, CallError>| matches!(result, Ok(reply @ Value::ServerError(_)) if !refuses_digest(reply));
-        let skips_wait = wait.is_some() && results.iter().all(is_refused);
-        let wait = wait.filter(|_| !skips_wait).map(|_| {
-            let reply = connected.stream.receive(deadline);
-            self.reply("WAIT", Some(&address), reply.map_err(|error| no_reply(error, &address, deadline)))
-        });
-        connected.was_denied |=
-            matches!(&wait, Some(Err(error)) if error.code().is_some_and(ErrorCode::is_denial));
-        let is_complete = !skips_wait
-            && !matches!(&wait, Some(Err(error)) if error.outcome() == Outcome::Unknown)
-            && (route.is_asking
-                || connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok());
-        // Without a cluster, connecting again may find the right server: by another address, or by its role.
-        let is_cluster = self.connector.endpoint.is_cluster();
-        let is_closing =
-            matches!(results.last(), Some(Ok(Value::ServerError(error))) if size_limit::is_refusal(error));
-        if is_complete
-            && !is_closing
-            && (is_cluster || !results.iter().any(|result| self.is_wrong_node(result)))
-        {
+        let mut wait_reply = None;
+        let mut has_unread_reply = wait.is_some();
+        // If nothing was done, waiting for the reply to WAIT would take the time that another node needs.
+        if wait.is_some() && !results.iter().all(is_refused) {
+            let reply = self.receive_wait(&mut connected, deadline);
+            has_unread_reply = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
+            wait_reply = Some(reply);
+        }
+
+        let mut is_reusable = !has_unread_reply;
+        if is_reusable && !route.is_asking {
+            is_reusable = connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok();
+        }
+        if is_reusable && !self.needs_new_connection(&results) {
             let node = self.keep(route, connected);
             self.last_route =
                 Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
         }
-        let attempt = Attempt { address: Some(address), results, wait };
+        let attempt = Attempt { address: Some(address), results, wait: wait_reply };
         if route.needs_text { attempt } else { self.repeat_refused_digests(attempt, pipeline, deadline) }
+    }
+
+    /// Receives the reply to WAIT, and notes if the ACL has refused it.
+    fn receive_wait(&self, connected: &mut Connected, deadline: &Deadline) -> Reply {
+        let address = &connected.address;
+        let received = connected.stream.receive(deadline).map_err(|error| no_reply(error, address, deadline));
+        let reply = self.reply("WAIT", Some(address), received);
+        if let Err(error) = &reply
+            && error.code().is_some_and(ErrorCode::is_denial)
+        {
+            connected.was_denied = true;
+        }
+        reply
+    }
+
+    /// Whether these replies show that the server is closing the connection, or is the wrong one.
+    fn needs_new_connection(&self, results: &[Result<Value, CallError>]) -> bool {
+        let is_closing =
+            matches!(results.last(), Some(Ok(Value::ServerError(error))) if size_limit::is_refusal(error));
+        // Without a cluster, connecting again may find the right server: by another address, or by its role.
+        let is_cluster = self.connector.endpoint.is_cluster();
+        is_closing || (!is_cluster && results.iter().any(|result| self.is_wrong_node(result)))
     }
 
     /// Sends the scripts in full whose digests were refused, over the same connection. The first `WAIT` says nothing
@@ -466,10 +509,16 @@ impl Connection {
         let commands = pipeline.pending.iter().copied().zip(&mut attempt.results);
         let (refused, results): (Vec<_>, Vec<_>) =
             commands.filter(|(_, result)| result.as_ref().is_ok_and(refuses_digest)).unzip();
-        let Some(route) = self.last_route.take_if(|_| !refused.is_empty()) else { return attempt };
+        if refused.is_empty() {
+            return attempt;
+        }
+        let Some(route) = self.last_route.take() else { return attempt };
+
         let route = Route { needs_text: true, ..route };
         let repeated = self.exchange(&route, Pipeline { pending: &refused, ..pipeline }, deadline);
-        results.into_iter().zip(repeated.results).for_each(|(result, new)| *result = new);
+        for (result, new) in results.into_iter().zip(repeated.results) {
+            *result = new;
+        }
         Attempt { wait: fewer_replicas(attempt.wait, repeated.wait), ..attempt }
     }
 
@@ -503,7 +552,8 @@ impl Connection {
         pipeline: Pipeline<'_>,
         deadline: &Deadline,
     ) -> Result<Connected, SendError> {
-        (self.last_route, self.guard.has_refused) = (None, false);
+        self.last_route = None;
+        self.guard.has_refused = false;
         if deadline.remaining().is_none() {
             return Err(CallError::not_sent("there was no time left to begin").into());
         }
@@ -513,8 +563,11 @@ impl Connection {
         if self.guard.is_behind() {
             // The other connection may have found the host name pointing elsewhere.
             let named = self.connected.values_mut().filter(|kept| kept.address.has_name());
-            named.for_each(|kept| kept.check_name_at = Instant::now());
+            for kept in named {
+                kept.check_name_at = Instant::now();
+            }
         }
+
         let node = route.node.as_ref().or(self.any_node.as_ref()).cloned();
         let mut is_replacement =
             self.last_server.is_some() && (!self.connector.endpoint.is_cluster() || node == self.last_server);
@@ -545,6 +598,7 @@ impl Connection {
                 Err((sent, error)) => return Err(SendError::new(sent, error, kept.address, deadline)),
             }
         }
+
         if route.needs_kept {
             return Err(CallError::not_sent("the connection was closed").into());
         }
@@ -559,7 +613,7 @@ impl Connection {
         }
     }
 
-    /// Returns the key under which it is kept.
+    /// Keeps a connection for later calls, and returns its key in `connected`.
     fn keep(&mut self, route: &Route, connected: Connected) -> Option<Address> {
         let node = self.connector.endpoint.is_cluster().then(|| connected.address.clone());
         if route.node.is_none() {
@@ -569,6 +623,7 @@ impl Connection {
         node
     }
 
+    /// Keeps a connection on which the guard has refused to send, and returns the error for that call.
     fn keep_unused(&mut self, route: &Route, connected: Connected) -> SendError {
         self.last_server = Some(connected.address.clone());
         self.keep(route, connected);
@@ -595,6 +650,11 @@ fn redirect(slot: u16, address: Option<&Address>, result: &Result<Value, CallErr
 
 fn is_redirected(slot: u16, address: Option<&Address>, result: &Result<Value, CallError>) -> bool {
     redirect(slot, address, result).is_some()
+}
+
+/// Whether this is an error reply. A refused digest does not count, because its script is then sent in full.
+fn is_refused(result: &Result<Value, CallError>) -> bool {
+    matches!(result, Ok(reply @ Value::ServerError(_)) if !refuses_digest(reply))
 }
 
 fn is_denied(result: &Result<Value, CallError>) -> bool {

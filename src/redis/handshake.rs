@@ -74,7 +74,8 @@ impl Handshake<'_> {
     /// Logs in to an old server or a proxy.
     fn log_in_without_hello(mut self, select: Option<Cmd>) -> Result<Stream, CallError> {
         let auth = self.auth();
-        let (auths, selects) = (auth.iter().len(), select.iter().len());
+        let auths = auth.iter().len();
+        let selects = select.iter().len();
         let commands: Vec<_> = auth.into_iter().chain(select).chain([cmd("ROLE")]).collect();
         let mut replies = self.exchange(&commands)?.into_iter();
         self.expect_ok("AUTH", replies.by_ref().take(auths))?;
@@ -102,7 +103,9 @@ impl Handshake<'_> {
     /// Sends the commands in one write, and reads a reply to each.
     pub(super) fn exchange(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, CallError> {
         let mut bytes = Vec::new();
-        commands.iter().for_each(|command| command.write_packed_command(&mut bytes));
+        for command in commands {
+            command.write_packed_command(&mut bytes);
+        }
         let sent = self.stream.send(&bytes, self.deadline);
         // Also if not all was sent: a server that refuses our certificate says so and closes the connection.
         let replies =

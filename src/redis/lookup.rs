@@ -169,7 +169,8 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
             return Ok(Arc::clone(running));
         }
         let (ended, of_thread) = UnixStream::pair()?;
-        let (result, guard) = (Arc::new(OnceLock::new()), RunningGuard::new(&self.lookups, of_thread));
+        let result = Arc::new(OnceLock::new());
+        let guard = RunningGuard::new(&self.lookups, of_thread);
         let slot = Arc::clone(&result);
         thread::Builder::new().name(thread.to_owned()).spawn(move || {
             // Dropped last, when the result is there.
@@ -244,7 +245,8 @@ impl Names {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        let (resolver, name) = (self.resolver.clone(), host.to_owned());
+        let resolver = self.resolver.clone();
+        let name = host.to_owned();
         let resolve = move || match (resolver.0)(&name, port)? {
             addresses if addresses.is_empty() => Err(io::Error::other("it has no address")),
             addresses => Ok(addresses),

@@ -157,7 +157,8 @@ impl<'a> Pipeline<'a> {
             let starts = request.commands.iter().map(|command| command.whole.start).collect();
             return PackedPipeline { bytes: Cow::Borrowed(&request.bytes), starts };
         }
-        let (mut bytes, mut starts) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut starts = Vec::new();
         for (position, digest) in pending.iter().zip(digests) {
             starts.push(bytes.len());
             if is_asking {
@@ -165,7 +166,9 @@ impl<'a> Pipeline<'a> {
             }
             request.write_command(*position, digest, &mut bytes);
         }
-        wait.iter().for_each(|wait| wait.write_packed_command(&mut bytes));
+        if let Some(wait) = wait {
+            wait.write_packed_command(&mut bytes);
+        }
         PackedPipeline { bytes: bytes.into(), starts }
     }
 }

@@ -31,6 +31,16 @@ pub(super) const TOO_LONG: &str = "a reply longer than the limit";
 const LENGTH_TOO_LARGE: &str = "a length above the limit";
 const MALFORMED: &str = "a malformed reply";
 
+// The first byte of each type that has a length.
+const BULK_STRING: u8 = b'$';
+const BULK_ERROR: u8 = b'!';
+const VERBATIM_STRING: u8 = b'=';
+const ARRAY: u8 = b'*';
+const SET: u8 = b'~';
+const PUSH: u8 = b'>';
+const MAP: u8 = b'%';
+const ATTRIBUTE: u8 = b'|';
+
 /// Turns the bytes of one connection into values. The result does not depend on how the bytes were split.
 #[derive(Debug)]
 pub(super) struct ReplyReader {
@@ -95,7 +105,9 @@ impl ReplyReader {
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.at);
         self.dropped += self.at - self.begin;
-        (self.begin, self.at, self.searched) = (0, 0, self.searched.saturating_sub(self.at));
+        self.searched = self.searched.saturating_sub(self.at);
+        self.begin = 0;
+        self.at = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -114,30 +126,20 @@ impl ReplyReader {
     /// The error says what arrived instead of a value. Nothing after it can be understood.
     pub(super) fn take(&mut self) -> Result<Option<Value>, &'static str> {
         loop {
-            let mut value = match self.element()? {
-                Element::Value(value) => value,
+            let mut complete = match self.element()? {
+                Element::Value(value) => Some(value),
                 Element::Aggregate(kind, count) => {
-                    self.begin(kind, count)?;
-                    if count > 0 {
-                        continue;
-                    }
-                    match self.end_aggregate() {
-                        Some(value) => value,
-                        None => continue,
-                    }
+                    self.begin_aggregate(kind, count)?;
+                    if count == 0 { self.end_aggregate() } else { None }
                 }
                 Element::Incomplete if self.len() > self.longest => return Err(TOO_LONG),
                 Element::Incomplete => return Ok(None),
             };
+
             // It may be the last element of one aggregate, which may be the last of another.
-            loop {
+            while let Some(value) = complete {
                 let Some(aggregate) = self.open.last_mut() else {
-                    (self.begin, self.dropped) = (self.at, 0);
-                    if !self.has_bytes() {
-                        self.bytes.clear();
-                        self.bytes.shrink_to(KEPT_CAPACITY);
-                        (self.begin, self.at, self.searched) = (0, 0, 0);
-                    }
+                    self.end_reply();
                     return Ok(Some(value));
                 };
                 if !aggregate.is_packed {
@@ -145,19 +147,28 @@ impl ReplyReader {
                 }
                 aggregate.needed -= 1;
                 self.needed -= 1;
-                if aggregate.needed > 0 {
-                    break;
-                }
-                match self.end_aggregate() {
-                    Some(aggregate) => value = aggregate,
-                    None => break,
-                }
+                complete = if aggregate.needed == 0 { self.end_aggregate() } else { None };
             }
         }
     }
 
-    fn begin(&mut self, kind: u8, count: usize) -> Result<(), &'static str> {
-        let needed = if matches!(kind, b'%' | b'|') { 2 * count } else { count };
+    /// Marks the bytes so far as taken, and empties the buffer if no others follow.
+    fn end_reply(&mut self) {
+        self.begin = self.at;
+        self.dropped = 0;
+        if !self.has_bytes() {
+            self.bytes.clear();
+            self.bytes.shrink_to(KEPT_CAPACITY);
+            self.begin = 0;
+            self.at = 0;
+            self.searched = 0;
+        }
+    }
+
+    /// Opens an array, map etc. whose header has announced `count` entries. Fails if the reply would exceed a limit.
+    fn begin_aggregate(&mut self, kind: u8, count: usize) -> Result<(), &'static str> {
+        let has_pairs = matches!(kind, MAP | ATTRIBUTE);
+        let needed = if has_pairs { 2 * count } else { count };
         self.needed += needed;
         if self.needed > self.longest / BYTES_PER_VALUE {
             return Err("a reply of too many values");
@@ -165,12 +176,16 @@ impl ReplyReader {
         if self.open.len() == MAX_DEPTH {
             return Err("a reply that is nested too deeply");
         }
-        let outer = self.open.last().map_or(0, |outer| outer.depth);
-        let is_packed = self.is_packing() || kind == b'*' && self.packed_depth == Some(outer);
-        // No more memory than the bytes that are there can need.
-        let capacity = if is_packed { 0 } else { needed.min((self.bytes.len() - self.at) / SHORTEST_VALUE) };
-        let depth = outer + if kind == b'%' { 2 } else { 1 };
-        self.open.push(Aggregate { kind, needed, elements: Vec::with_capacity(capacity), depth, is_packed });
+
+        let own_depth = self.open.last().map_or(0, |outer| outer.depth);
+        let is_packed = self.is_packing() || (kind == ARRAY && self.packed_depth == Some(own_depth));
+        // A map counts as a list of pairs, so that a depth means the same in RESP2 and RESP3.
+        let depth = own_depth + if kind == MAP { 2 } else { 1 };
+
+        // The header may lie, so reserve memory only for as many elements as can have arrived.
+        let most_arrived = (self.bytes.len() - self.at) / SHORTEST_VALUE;
+        let elements = if is_packed { Vec::new() } else { Vec::with_capacity(needed.min(most_arrived)) };
+        self.open.push(Aggregate { kind, needed, elements, depth, is_packed });
         Ok(())
     }
 
@@ -178,39 +193,34 @@ impl ReplyReader {
         self.open.last().is_some_and(|aggregate| aggregate.is_packed)
     }
 
-    /// The innermost aggregate as a value. An attribute is none: it describes the value after it.
+    /// Closes the innermost aggregate, and returns its value. `None` for an attribute, which only describes the next value.
     fn end_aggregate(&mut self) -> Option<Value> {
         let Aggregate { kind, elements, is_packed, .. } = self.open.pop()?;
+        if self.is_packing() {
+            // Its strings are already in the packed list around it, which only counts this placeholder.
+            return Some(Value::Nil);
+        }
+        if is_packed {
+            return Some(Value::BulkString(self.take_packed()));
+        }
         match kind {
-            _ if self.is_packing() => Some(Value::Nil),
-            _ if is_packed && self.packed.len() > LONGEST_COPIED => {
-                self.packed.shrink_to_fit();
-                Some(Value::BulkString(std::mem::take(&mut self.packed)))
-            }
-            _ if is_packed => Some(Value::BulkString(self.packed.drain(..).as_slice().to_vec())),
-            b'|' => None,
-            b'~' => Some(Value::Set(elements)),
-            b'%' => {
-                let mut elements = elements.into_iter();
-                let pairs = std::iter::from_fn(|| Some((elements.next()?, elements.next()?)));
-                Some(Value::Map(pairs.collect()))
-            }
-            b'>' => {
-                let mut data = elements.into_iter();
-                let kind = match data.next() {
-                    Some(Value::BulkString(name)) => String::from_utf8_lossy(&name).into_owned(),
-                    Some(Value::SimpleString(name)) => name,
-                    _ => String::new(),
-                };
-                let kind = match &*kind {
-                    "message" => PushKind::Message,
-                    "subscribe" => PushKind::Subscribe,
-                    _ => PushKind::Other(kind),
-                };
-                Some(Value::Push { kind, data: data.collect() })
-            }
+            ATTRIBUTE => None,
+            SET => Some(Value::Set(elements)),
+            MAP => Some(map_of(elements)),
+            PUSH => Some(push_of(elements)),
             _ => Some(Value::Array(elements)),
         }
+    }
+
+    /// Takes the packed list. A short one is copied, which leaves its buffer for the next.
+    fn take_packed(&mut self) -> Vec<u8> {
+        if self.packed.len() > LONGEST_COPIED {
+            self.packed.shrink_to_fit();
+            return std::mem::take(&mut self.packed);
+        }
+        let copy = self.packed.clone();
+        self.packed.clear();
+        copy
     }
 
     /// Reads the element at `at`, and moves behind it.
@@ -219,20 +229,21 @@ impl ReplyReader {
         let limit = self.begin.saturating_add(self.longest).saturating_sub(self.dropped);
         let bytes = &self.bytes[..self.bytes.len().min(limit)];
         let Some(&kind) = bytes.get(self.at) else { return Ok(Element::Incomplete) };
-        match kind {
-            b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' | b'$' | b'!' | b'=' | b'*' | b'~' | b'>'
-            | b'%' | b'|' => {}
+        let has_length = match kind {
+            BULK_STRING | BULK_ERROR | VERBATIM_STRING | ARRAY | SET | PUSH | MAP | ATTRIBUTE => true,
+            b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => false,
             // An alert, or a part of a handshake.
             0x15 | 0x16 if self.at == self.begin && self.dropped == 0 && self.open.is_empty() => {
                 return Err(TLS_RECORD);
             }
             _ => return Err("a reply of no known type"),
-        }
+        };
         let is_packing = self.is_packing();
-        if is_packing && !matches!(kind, b'$' | b'*') {
+        if is_packing && !matches!(kind, BULK_STRING | ARRAY) {
             return Err(MALFORMED);
         }
-        let has_length = matches!(kind, b'$' | b'!' | b'=' | b'*' | b'~' | b'>' | b'%' | b'|');
+
+        // The first line has the whole value, or its length.
         let start = self.at + 1;
         let Some(end) = line_end(bytes, self.searched.max(start)) else {
             // The last byte may be the first half of the line's end.
@@ -241,7 +252,8 @@ impl ReplyReader {
             let is_too_long = has_length && bytes.len() - self.at > longest_length(self.longest) + 2;
             return if is_too_long { Err(LENGTH_TOO_LARGE) } else { Ok(Element::Incomplete) };
         };
-        let (line, next) = (&bytes[start..end], end + 2);
+        let line = &bytes[start..end];
+        let next = end + 2;
         if !has_length {
             let value = match (kind, line) {
                 (b'+', b"OK") => Value::Okay,
@@ -253,15 +265,17 @@ impl ReplyReader {
             self.at = next;
             return Ok(Element::Value(value));
         }
-        if line == b"-1" && !is_packing && matches!(kind, b'$' | b'*') {
+        if line == b"-1" && !is_packing && matches!(kind, BULK_STRING | ARRAY) {
             self.at = next;
             return Ok(Element::Value(Value::Nil));
         }
         let length = length(line, self.longest)?;
-        if !matches!(kind, b'$' | b'!' | b'=') {
+        if !matches!(kind, BULK_STRING | BULK_ERROR | VERBATIM_STRING) {
             self.at = next;
             return Ok(Element::Aggregate(kind, length));
         }
+
+        // The bytes of a string follow.
         let end = next + length;
         match bytes.get(end..end + 2) {
             Some(b"\r\n") => {}
@@ -269,17 +283,45 @@ impl ReplyReader {
             None => return Ok(Element::Incomplete),
         }
         let value = match kind {
-            b'$' if is_packing => {
+            BULK_STRING if is_packing => {
                 self.packed.extend_from_slice(&length.to_ne_bytes());
                 self.packed.extend_from_slice(&bytes[next..end]);
                 Value::Nil
             }
-            b'$' => Value::BulkString(bytes[next..end].to_vec()),
+            BULK_STRING => Value::BulkString(bytes[next..end].to_vec()),
             _ => rare(&bytes[self.at..end + 2])?,
         };
         self.at = end + 2;
         Ok(Element::Value(value))
     }
+}
+
+/// Makes a map of alternating keys and values.
+fn map_of(elements: Vec<Value>) -> Value {
+    let mut pairs = Vec::new();
+    let mut elements = elements.into_iter();
+    while let Some(key) = elements.next()
+        && let Some(value) = elements.next()
+    {
+        pairs.push((key, value));
+    }
+    Value::Map(pairs)
+}
+
+/// Makes a push message, whose first element names its kind.
+fn push_of(elements: Vec<Value>) -> Value {
+    let mut elements = elements.into_iter();
+    let name = match elements.next() {
+        Some(Value::BulkString(name)) => String::from_utf8_lossy(&name).into_owned(),
+        Some(Value::SimpleString(name)) => name,
+        _ => String::new(),
+    };
+    let kind = match &*name {
+        "message" => PushKind::Message,
+        "subscribe" => PushKind::Subscribe,
+        _ => PushKind::Other(name),
+    };
+    Value::Push { kind, data: elements.collect() }
 }
 
 /// Where the first line end is, searched for from `from` on.

@@ -77,7 +77,8 @@ impl Sentinels {
         deadline: &Deadline,
         ask: impl Fn(&Server, &str, &Deadline) -> Result<Vote, CallError>,
     ) -> (Vec<PrimaryCandidate>, Option<CallError>) {
-        let (mut votes, mut failure) = (Vec::new(), None);
+        let mut votes = Vec::new();
+        let mut failure = None;
         for (turn, (number, silent_since)) in self.in_order().into_iter().enumerate() {
             if self.skips(silent_since, votes.len(), Instant::now()) {
                 continue;
@@ -103,7 +104,8 @@ impl Sentinels {
         deadline: &Deadline,
         ask: impl FnOnce(&Server, &str, &Deadline) -> Result<Vote, CallError>,
     ) -> Result<Vote, CallError> {
-        let (sentinel, asked_at) = (&self.all[number], Instant::now());
+        let sentinel = &self.all[number];
+        let asked_at = Instant::now();
         let answer = ask(&sentinel.server, &self.primary, deadline);
         // A stop says nothing about the Sentinel.
         if answer.is_err() && deadline.is_operation_over() {
@@ -166,8 +168,8 @@ impl Handshake<'_> {
                 let message = format!("the Sentinel {} {what}; {ADVICE}", self.server.address);
                 CallError::new(Outcome::NotSent, ErrorClass::Permanent, message).with_login_refused(true)
             };
-            let (missing, wrong) =
-                (refused("needs a password (NOAUTH)"), refused("rejected the servers' login"));
+            let missing = refused("needs a password (NOAUTH)");
+            let wrong = refused("rejected the servers' login");
             let login = self.servers_login.ok_or(missing)?;
             replies = self
                 .send_questions(Some(login.auth()), primary)

@@ -104,7 +104,8 @@ impl Server {
             _ => return Err("names an address of a kind that is not supported"),
         };
         let settings = info.redis_settings();
-        let (user, password) = (settings.username(), settings.password());
+        let user = settings.username();
+        let password = settings.password();
         // A user without a password may log in with any; the empty one is what the command wants then.
         let credentials = (user.is_some() || password.is_some())
             .then(|| Credentials::new(user, password.unwrap_or_default()));

@@ -190,7 +190,9 @@ impl Closer {
     pub(super) fn close_all<'a>(closers: impl Iterator<Item = &'a Self>) {
         let descriptors: Vec<_> = closers.filter_map(|closer| closer.0.upgrade()).collect();
         // All are marked before any thread wakes: a leader that loses its subscription renews over another connection.
-        descriptors.iter().for_each(|descriptor| descriptor.is_replaced.store(true, Ordering::Release));
+        for descriptor in &descriptors {
+            descriptor.is_replaced.store(true, Ordering::Release);
+        }
         for descriptor in descriptors {
             // It fails only if the connection has ended already.
             net::shutdown(descriptor, Shutdown::Both).ok();
@@ -283,7 +285,9 @@ impl Socket {
 
     /// What is read and written next belongs to a call with this deadline.
     fn begin(&mut self, deadline: &Deadline, waits: bool) {
-        (self.deadline, self.waits, self.sent) = (deadline.clone(), waits, 0);
+        self.deadline = deadline.clone();
+        self.waits = waits;
+        self.sent = 0;
     }
 
     fn check_time(&self) -> io::Result<()> {
@@ -334,7 +338,9 @@ impl Write for Socket {
     /// One write, so that a server that refuses the first part cannot close the connection before it got the rest.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        for part in parts {
+            bytes.extend_from_slice(part);
+        }
         self.write(&bytes)
     }
 

@@ -191,7 +191,8 @@ impl Subscription {
                 _ => return Err(failed(io::Error::other("the server sent an unexpected reply"))),
             }
         }
-        (self.connected, self.channels) = (Some(connected), channels.to_vec());
+        self.connected = Some(connected);
+        self.channels = channels.to_vec();
         self.subscribed_at = Instant::now();
         Ok(PubSubEvent::Subscribed)
     }

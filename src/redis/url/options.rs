@@ -25,7 +25,10 @@ impl UrlOptions {
                 return Err("has a fragment other than #insecure, which must come last; write # as %23");
             }
         };
-        let (mut options, mut user, mut password, mut seen) = (Self::default(), None, None, HashSet::new());
+        let mut options = Self::default();
+        let mut user = None;
+        let mut password = None;
+        let mut seen = HashSet::new();
         for (name, value) in url.query_pairs() {
             if !seen.insert(name.clone()) {
                 return Err("has the same parameter twice");
