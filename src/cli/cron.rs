@@ -87,9 +87,9 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
     check_login(&shards)?;
     report(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
 
-    let inbox = Inbox { events, signals };
-    let signal = run_until_stopped(&mut jobs, &inbox, file);
-    stop(&shards, &mut jobs, &inbox, signal, options.finish)?;
+    let wakeups = Wakeups { events, signals };
+    let signal = run_until_stopped(&mut jobs, &wakeups, file);
+    stop(&shards, &mut jobs, &wakeups, signal, options.finish)?;
 
     let dropped_lines = flush_output();
     if dropped_lines > 0 {
@@ -118,10 +118,10 @@ fn check_login(shards: &Shards) -> Result<(), Error> {
 }
 
 /// The main loop. Returns the stop signal.
-fn run_until_stopped(jobs: &mut JobTable<'_>, inbox: &Inbox, mut file: CrontabFile<'_>) -> i32 {
+fn run_until_stopped(jobs: &mut JobTable<'_>, wakeups: &Wakeups, mut file: CrontabFile<'_>) -> i32 {
     loop {
         let pause = jobs.advance();
-        match inbox.wait(jobs, pause) {
+        match wakeups.wait(jobs, pause) {
             Some(signal) if STOP_SIGNALS.contains(&signal) => return signal,
             Some(SIGHUP) => reload(&mut file, jobs),
             _ => {}
@@ -148,18 +148,18 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
 fn stop(
     shards: &Arc<Shards>,
     jobs: &mut JobTable<'_>,
-    inbox: &Inbox,
+    wakeups: &Wakeups,
     signal: i32,
     finish: Duration,
 ) -> Result<(), CliError> {
-    let mut interrupt = if signal == SIGTERM { let_runs_finish(jobs, inbox, finish) } else { Some(signal) };
+    let mut interrupt = if signal == SIGTERM { let_runs_finish(jobs, wakeups, finish) } else { Some(signal) };
 
     let released = start_releasing(Arc::clone(shards))?;
     while jobs.running_count() > 0 {
         if let Some(signal) = interrupt {
             jobs.signal_runs(signal);
         }
-        interrupt = inbox.wait_for_stop(jobs, Duration::MAX);
+        interrupt = wakeups.wait_for_stop(jobs, Duration::MAX);
     }
     jobs.record_stop();
 
@@ -174,7 +174,7 @@ fn stop(
 /// Waits for the runs in progress, for at most `finish`. Returns a stop signal that has ended the wait.
 ///
 /// All machines may be stopping. So while this one has to stay anyway, it runs the jobs that no other takes.
-fn let_runs_finish(jobs: &mut JobTable<'_>, inbox: &Inbox, finish: Duration) -> Option<i32> {
+fn let_runs_finish(jobs: &mut JobTable<'_>, wakeups: &Wakeups, finish: Duration) -> Option<i32> {
     let finish_by = Instant::now() + finish;
     jobs.ask_runs_to_finish();
     jobs.offer_all(finish_by);
@@ -182,7 +182,7 @@ fn let_runs_finish(jobs: &mut JobTable<'_>, inbox: &Inbox, finish: Duration) -> 
     let mut interrupt = None;
     while interrupt.is_none() && Instant::now() < finish_by && jobs.has_finishing_run() {
         let pause = jobs.advance().min(finish_by.time_left());
-        interrupt = inbox.wait_for_stop(jobs, pause);
+        interrupt = wakeups.wait_for_stop(jobs, pause);
     }
 
     // The runs that began meanwhile get the rest of the time, and none begins after this.
@@ -203,12 +203,12 @@ fn start_releasing(shards: Arc<Shards>) -> Result<Receiver<Result<(), Error>>, C
 }
 
 /// Everything that wakes the main thread.
-struct Inbox {
+struct Wakeups {
     events: Receiver<JobEvent>,
     signals: Signals,
 }
 
-impl Inbox {
+impl Wakeups {
     /// Waits for events, which it passes to the jobs, or for a signal, which it returns.
     fn wait(&self, jobs: &mut JobTable<'_>, limit: Duration) -> Option<i32> {
         select! {

@@ -128,7 +128,7 @@ enum Stage {
 }
 
 /// What the keeper's loop does after a step.
-enum Next {
+enum StageOutcome {
     SleepUntil(Instant),
     /// The stage has changed, so another step may be due.
     NewStage,
@@ -145,7 +145,7 @@ impl Keeper<'_> {
             for order in self.supervisor.receive() {
                 self.obey(order);
             }
-            if let Next::SleepUntil(wake_at) = self.advance() {
+            if let StageOutcome::SleepUntil(wake_at) = self.advance() {
                 let check_at = self.advance_shell();
                 self.sleep(wake_at.min(check_at))?;
             }
@@ -154,19 +154,19 @@ impl Keeper<'_> {
     }
 
     /// Does what is due in the present stage.
-    fn advance(&mut self) -> Next {
+    fn advance(&mut self) -> StageOutcome {
         let now = Instant::now();
         match self.stage {
             Stage::Running | Stage::Lingering { .. } if now >= self.warn_at() => {
                 self.stop_once(Cause::Deadline);
-                Next::NewStage
+                StageOutcome::NewStage
             }
             Stage::Running => self.advance_running(now),
             Stage::Lingering { until } => self.advance_lingering(now, until),
             Stage::Stopping { until } => self.advance_stopping(now, until),
             Stage::Killing => {
                 kill_all();
-                Next::SleepUntil(now + KILL_INTERVAL)
+                StageOutcome::SleepUntil(now + KILL_INTERVAL)
             }
         }
     }
@@ -185,24 +185,24 @@ impl Keeper<'_> {
     }
 
     /// Stops the command if one of its processes waits for the terminal, since it would wait for ever.
-    fn advance_running(&mut self, now: Instant) -> Next {
+    fn advance_running(&mut self, now: Instant) -> StageOutcome {
         if !self.has_terminal {
-            return Next::SleepUntil(self.warn_at());
+            return StageOutcome::SleepUntil(self.warn_at());
         }
 
         let descendants = descendants::below_this_one(&[]);
         if descendants.into_iter().filter_map(descendants::suspended_by).any(is_from_terminal) {
             self.stop_once(Cause::Terminal);
-            return Next::NewStage;
+            return StageOutcome::NewStage;
         }
-        Next::SleepUntil(self.warn_at().min(now + TERMINAL_CHECK))
+        StageOutcome::SleepUntil(self.warn_at().min(now + TERMINAL_CHECK))
     }
 
     /// Stops the leftover processes after `--linger`. Without that flag, a crontab's background work goes on until the
     /// supervisor stops it.
-    fn advance_lingering(&mut self, now: Instant, until: Instant) -> Next {
+    fn advance_lingering(&mut self, now: Instant, until: Instant) -> StageOutcome {
         if now < until {
-            return Next::SleepUntil(until.min(self.warn_at()));
+            return StageOutcome::SleepUntil(until.min(self.warn_at()));
         }
 
         // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
@@ -211,18 +211,18 @@ impl Keeper<'_> {
         } else {
             self.stop_once(Cause::Linger);
         }
-        Next::NewStage
+        StageOutcome::NewStage
     }
 
     /// Moves on to killing at the end of the grace period (`until`) or at the lease's deadline, whichever comes first.
-    fn advance_stopping(&mut self, now: Instant, until: Instant) -> Next {
+    fn advance_stopping(&mut self, now: Instant, until: Instant) -> StageOutcome {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
             let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
             let names = descendants::describe_all(self.waiting_shell);
             self.supervisor.print(&format!("killing {names}, still running {when}"));
             self.stage = Stage::Killing;
-            return Next::NewStage;
+            return StageOutcome::NewStage;
         }
 
         // A shell runs its trap only after its child has ended, and that child may be in another group. So the remaining
@@ -232,10 +232,10 @@ impl Keeper<'_> {
             self.deadline.saturating_sub(self.options.warning / 4),
         );
         if now < last_quarter {
-            return Next::SleepUntil(last_quarter);
+            return StageOutcome::SleepUntil(last_quarter);
         }
         self.terminate_the_rest();
-        Next::SleepUntil(kill_at)
+        StageOutcome::SleepUntil(kill_at)
     }
 
     /// Notes which processes have ended or were suspended. Returns whether any are left.

@@ -19,7 +19,7 @@ pub(super) struct Ledger<'a> {
     leadership: &'a Leadership,
 }
 
-pub(super) enum Next {
+pub(super) enum DueCheck {
     /// This run is recorded as started. The store read its clock for that after `asked_at`.
     Run { run: RunRecord, asked_at: Instant },
     /// This period's run is done.
@@ -43,7 +43,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// Starts a run if one is due, and otherwise announces the next.
-    pub(super) fn start_if_due(&self) -> Result<Next, Error> {
+    pub(super) fn start_if_due(&self) -> Result<DueCheck, Error> {
         let period = self.job.period;
         let asked_at = Instant::now();
         self.update(|record, updates| {
@@ -55,26 +55,26 @@ impl<'a> Ledger<'a> {
             let now = record.now();
             self.declare(record, updates);
             if let Some(run) = self.unrecorded_success(record) {
-                return Ok(Next::Period(self.write_success(&run, record, updates)));
+                return Ok(DueCheck::Period(self.write_success(&run, record, updates)));
             }
 
             let due = period.next_run(record.get(fields::PERIODIC_RUN), now);
             if due > now {
-                return Ok(Next::Period(announce(due, record, updates)));
+                return Ok(DueCheck::Period(announce(due, record, updates)));
             }
 
             let last = record.last_run();
             if let Some(last) = &last
                 && let Some(retry_at) = self.back_off(last, self.latest_end(last, record), record, updates)
             {
-                return Ok(Next::Retry(announce(retry_at, record, updates)));
+                return Ok(DueCheck::Retry(announce(retry_at, record, updates)));
             }
 
             // No run is in progress, so one that this term has started is from an attempt whose reply was lost.
             let is_repeat = last.is_some_and(|last| last.outcome == RunOutcome::Running);
             announce(period.end_of(now), record, updates);
             let run = begin_run(record, Some(period.start_of(now)), is_repeat, updates);
-            Ok(Next::Run { run, asked_at })
+            Ok(DueCheck::Run { run, asked_at })
         })
     }
 

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::job::EveryJob;
-use super::ledger::{Ledger, Next, UpcomingRun};
+use super::ledger::{DueCheck, Ledger, UpcomingRun};
 use crate::base::{
     Backoff, Instant, defer_on_this_thread, locked, log, message_of, since_epoch, with_causes,
 };
@@ -37,8 +37,8 @@ impl<'a> EveryTerm<'a> {
 
         loop {
             let next_run = match next {
-                Next::Period(next_run) | Next::Retry(next_run) => next_run,
-                Next::Run { run, asked_at } => {
+                DueCheck::Period(next_run) | DueCheck::Retry(next_run) => next_run,
+                DueCheck::Run { run, asked_at } => {
                     let success = self.perform(run, asked_at, &function)?;
                     self.record_success(&success)?
                 }
@@ -49,11 +49,11 @@ impl<'a> EveryTerm<'a> {
     }
 
     /// Says why a new leader does not start a run.
-    fn log_first_wait(&self, next: &Next) {
+    fn log_first_wait(&self, next: &DueCheck) {
         let (state, pause) = match next {
-            Next::Period(next_run) => ("is done", next_run.pause),
-            Next::Retry(next_run) => ("has failed", next_run.pause),
-            Next::Run { .. } => return,
+            DueCheck::Period(next_run) => ("is done", next_run.pause),
+            DueCheck::Retry(next_run) => ("has failed", next_run.pause),
+            DueCheck::Run { .. } => return,
         };
         log::info!(
             "group {:?}: this period's run {state}, and the next is due in {pause:.0?}",

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use redis::cmd;
 
 use self::letter::{task_id, task_name};
-use self::read::{MAX_ENTRIES, Order, Selection};
+use self::read::{MAX_ENTRIES, Selection, SortOrder};
 use super::Session;
 use super::inspect::index::index_member;
 use super::reply::unsigned;
@@ -36,7 +36,7 @@ impl DeadLetterStore<'_> {
     /// Lists at most `limit` dead letters, the newest first.
     pub(crate) fn list(&mut self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
         let limit = limit as usize;
-        let mut selection = Selection::begin(&mut self.session, filter, Order::NewestFirst)?;
+        let mut selection = Selection::begin(&mut self.session, filter, SortOrder::NewestFirst)?;
         selection.next_size = limit.min(MAX_ENTRIES);
 
         let mut found = Vec::new();
@@ -50,7 +50,7 @@ impl DeadLetterStore<'_> {
 
     /// Counts dead letters by their tasks. Those whose message cannot be read are under the empty name.
     pub(crate) fn count(&mut self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
-        let mut selection = Selection::begin(&mut self.session, filter, Order::OldestFirst)?;
+        let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
         let mut counts = BTreeMap::new();
         while let Some(letters) = selection.next(&mut self.session)? {
             count_by_task(&letters, &mut counts);
@@ -60,7 +60,7 @@ impl DeadLetterStore<'_> {
 
     /// Deletes the dead letters that the filter selects. Returns how many. An error says how many were deleted before it.
     pub(crate) fn delete(&mut self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        let mut selection = Selection::begin(&mut self.session, filter, Order::OldestFirst)?;
+        let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
         let key = &self.session.keys.dead_letters;
 
         let mut deleted = 0;

@@ -25,13 +25,13 @@ pub(super) struct Shop {
 }
 
 #[derive(Deserialize, Serialize)]
-struct Order {
+struct ShopOrder {
     number: u32,
     email: String,
     cents: u32,
 }
 
-impl Order {
+impl ShopOrder {
     fn new(number: u32) -> Self {
         Self { number, email: format!("customer{number}@example.com"), cents: random_range(500..20_000) }
     }
@@ -78,7 +78,7 @@ impl Shop {
             charge()
                 .prepare(&self.client)
                 .header("request-id", request)
-                .send(&Order::new(random_range(10_000..99_999)))?;
+                .send(&ShopOrder::new(random_range(10_000..99_999)))?;
         }
         if arrives(IMAGES_PER_MINUTE) {
             resize().dispatch(&self.client, &image())?;
@@ -101,10 +101,10 @@ fn add_backlog(client: &Client) -> Result<(), runner::Error> {
     }
     exports.seal()?;
     for number in (1000..3000).filter(|number| number % 70 == 0 || number % 230 == 1) {
-        receipt().prepare(client).header("locale", "en").send(&Order::new(number))?;
+        receipt().prepare(client).header("locale", "en").send(&ShopOrder::new(number))?;
     }
     for hours in 1..=12 {
-        charge().dispatch_after(client, &Order::new(5000 + hours), hours * HOUR)?;
+        charge().dispatch_after(client, &ShopOrder::new(5000 + hours), hours * HOUR)?;
     }
     resize()
         .prepare(client)
@@ -113,11 +113,11 @@ fn add_backlog(client: &Client) -> Result<(), runner::Error> {
         .try_for_each(|sent| sent.map(drop))
 }
 
-fn charge() -> Task<Order> {
-    Task::new("charge_card").concurrency_by(1, |order: &Order| order.email.clone())
+fn charge() -> Task<ShopOrder> {
+    Task::new("charge_card").concurrency_by(1, |order: &ShopOrder| order.email.clone())
 }
 
-fn receipt() -> Task<Order> {
+fn receipt() -> Task<ShopOrder> {
     Task::new("send_receipt").queue("mail").rate_limit(10, Duration::from_secs(1))
 }
 
@@ -137,7 +137,7 @@ fn image() -> String {
     format!("uploads/{:08x}.jpg", rand::random::<u32>())
 }
 
-fn charge_card(context: &Context, order: Order) -> Result<(), Box<dyn Error + Send + Sync>> {
+fn charge_card(context: &Context, order: ShopOrder) -> Result<(), Box<dyn Error + Send + Sync>> {
     work(context, 200..900)?;
     if random_bool(0.03) {
         return Err(Retry::after(Duration::from_secs(45), "the payment gateway answered HTTP 503").into());
@@ -148,7 +148,7 @@ fn charge_card(context: &Context, order: Order) -> Result<(), Box<dyn Error + Se
 
 fn send_receipt(
     context: &Context,
-    Order { number, email, .. }: Order,
+    ShopOrder { number, email, .. }: ShopOrder,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     work(context, 50..300)?;
     let error = match (number % 70, number % 230) {

@@ -22,14 +22,14 @@ const NEWEST_DEAD_LETTER: Script = script!("dead/newest");
 pub(super) const MAX_ENTRIES: usize = 100;
 
 #[derive(Clone, Copy)]
-pub(super) enum Order {
+pub(super) enum SortOrder {
     OldestFirst,
     NewestFirst,
 }
 
 /// One call that reads letters.
 pub(super) struct LetterRead<'a> {
-    pub(super) order: Order,
+    pub(super) order: SortOrder,
     /// The ids to begin and to end with, as `XRANGE` takes them.
     pub(super) from: &'a str,
     pub(super) to: &'a str,
@@ -54,8 +54,8 @@ impl LetterRead<'_> {
     pub(super) fn send(&self, session: &mut Session<'_>) -> Result<LetterBatch, Error> {
         let key = &session.keys.dead_letters;
         let command = match self.order {
-            Order::OldestFirst => "XRANGE",
-            Order::NewestFirst => "XREVRANGE",
+            SortOrder::OldestFirst => "XRANGE",
+            SortOrder::NewestFirst => "XREVRANGE",
         };
         let mut eval = READ_DEAD_LETTERS.eval_with(&[key], &[command, self.from, self.to]);
         eval.arg(self.count).arg(MAX_BYTES).arg(self.skips_payloads).arg(self.known_names);
@@ -74,7 +74,7 @@ impl LetterRead<'_> {
 /// The dead letters that a filter selects, and how far they have been read.
 pub(super) struct Selection<'a> {
     filter: &'a DeadLetterFilter,
-    order: Order,
+    order: SortOrder,
     /// The ids from which and to which it still has to read.
     ranges: VecDeque<(String, String)>,
     /// When the selected ones became dead letters, in Unix ms.
@@ -96,7 +96,7 @@ impl<'a> Selection<'a> {
     pub(super) fn begin(
         session: &mut Session<'_>,
         filter: &'a DeadLetterFilter,
-        order: Order,
+        order: SortOrder,
     ) -> Result<Self, Error> {
         let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid_id(id))).transpose()?;
         // Redis takes the first number alone for all ids that begin with it.
@@ -117,8 +117,8 @@ impl<'a> Selection<'a> {
         let ranges = match (&filter.ids, newest, order) {
             // Each requested id is a range of its own.
             (Some(ids), ..) => ids.iter().map(|id| (id.clone(), id.clone())).collect(),
-            (None, Some(newest), Order::OldestFirst) => [(oldest, newest)].into(),
-            (None, Some(newest), Order::NewestFirst) => [(newest, oldest)].into(),
+            (None, Some(newest), SortOrder::OldestFirst) => [(oldest, newest)].into(),
+            (None, Some(newest), SortOrder::NewestFirst) => [(newest, oldest)].into(),
             // There are no dead letters.
             (None, None, _) => VecDeque::new(),
         };

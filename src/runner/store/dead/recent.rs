@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use super::DeadLetterStore;
 use super::letter::{cause, died_at, is_own, task_name};
-use super::read::{LetterRead, MAX_ENTRIES, Order, Selection};
+use super::read::{LetterRead, MAX_ENTRIES, Selection, SortOrder};
 use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
@@ -67,7 +67,7 @@ impl DeadLetterStore<'_> {
         let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
         let mut names = Vec::new();
 
-        let mut newest = Selection::begin(&mut self.session, &own, Order::NewestFirst)?;
+        let mut newest = Selection::begin(&mut self.session, &own, SortOrder::NewestFirst)?;
         newest.skips_payloads = true;
         for _ in 0..NEWEST_READS {
             let Some(letters) = newest.next(&mut self.session)? else { return Ok(names) };
@@ -76,7 +76,7 @@ impl DeadLetterStore<'_> {
             newest.known_names = task_names(&names);
         }
 
-        let mut oldest = Selection::begin(&mut self.session, &own, Order::OldestFirst)?;
+        let mut oldest = Selection::begin(&mut self.session, &own, SortOrder::OldestFirst)?;
         oldest.skips_payloads = true;
         let mut letters = oldest.next(&mut self.session)?.unwrap_or_default();
         // `add_to_names` takes the newest first.
@@ -183,7 +183,7 @@ impl OutageSearch<'_> {
             self.reads_left -= 1;
             let known_names = &self.other_names;
             let read = LetterRead {
-                order: Order::OldestFirst,
+                order: SortOrder::OldestFirst,
                 from: &from,
                 to,
                 count: MAX_ENTRIES,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use redis::{Cmd, Value};
 
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
-use super::read::{Order, Selection};
+use super::read::{Selection, SortOrder};
 use super::{DeadLetterStore, after};
 use crate::base::millis;
 use crate::redis::CallError;
@@ -27,7 +27,7 @@ const REQUEUE: Script = script!("dead/requeue");
 impl DeadLetterStore<'_> {
     /// Puts tasks back into the queue, the oldest first. They start afresh.
     pub(crate) fn requeue(&mut self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
-        let mut selection = Selection::begin(&mut self.session, filter, Order::OldestFirst)?;
+        let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
         let mut done = Requeued::default();
         while let Some(letters) =
             selection.next(&mut self.session).map_err(|error| after(done.tasks, error))?
@@ -43,7 +43,7 @@ impl DeadLetterStore<'_> {
         &mut self,
         filter: &DeadLetterFilter,
     ) -> Result<(BTreeMap<String, u64>, u64), Error> {
-        let mut selection = Selection::begin(&mut self.session, filter, Order::OldestFirst)?;
+        let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
         let mut counts = BTreeMap::new();
         let mut superseded = 0;
 

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::DeadLetterStore;
 use super::letter::{cause, died_at, is_own, task_id};
-use super::read::{LetterBatch, LetterRead, Order};
+use super::read::{LetterBatch, LetterRead, SortOrder};
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{CauseKey, DeadLetterSummary, Entry, LetterTally};
@@ -83,7 +83,7 @@ impl DeadLetterStore<'_> {
     /// Reads the next letters after an id, or from the oldest on, up to `last`.
     fn read_after(&mut self, after: Option<&str>, last: &str) -> Result<LetterBatch, Error> {
         let read = LetterRead {
-            order: Order::OldestFirst,
+            order: SortOrder::OldestFirst,
             from: &format!("({}", after.unwrap_or("0-0")),
             to: last,
             count: LETTERS_PER_STEP,

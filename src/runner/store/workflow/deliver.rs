@@ -60,12 +60,12 @@ impl OutboxStore<'_> {
 
         let target = self.session.for_queue(targets.get(to).unwrap_or(&with_defaults));
         let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
-        Inbox { session: target, source }.receive(messages).map_err(|error| Error::call(action(), error))
+        Recipient { session: target, source }.receive(messages).map_err(|error| Error::call(action(), error))
     }
 }
 
 /// A queue that receives the messages of another queue's outbox, or of its own.
-struct Inbox<'a> {
+struct Recipient<'a> {
     session: Session<'a>,
     source: &'a QueueStore,
 }
@@ -91,7 +91,7 @@ impl LockOutcome {
     }
 }
 
-impl Inbox<'_> {
+impl Recipient<'_> {
     /// Applies messages to this queue. A unique task comes alone, and takes its lock first. If another task holds that, it
     /// is dropped, except that a batch's member waits while the holder may be a task that was just cancelled.
     fn receive(&mut self, messages: &[OutboxMessage]) -> Result<Delivery, CallError> {
