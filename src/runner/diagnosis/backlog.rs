@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::action::QueueAction;
 use super::outcomes::HANDOVER;
-use super::problem::{Problem, ProblemKind};
+use super::problem::{Problem, ProblemKind, Severity};
 use super::queue::{QueueView, tasks};
-use super::runs::{Pace, pace, with_advice};
+use super::runs::{Pace, breaks_users_limit, pace, with_advice};
 use crate::base::text::{counted, duration, number};
 use crate::runner::model::{LimitInfo, Stats, WaitReason};
 use crate::runner::text::task_name;
@@ -18,8 +18,7 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
         return vec![problem];
     }
 
-    let inferred_stall = stalled(queue, standstill(queue), "none of its running tasks has ended");
-    inferred_stall.into_iter().chain(backed_up(queue).or_else(|| growing(queue))).collect()
+    inferred_stall(queue).into_iter().chain(backed_up(queue).or_else(|| growing(queue))).collect()
 }
 
 fn paused(queue: &QueueView<'_>) -> Option<Problem> {
@@ -81,6 +80,16 @@ fn stalled(queue: &QueueView<'_>, time: Option<Duration>, state: &str) -> Option
             .advice("Add workers, or cancel a task. See what they are running:")
             .command(queue.command(QueueAction::ListWorkers)),
     })
+}
+
+/// One long task in a healthy queue looks the same. So until `stuck_after`, only a limit that the user has set makes it critical.
+fn inferred_stall(queue: &QueueView<'_>) -> Option<Problem> {
+    let time = standstill(queue)?;
+    let mut problem = stalled(queue, Some(time), "none of its running tasks has ended")?;
+    if time < queue.stuck_after && !queue.details.runs.iter().any(|run| breaks_users_limit(queue, run)) {
+        problem.severity = Severity::Warning;
+    }
+    Some(problem)
 }
 
 /// For how long tasks have waited while none has started or ended. Instances report a stall only if all their workers are

@@ -44,7 +44,7 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
 
 pub(super) fn pace(queue: &QueueView<'_>, run: &LongRun) -> Pace {
     let report = &run.report;
-    if ignores_its_end(run) || is_past_users_limit(queue, run) {
+    if breaks_users_limit(queue, run) {
         return Pace::Stuck;
     }
     if is_progressing(queue, run) {
@@ -58,6 +58,11 @@ pub(super) fn pace(queue: &QueueView<'_>, run: &LongRun) -> Pace {
         None if report.is_hung => Pace::Stuck,
         None => Pace::Slow,
     }
+}
+
+/// Whether it has outlasted its timeout, its cancellation, or a `hung_after` that the user has set.
+pub(super) fn breaks_users_limit(queue: &QueueView<'_>, run: &LongRun) -> bool {
+    ignores_its_end(run) || is_past_users_limit(queue, run)
 }
 
 /// Only successes count, or one run that hung would hide the next.

@@ -426,6 +426,22 @@ fn tasks_that_die_without_a_run_are_failing_unless_others_of_their_name_run() {
 }
 
 #[test]
+fn an_inferred_stall_is_critical_after_a_minute_or_once_a_run_breaks_the_users_limit() {
+    let is_critical = |seconds, change: fn(&mut RunReport)| {
+        let mut queue = behind_worker(run(seconds, Some(2)));
+        queue.stats.stalled = None;
+        queue.stats.running = 1;
+        queue.stats.unattended = Some(Duration::from_secs(seconds));
+        change(&mut queue.details.runs[0].report);
+        judge(queue).iter().any(|verdict| verdict.starts_with("critical stalled"))
+    };
+    assert!(!is_critical(59, |_| {}));
+    assert!(is_critical(60, |_| {}));
+    assert!(is_critical(30, |run| run.is_hung = true), "it has outlasted the user's hung_after");
+    assert!(is_critical(30, |run| (run.is_hung, run.has_timeout) = (true, true)), "it ignores its timeout");
+}
+
+#[test]
 fn a_queue_is_stalled_beside_idle_workers_only_if_nothing_in_it_moves() {
     let capped = |change: fn(&mut QueueSnapshot)| {
         let mut queue = behind_worker(run(300, Some(2)));
@@ -435,7 +451,7 @@ fn a_queue_is_stalled_beside_idle_workers_only_if_nothing_in_it_moves() {
         change(&mut queue);
         judge(queue)
     };
-    assert_eq!(capped(|_| {}), ["critical stalled: queue show 1-0"]);
+    assert_eq!(capped(|_| {}), ["warning stalled: queue show 1-0"]);
     assert_eq!(capped(|queue| queue.details.runs = vec![run(300, Some(200))]), NOTHING);
     assert_eq!(capped(|queue| queue.details.last_runs = [("mail".to_owned(), ago(3))].into()), NOTHING);
     assert_eq!(

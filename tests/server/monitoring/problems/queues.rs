@@ -226,6 +226,23 @@ fn a_queue_whose_capped_workers_all_hang_is_stalled() {
 }
 
 #[test]
+fn one_long_task_in_a_capped_queue_is_critical_only_after_stuck_after() {
+    let shop = Shop::new();
+    // Five quick successes make the sixth run unusual. The seventh task waits behind it, and its id makes it decades old.
+    for (id, number) in (1..).zip([1, 1, 1, 1, 1, 0, 1]) {
+        let message = format!(r#"{{"task_name":"export","payload":{number}}}"#);
+        shop.server.command(&["XADD", "shop:queue", &format!("{id}-0"), "payload", &message]);
+    }
+    let capped = shop.instance().queue(Queue::named("queue").max_workers(1));
+    let runner = capped.task("export", hang_on_zero).start().expect("it starts");
+    completes(&runner, 5);
+
+    shop.reports("stalled", &["critical", "none of its running tasks"]);
+    let (status, text, _) = shop.shell("taskrunner problems --critical --stuck-after 10m");
+    assert_eq!(status, 0, "{text}");
+}
+
+#[test]
 fn tasks_that_die_for_lack_of_a_handler_are_failing_until_they_have_run() {
     const LET_HOURS_PASS: &str = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], 'shop', '-', '+', 9)) do \
         redis.call('XCLAIM', KEYS[1], 'shop', row[2], 0, row[1], 'IDLE', 36000000, 'JUSTID') end";

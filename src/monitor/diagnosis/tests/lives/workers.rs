@@ -139,7 +139,7 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
     }
 
     let lasting = [
-        (Worker::Hangs, 30),
+        (Worker::Hangs, 90),
         (Worker::Hangs, 900),
         (Worker::LacksHandler, 3601),
         (Worker::LacksHandler, 21_600),
