@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// How many characters an error or a log message can have.
+/// How many characters a log message can have, and an error's own message without its causes.
 pub(crate) const MAX_MESSAGE_CHARS: usize = 10_000;
 
 /// A text in at most this many characters. The middle is left out, because the root cause is at the end.

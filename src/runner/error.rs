@@ -133,10 +133,15 @@ impl From<election::Error> for Error {
     }
 }
 
-/// The message and its causes in one line. Beyond 10,000 characters, the middle is left out.
+/// The message and its causes in one line. An error or a panic of your own code is included in full.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&abridged(&with_causes(&self.0.message, self.source()), MAX_MESSAGE_CHARS))
+        let message = match self.kind() {
+            // These can quote the user's error or panic. The others are long only if they repeat a huge name or key.
+            ErrorKind::Failed | ErrorKind::Panicked | ErrorKind::Payload => self.0.message.as_str().into(),
+            _ => abridged(&self.0.message, MAX_MESSAGE_CHARS),
+        };
+        f.write_str(&with_causes(&message, self.source()))
     }
 }
 

@@ -126,13 +126,13 @@ impl Error {
         self.operation
     }
 
-    /// The text before `Display` shortens it, for a caller that has a limit of its own.
-    pub(crate) fn full_text(&self) -> &str {
-        &self.message
-    }
-
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Arc<str>>) -> Self {
-        Self { kind, operation: None, panicked: None, message: message.into(), source: None }
+        let message = match kind {
+            // These can quote the user's error or panic. The others are long only if they repeat a huge name.
+            ErrorKind::Failed | ErrorKind::Panicked => message.into(),
+            _ => abridged(&message.into(), MAX_MESSAGE_CHARS).into(),
+        };
+        Self { kind, operation: None, panicked: None, message, source: None }
     }
 
     fn with_operation(self, operation: Operation) -> Self {
@@ -520,10 +520,10 @@ impl From<ErrorClass> for ErrorKind {
     }
 }
 
-/// The message and its causes in one line.
+/// The message and its causes in one line. An error or a panic of your own code is included in full.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&abridged(&self.message, MAX_MESSAGE_CHARS))
+        f.write_str(&self.message)
     }
 }
 

@@ -68,8 +68,8 @@ impl Warnings {
     /// Logs a job's error. One with a new text is logged at once, so that a shard that keeps failing hides no other.
     pub(super) fn log_failed_job(&self, group: &str, error: &Error) {
         let now = Instant::now();
-        let text = error.full_text();
-        let is_new = self.remember_cause(shortened(text).into_owned(), now);
+        let text = error.to_string();
+        let is_new = self.remember_cause(shortened(&text).into_owned(), now);
 
         let mut warning = locked(&self.topics).count(Topic::FailedJob(error.kind()), now);
         if is_new && warning.is_none() {

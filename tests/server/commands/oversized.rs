@@ -1,10 +1,11 @@
-//! Endless input is refused, and huge names and errors are shortened in messages.
+//! Endless input is refused, and huge names are shortened in messages. A program gets its own huge errors back whole.
 
 use std::error::Error;
 use std::fs::File;
 
+use crossbeam_channel::unbounded;
 use taskrunner::election::MemoryStore;
-use taskrunner::runner::{Client, Task};
+use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskRunner};
 
 use crate::support::command_line::{queue, refused, taskrunner};
 use crate::support::electors::{leads, steady};
@@ -63,15 +64,63 @@ fn an_error_keeps_both_ends_of_a_huge_name_or_key() {
 }
 
 #[test]
-fn a_jobs_huge_error_is_shortened_in_messages_and_whole_as_their_source() {
+fn a_jobs_huge_error_is_whole_for_the_program_and_shortened_in_the_log() {
     in_own_process(|| {
         let logged = warnings();
         let elector = steady(&MemoryStore::new()).start().expect("good options");
         leads(&elector).fail(huge());
 
         let error = elector.on_error().recv_timeout(CAP).expect("the failure");
-        assert_shortened(&error.to_string());
+        assert!(error.to_string().contains(&huge()));
         assert_shortened(&logged.with("start")[0]);
         assert!(error.source().is_some_and(|source| source.to_string() == huge()));
     });
+}
+
+#[test]
+fn a_huge_panic_of_a_job_or_a_key_function_reaches_the_program_whole() {
+    let elector = steady(&MemoryStore::new()).lead(|_| panic_hugely()).start().expect("good options");
+    assert!(elector.on_error().recv_timeout(CAP).expect("the panic").to_string().contains(&huge()));
+
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("good options");
+    let task = Task::<()>::new("mail").unique_by(CAP, |()| -> String { panic_hugely() });
+    assert!(task.dispatch(&client, &()).expect_err("the panic").to_string().contains(&huge()));
+}
+
+#[test]
+fn a_tasks_huge_error_or_panic_is_whole_for_the_program_and_shortened_in_the_log() {
+    in_own_process(|| {
+        let logged = warnings();
+        let server = Server::start();
+        let (to_test, texts) = unbounded();
+        let also_to_test = to_test.clone();
+        let fail = |_: &Context, panics: bool| if panics { panic_hugely() } else { Err::<(), _>(huge()) };
+        let runner = TaskRunner::builder(server.url(), "shop")
+            .call_limit(CAP)
+            .task(Task::new("mail").retries(0), fail)
+            .on_failed_task(move |failed| to_test.send(failed.error().to_string()))
+            .on_error(move |error| {
+                if matches!(error.kind(), ErrorKind::Failed | ErrorKind::Panicked) {
+                    also_to_test.send(error.to_string()).ok();
+                }
+            })
+            .start()
+            .expect("it starts");
+
+        for panics in [false, true] {
+            runner.dispatch("mail", &panics).expect("an id");
+            for callback in ["on_failed_task", "on_error"] {
+                let text = texts.recv_timeout(CAP).expect(callback);
+                assert!(text.contains(&huge()), "{callback} got {} characters", text.chars().count());
+            }
+        }
+        runner.stop(CAP).expect("it stops");
+        assert_shortened(&logged.with("start ü")[0]);
+    });
+}
+
+/// Unlike `panic!`, this prints nothing.
+fn panic_hugely() -> ! {
+    std::panic::resume_unwind(Box::new(huge()))
 }
