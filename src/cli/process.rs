@@ -15,6 +15,7 @@ mod descendants;
 mod detached;
 mod executor;
 mod exit;
+mod exit_trap;
 mod invocation;
 pub(super) mod keeper;
 pub(super) mod launch;

@@ -21,6 +21,7 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGTERM, SIGURG};
 
 use super::descendants;
+use super::exit_trap::{self, ExitTrap};
 use crate::base::Instant;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is.
@@ -36,6 +37,7 @@ const STOP_CHECK: Duration = Duration::from_millis(25);
 
 /// The keeper's link to the shell. The shell opens the pipes through `/proc`, so the job inherits none of them.
 pub(crate) struct ShellLink {
+    pub(super) exit_trap: ExitTrap,
     has_detached: Arc<AtomicBool>,
     /// The shell saves its traps here and reads them back. It later writes a line to say that it has got a stop signal.
     notes: PipeReader,
@@ -62,6 +64,7 @@ impl ShellLink {
         let (notes, _) = io::pipe()?;
         let (gate, hold) = io::pipe()?;
         Ok(Self {
+            exit_trap: ExitTrap::open()?,
             has_detached,
             notes,
             gate,
@@ -86,6 +89,8 @@ impl ShellLink {
         let keeper = keeper.display();
         let notes = format!("/proc/{keeper}/fd/{}", self.notes.as_raw_fd());
         let gate = format!("/proc/{keeper}/fd/{}", self.gate.as_raw_fd());
+        let watch_exit_trap =
+            exit_trap::script(&format!("/proc/{keeper}/fd/{}", self.exit_trap.descriptor()));
 
         line.push(format!(
             r#"
@@ -94,6 +99,7 @@ impl ShellLink {
         trap >>{notes}
         trap 'echo >>{notes}; kill -s URG $PPID; read -r taskrunner_gate <{gate} || :; exit 0' INT QUIT TERM
         . {notes}
+        {watch_exit_trap}
     elif own_traps=$(command -p mktemp 2>/dev/null); then
         trap >>"$own_traps" && trap 'exit 0' INT QUIT TERM && . "$own_traps"
         command -p rm -f "$own_traps"

@@ -250,6 +250,9 @@ impl Keeper<'_> {
             // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
             if self.status.is_none() && self.shell.as_ref().is_some_and(ShellLink::has_detached) {
                 self.waiting_shell = Some(self.command);
+                if self.shell.as_mut().is_some_and(|shell| shell.exit_trap.is_set()) {
+                    self.supervisor.send(&Message::TrapSet);
+                }
                 self.command_ended(ExitStatus::default());
             }
 
@@ -291,11 +294,15 @@ impl Keeper<'_> {
         }
     }
 
-    /// Reports a failure of the command before the final `&`, unless the keeper's own stop may have caused it.
+    /// Reports the result of the `EXIT` trap. Also reports a failure of the command before the final `&`, unless the keeper's own
+    /// stop may have caused it.
     ///
     /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
     fn detached_command_ended(&mut self, status: ExitStatus) {
         self.waiting_shell = None;
+        if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exit_trap.status(status)) {
+            self.supervisor.send(&Message::TrapEnded(trap_status));
+        }
         if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
             self.supervisor.send(&Message::DetachedFailed(status));
         }

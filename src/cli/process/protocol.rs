@@ -58,6 +58,9 @@ pub(crate) enum Message {
     Leftovers(String),
     /// The command before a crontab line's final `&` has failed by itself.
     DetachedFailed(ExitStatus),
+    /// The shell that waits for that command has an `EXIT` trap. `TrapEnded` follows, unless the keeper is killed.
+    TrapSet,
+    TrapEnded(ExitStatus),
     /// Why the system does not run the command. [`Report::Failed`] follows.
     Refused(String),
     Report(Report),
@@ -69,6 +72,8 @@ impl fmt::Display for Message {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
+            Self::TrapSet => f.write_str("trap set"),
+            Self::TrapEnded(status) => write!(f, "trap {}", status.into_raw()),
             Self::Refused(reason) => write!(f, "refused {reason}"),
             Self::Report(report) => report.fmt(f),
         }
@@ -83,6 +88,8 @@ impl Message {
             Some(("detached-failed", status)) => {
                 Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
             }
+            Some(("trap", "set")) => Some(Self::TrapSet),
+            Some(("trap", status)) => Some(Self::TrapEnded(ExitStatus::from_raw(status.parse().ok()?))),
             Some(("refused", reason)) => Some(Self::Refused(reason.to_owned())),
             _ => Report::parse(line).map(Self::Report),
         }
@@ -170,6 +177,8 @@ mod tests {
             Message::Exited(status),
             Message::Leftovers("a, b".to_owned()),
             Message::DetachedFailed(status),
+            Message::TrapSet,
+            Message::TrapEnded(status),
             Message::Refused("no memory".to_owned()),
         ];
         for message in reports.chain(others) {

@@ -83,7 +83,8 @@ impl Supervisor<'_> {
         let report = observed.as_ref().ok().and_then(|observed| observed.report);
         self.kill_leftovers(keeper, term, report)?;
 
-        let observed = observed?;
+        let mut observed = observed?;
+        observed.note_final_kill(self.invocation);
         Ok(SupervisedRun {
             ending: observed.ending(self.invocation, self.signals, term)?,
             output: capture.map(Capture::finish).unwrap_or_default(),

@@ -8,7 +8,7 @@ use crate::commands::cron::{JobFixture, Mode};
 use crate::support::Process;
 use crate::support::electors::side_by_side;
 
-const SHELLS: [&str; 2] = ["dash", "bash"];
+pub(super) const SHELLS: [&str; 2] = ["dash", "bash"];
 const CLEAN_UP: &str = "trap 'echo cleaned >> out' EXIT";
 /// Needs a second to save its work. The trap is set by the time that it writes `ready`.
 const SAVING: &str = "trap 'trap \"\" TERM; echo > stopping; sleep 1; echo saved >> out; exit' TERM
@@ -130,7 +130,7 @@ fn a_trap_for_the_stop_signal_runs_at_once_so_that_it_can_end_the_process() {
 }
 
 /// A job whose line has ended once, and its machine. `script` is the text of `job.sh`.
-fn left_running(shell: &str, line: &str, script: &str, grace: &str) -> (JobFixture, Process) {
+pub(super) fn left_running(shell: &str, line: &str, script: &str, grace: &str) -> (JobFixture, Process) {
     let job = JobFixture::new(Mode::Cron, "", script);
     let crontab = job.fleet.read("crontab").replace("sh job.sh", line);
     job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));

@@ -8,8 +8,9 @@ use std::time::Duration;
 use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use crate::base::Instant;
-use crate::cli::output::report_repeated;
+use crate::cli::output::{report, report_repeated};
 use crate::cli::process::background::ShellExit;
+use crate::cli::process::exit_trap;
 use crate::cli::process::invocation::Invocation;
 use crate::cli::process::protocol::{Cause, Message, Report};
 use crate::cli::process::signals::Signals;
@@ -32,6 +33,8 @@ pub(super) struct Observed {
     pub(super) leftovers: Option<String>,
     /// The result of the command before a crontab line's final `&`, if that has failed by itself.
     detached_failure: Option<ExitStatus>,
+    /// Whether the waiting shell has an `EXIT` trap that has not ended.
+    is_trap_pending: bool,
     /// Why the system did not start the command.
     refusal: Option<String>,
     pub(super) is_demoted: bool,
@@ -65,12 +68,26 @@ impl Observed {
                     background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
                 }
             }
+            Message::TrapSet => self.is_trap_pending = true,
+            Message::TrapEnded(status) => {
+                self.is_trap_pending = false;
+                if let Some(warning) = exit_trap::warning(status) {
+                    report(&format!("{}{warning}", invocation.message_prefix()));
+                }
+            }
             Message::Refused(reason) => {
                 let prefix = invocation.message_prefix();
                 report_repeated(&reason, &format!("{prefix}cannot run the command: {reason}"));
                 self.refusal = Some(reason);
             }
             Message::Report(report) => self.report = Some(report),
+        }
+    }
+
+    /// Takes note that the supervisor has killed what was left. That includes the keeper, which can no longer report the trap.
+    pub(super) fn note_final_kill(&mut self, invocation: &Invocation) {
+        if self.is_trap_pending {
+            self.note(Message::TrapEnded(ExitStatus::from_raw(SIGKILL)), invocation);
         }
     }
 
