@@ -3,6 +3,7 @@
 
 mod background;
 mod background_stops;
+mod daemon;
 mod exit_trap;
 mod lone_failure;
 mod long_run;

@@ -1,6 +1,7 @@
 //! Pairs of programs that make the same calls and need different things. Each file has both programs of one case.
 //! `tests/server/settled` has the cases that need a server.
 
+mod advanced_clock;
 mod late_reader;
 mod panicking_clean_up;
 mod sleeping_thread;
