@@ -7,7 +7,8 @@
 #   tests/run.sh FILTER...   those whose path contains one of the filters, quick or heavy
 #
 # `--list` after any of these prints the names instead. Other options after a filter, such as `--show-output`, go to the
-# test programs. tests/soak.sh has the simulation, the generated `endings`, and the tests that measure time.
+# test programs. tests/soak.sh has the simulation, the generated `endings`, the `rechecks` of old data formats, and the
+# tests that measure time.
 #
 # Each test starts its own servers. tests/servers.sh finds the program, or installs it. A test that needs another tool
 # is skipped if that is missing, unless CI is set.
@@ -122,7 +123,9 @@ if [ -z "$tier" ]; then
 else
     # Many tests panic on purpose, and a first backtrace can hold up their threads for seconds.
     export RUST_BACKTRACE=0
-    for suite in "${suites[@]}"; do list "$suite" "${filters[@]}" --skip tasks::endings::; done | add_tiers >"$work/tiers"
+    for suite in "${suites[@]}"; do
+        list "$suite" "${filters[@]}" --skip tasks::endings:: --skip ::rechecks::
+    done | add_tiers >"$work/tiers"
     for suite in "${suites[@]}"; do
         names=$(awk -v tier="$tier" -v suite="$suite" '(tier == "all" || $1 == tier) && $2 == suite { print $3 }' "$work/tiers")
         [ -z "$names" ] || "$action" "$suite" --exact $names

@@ -10,9 +10,9 @@ use taskrunner::election::RedisStore;
 use taskrunner::runner::{Client, Monitor, Problem};
 use tempfile::TempDir;
 
-use super::CAP;
 use super::tasks::DAY;
 use super::timestamps::{Shift, backdate_consumers};
+use super::{CAP, HOUR};
 use crate::support::{Server, eventually};
 
 #[derive(Clone, Copy)]
@@ -32,6 +32,16 @@ pub(super) struct Loaded {
 }
 
 impl Fixture {
+    pub(super) fn server(format: u32) -> Self {
+        // The first release kept dead letters for ever, so they have to outlive the default retention of 30 days.
+        let age = if format == 1 { 40 * DAY } else { 2 * HOUR };
+        Self { format, is_cluster: false, age }
+    }
+
+    pub(super) fn cluster(format: u32) -> Self {
+        Self { is_cluster: true, ..Self::server(format) }
+    }
+
     pub(super) fn load(self) -> Loaded {
         self.load_as_written_at(SystemTime::now() - self.age)
     }

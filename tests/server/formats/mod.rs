@@ -2,6 +2,8 @@
 
 mod coalescing;
 mod crashes;
+#[macro_use]
+mod declare;
 mod dispatch;
 mod election;
 mod every;
@@ -14,7 +16,7 @@ mod queue;
 mod queues;
 mod readme;
 mod stuck;
-#[path = "../../fixtures/writer/format_8/tasks.rs"]
+#[path = "../../fixtures/writer/tasks.rs"]
 mod tasks;
 mod timestamps;
 mod undone;
@@ -33,232 +35,73 @@ fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     items
 }
 
-/// Declares a test for each check that applies to every format, and for each further one in the brackets.
-macro_rules! tests {
-    ($name:ident, format: $format:expr, age: $age:expr, [$($module:ident::$check:ident),* $(,)?]) => {
-        tests!(@topologies $name, $format, $age, [
-            election::the_lease_is_respected_and_the_next_token_is_greater,
-            queue::the_default_queue_finishes_every_task_once,
-            queue::a_named_queue_finishes_every_task_once,
-            readme::the_election_program_leads,
-            readme::the_queue_program_runs_old_and_new_tasks,
-            timestamps::no_time_of_the_recording_is_left
-            $(, $module::$check)*
-        ]);
-    };
-    (@topologies $name:ident, $format:expr, $age:expr, $checks:tt) => {
-        mod $name {
-            use super::*;
-            tests!(@checks server, Fixture { format: $format, is_cluster: false, age: $age }, $checks);
-            tests!(@checks cluster, Fixture { format: $format, is_cluster: true, age: $age }, $checks);
-        }
-    };
-    (@checks $name:ident, $fixture:expr, [$($module:ident::$check:ident),*]) => {
-        mod $name {
-            use super::*;
-            $(#[test]
-            fn $check() {
-                $module::$check($fixture);
-            })*
-        }
-    };
+// Each check is listed under the first format that has its data. It also runs on every later format.
+formats! {
+    format_1 = 1 [
+        election::the_lease_is_respected_and_the_next_token_is_greater,
+        queue::the_default_queue_finishes_every_task_once,
+        queue::a_named_queue_finishes_every_task_once,
+        readme::the_election_program_leads,
+        readme::the_queue_program_runs_old_and_new_tasks,
+        timestamps::no_time_of_the_recording_is_left,
+    ]
+    format_2 = 2 [
+        election::a_recorded_run_is_not_repeated_within_its_period,
+        queue::retries_and_schedules_are_listed,
+    ]
+    format_3 = 3 [
+        election::terms_and_runs_are_listed_and_continued,
+        election::a_parked_lease_and_its_longest_ttl_are_respected,
+        election::shards_are_listed_and_their_next_tokens_are_greater,
+        limits::held_back_tasks_run_once_in_the_order_of_their_key,
+        queues::each_queue_keeps_its_tasks_locks_and_pause,
+        queues::counts_schedules_and_timings_are_taken_over,
+        queues::the_history_of_a_queue_is_listed,
+        queues::a_migration_is_finished,
+        workflows::batches_finish_and_results_and_checkpoints_are_read,
+        workflows::an_outbox_is_forwarded_once,
+    ]
+    format_4 = 4 [
+        coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
+        coalescing::the_newest_version_of_each_key_runs_last,
+        dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
+        dispatch::an_unstarted_task_expires_at_its_stored_time,
+        election::standbys_are_listed_and_dead_ones_block_no_successor,
+        election::terms_whose_work_failed_are_listed,
+        election::a_new_member_learns_the_metadata_of_a_holder,
+        jobs::jobs_are_listed_with_their_runs_and_requests,
+        jobs::each_job_continues_with_its_first_open_due_time,
+        limits::tasks_that_wait_for_two_keyed_limits_run_once,
+        queues::the_runs_of_each_task_are_listed,
+        workflows::delayed_steps_and_cancellations_are_finished,
+    ]
+    format_5 = 5 [
+        coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
+        election::priorities_are_listed_and_dead_standbys_block_no_successor,
+        jobs::a_renamed_job_keeps_its_record_through_another_rename,
+        outcomes::finished_tasks_are_found_and_counted,
+        outcomes::work_that_kept_failing_is_still_a_problem,
+    ]
+    format_6 = 6 [
+        coalescing::a_requeue_skips_the_dead_letter_that_a_success_has_superseded,
+        crashes::suspects_run_once_and_leave_no_record,
+        crashes::a_restart_loop_is_still_a_problem,
+        dispatch::a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields,
+        jobs::a_failing_machine_and_leftover_processes_are_still_problems,
+    ]
+    format_7 = 7 [
+        crashes::a_suspect_is_shown_with_its_hosts_and_runs_once,
+        jobs::a_run_that_failed_after_its_shell_had_succeeded_is_no_success,
+    ]
+    format_8 = 8 [
+        every::only_a_run_without_success_is_repeated_within_its_period,
+        every::a_later_day_gets_its_run_and_the_stored_one_is_kept,
+        stuck::a_task_that_a_purge_has_left_runs_unless_its_group_is_forgotten,
+        stuck::a_refused_task_dates_from_the_one_that_it_replaced_and_runs_once,
+        stuck::a_hung_run_that_repeats_its_progress_is_still_critical,
+        undone::a_job_that_an_older_crontab_dropped_is_still_a_warning,
+        undone::a_dead_service_dates_from_its_last_renewal,
+        undone::a_late_job_whose_schedule_is_new_is_only_a_warning,
+        undone::a_late_job_does_not_notify_again,
+    ]
 }
-
-// This release kept dead letters for ever, so they have to outlive the default retention of 30 days.
-tests!(format_1, format: 1, age: 40 * 24 * HOUR, []);
-tests!(format_2, format: 2, age: 2 * HOUR, [
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    queue::retries_and_schedules_are_listed,
-]);
-tests!(format_3, format: 3, age: 2 * HOUR, [
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-]);
-tests!(format_4, format: 4, age: 2 * HOUR, [
-    coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
-    coalescing::the_newest_version_of_each_key_runs_last,
-    dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
-    dispatch::an_unstarted_task_expires_at_its_stored_time,
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    election::standbys_are_listed_and_dead_ones_block_no_successor,
-    election::terms_whose_work_failed_are_listed,
-    election::a_new_member_learns_the_metadata_of_a_holder,
-    jobs::jobs_are_listed_with_their_runs_and_requests,
-    jobs::each_job_continues_with_its_first_open_due_time,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    limits::tasks_that_wait_for_two_keyed_limits_run_once,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    queues::the_runs_of_each_task_are_listed,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-    workflows::delayed_steps_and_cancellations_are_finished,
-]);
-tests!(format_5, format: 5, age: 2 * HOUR, [
-    coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
-    coalescing::the_newest_version_of_each_key_runs_last,
-    coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
-    dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
-    dispatch::an_unstarted_task_expires_at_its_stored_time,
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    election::standbys_are_listed_and_dead_ones_block_no_successor,
-    election::terms_whose_work_failed_are_listed,
-    election::a_new_member_learns_the_metadata_of_a_holder,
-    election::priorities_are_listed_and_dead_standbys_block_no_successor,
-    jobs::jobs_are_listed_with_their_runs_and_requests,
-    jobs::each_job_continues_with_its_first_open_due_time,
-    jobs::a_renamed_job_keeps_its_record_through_another_rename,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    limits::tasks_that_wait_for_two_keyed_limits_run_once,
-    outcomes::finished_tasks_are_found_and_counted,
-    outcomes::work_that_kept_failing_is_still_a_problem,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    queues::the_runs_of_each_task_are_listed,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-    workflows::delayed_steps_and_cancellations_are_finished,
-]);
-tests!(format_6, format: 6, age: 2 * HOUR, [
-    coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
-    coalescing::the_newest_version_of_each_key_runs_last,
-    coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
-    coalescing::a_requeue_skips_the_dead_letter_that_a_success_has_superseded,
-    crashes::suspects_run_once_and_leave_no_record,
-    crashes::a_restart_loop_is_still_a_problem,
-    dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
-    dispatch::an_unstarted_task_expires_at_its_stored_time,
-    dispatch::a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields,
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    election::standbys_are_listed_and_dead_ones_block_no_successor,
-    election::terms_whose_work_failed_are_listed,
-    election::a_new_member_learns_the_metadata_of_a_holder,
-    election::priorities_are_listed_and_dead_standbys_block_no_successor,
-    jobs::jobs_are_listed_with_their_runs_and_requests,
-    jobs::each_job_continues_with_its_first_open_due_time,
-    jobs::a_renamed_job_keeps_its_record_through_another_rename,
-    jobs::a_failing_machine_and_leftover_processes_are_still_problems,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    limits::tasks_that_wait_for_two_keyed_limits_run_once,
-    outcomes::finished_tasks_are_found_and_counted,
-    outcomes::work_that_kept_failing_is_still_a_problem,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    queues::the_runs_of_each_task_are_listed,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-    workflows::delayed_steps_and_cancellations_are_finished,
-]);
-tests!(format_7, format: 7, age: 2 * HOUR, [
-    coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
-    coalescing::the_newest_version_of_each_key_runs_last,
-    coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
-    coalescing::a_requeue_skips_the_dead_letter_that_a_success_has_superseded,
-    crashes::suspects_run_once_and_leave_no_record,
-    crashes::a_suspect_is_shown_with_its_hosts_and_runs_once,
-    crashes::a_restart_loop_is_still_a_problem,
-    dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
-    dispatch::an_unstarted_task_expires_at_its_stored_time,
-    dispatch::a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields,
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    election::standbys_are_listed_and_dead_ones_block_no_successor,
-    election::terms_whose_work_failed_are_listed,
-    election::a_new_member_learns_the_metadata_of_a_holder,
-    election::priorities_are_listed_and_dead_standbys_block_no_successor,
-    jobs::jobs_are_listed_with_their_runs_and_requests,
-    jobs::each_job_continues_with_its_first_open_due_time,
-    jobs::a_renamed_job_keeps_its_record_through_another_rename,
-    jobs::a_failing_machine_and_leftover_processes_are_still_problems,
-    jobs::a_run_that_failed_after_its_shell_had_succeeded_is_no_success,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    limits::tasks_that_wait_for_two_keyed_limits_run_once,
-    outcomes::finished_tasks_are_found_and_counted,
-    outcomes::work_that_kept_failing_is_still_a_problem,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    queues::the_runs_of_each_task_are_listed,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-    workflows::delayed_steps_and_cancellations_are_finished,
-]);
-tests!(format_8, format: 8, age: 2 * HOUR, [
-    coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
-    coalescing::the_newest_version_of_each_key_runs_last,
-    coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
-    coalescing::a_requeue_skips_the_dead_letter_that_a_success_has_superseded,
-    crashes::suspects_run_once_and_leave_no_record,
-    crashes::a_suspect_is_shown_with_its_hosts_and_runs_once,
-    crashes::a_restart_loop_is_still_a_problem,
-    dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
-    dispatch::an_unstarted_task_expires_at_its_stored_time,
-    dispatch::a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields,
-    election::a_recorded_run_is_not_repeated_within_its_period,
-    election::terms_and_runs_are_listed_and_continued,
-    election::a_parked_lease_and_its_longest_ttl_are_respected,
-    election::shards_are_listed_and_their_next_tokens_are_greater,
-    election::standbys_are_listed_and_dead_ones_block_no_successor,
-    election::terms_whose_work_failed_are_listed,
-    election::a_new_member_learns_the_metadata_of_a_holder,
-    election::priorities_are_listed_and_dead_standbys_block_no_successor,
-    every::only_a_run_without_success_is_repeated_within_its_period,
-    every::a_later_day_gets_its_run_and_the_stored_one_is_kept,
-    jobs::jobs_are_listed_with_their_runs_and_requests,
-    jobs::each_job_continues_with_its_first_open_due_time,
-    jobs::a_renamed_job_keeps_its_record_through_another_rename,
-    jobs::a_failing_machine_and_leftover_processes_are_still_problems,
-    jobs::a_run_that_failed_after_its_shell_had_succeeded_is_no_success,
-    limits::held_back_tasks_run_once_in_the_order_of_their_key,
-    limits::tasks_that_wait_for_two_keyed_limits_run_once,
-    outcomes::finished_tasks_are_found_and_counted,
-    outcomes::work_that_kept_failing_is_still_a_problem,
-    queue::retries_and_schedules_are_listed,
-    queues::each_queue_keeps_its_tasks_locks_and_pause,
-    queues::counts_schedules_and_timings_are_taken_over,
-    queues::the_history_of_a_queue_is_listed,
-    queues::a_migration_is_finished,
-    queues::the_runs_of_each_task_are_listed,
-    stuck::a_task_that_a_purge_has_left_runs_unless_its_group_is_forgotten,
-    stuck::a_refused_task_dates_from_the_one_that_it_replaced_and_runs_once,
-    stuck::a_hung_run_that_repeats_its_progress_is_still_critical,
-    undone::a_job_that_an_older_crontab_dropped_is_still_a_warning,
-    undone::a_dead_service_dates_from_its_last_renewal,
-    undone::a_late_job_whose_schedule_is_new_is_only_a_warning,
-    undone::a_late_job_does_not_notify_again,
-    workflows::batches_finish_and_results_and_checkpoints_are_read,
-    workflows::an_outbox_is_forwarded_once,
-    workflows::delayed_steps_and_cancellations_are_finished,
-]);
