@@ -35,3 +35,6 @@ mod release_0_1_2;
 #[rustfmt::skip]
 #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
 mod release_0_1_3;
+#[rustfmt::skip]
+#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+mod release_0_1_4;

@@ -1,15 +1,17 @@
-//! The daily jobs of `every`. A group's name ends with the outcome of its only run.
+//! The jobs of `every`.
 
 use std::time::Duration;
 
+use crossbeam_channel::unbounded;
 use taskrunner::election::{Elector, History, RunOutcome, history};
 
 use super::fixture::Loaded;
-use super::tasks::DAY;
-use super::{CAP, Fixture};
+use super::tasks::{BACKOFF, DAY};
+use super::{CAP, Fixture, HOUR};
 use crate::support::calendar::distant_interval;
-use crate::support::eventually;
+use crate::support::{eventually, wait_until};
 
+/// The daily jobs, each with the outcome of its only run.
 const GROUPS: [(&str, RunOutcome); 3] = [
     ("daily-succeeded", RunOutcome::Succeeded),
     ("daily-failed", RunOutcome::Failed),
@@ -41,6 +43,42 @@ pub(super) fn a_later_day_gets_its_run_and_the_stored_one_is_kept(fixture: Fixtu
         assert_eq!(*old, stored.runs[0]);
         assert!(new.due >= Some(old.due.expect("a scheduled run") + 2 * DAY), "{found:?}");
     }
+}
+
+pub(super) fn a_stored_pause_is_respected(fixture: Fixture) {
+    let redis = Fixture { age: BACKOFF - HOUR, ..fixture }.load();
+    let stored = read(&redis, "backoff");
+    let elector = Elector::builder(redis.store(), "backoff")
+        .ttl(2 * CAP)
+        .every(distant_interval(), |_| Ok(()))
+        .retry_backoff(|_| Duration::ZERO)
+        .start()
+        .expect("valid options");
+    // The write that declares the new period would also start a run.
+    wait_until(|| read(&redis, "backoff").status.schedule != stored.status.schedule);
+
+    let found = read(&redis, "backoff");
+    assert_eq!(found.runs, stored.runs);
+    let retry_at = found.status.next_due.expect("a retry");
+    let pause = retry_at.duration_since(stored.runs[0].started_at).expect("it follows the failure");
+    assert!((BACKOFF..BACKOFF + CAP).contains(&pause), "{pause:?}");
+    elector.stop().expect("a clean stop");
+}
+
+pub(super) fn the_count_of_failures_continues(fixture: Fixture) {
+    let redis = Fixture { age: BACKOFF + HOUR, ..fixture }.load();
+    let (sender, counts) = unbounded();
+    let _elector = Elector::builder(redis.store(), "backoff")
+        .ttl(2 * CAP)
+        .every(distant_interval(), |_| Err("the bank is still down".into()))
+        .retry_backoff(move |failures| {
+            sender.send(failures).expect("the receiver outlives the elector");
+            HOUR
+        })
+        .start()
+        .expect("valid options");
+    // The release has counted two.
+    assert_eq!(counts.recv_timeout(CAP), Ok(3));
 }
 
 /// Runs an instance until the condition holds. Returns the history after its stop.

@@ -18,13 +18,7 @@ const UNNAMED: &str = "cron/sh-8913bf";
 
 pub(super) fn jobs_are_listed_with_their_runs_and_requests(fixture: Fixture) {
     // A disagreement lasts 30 s, and the writer has spent some of them before its dump.
-    let spent = Duration::from_secs(match fixture.format {
-        ..=5 => 12,
-        6 => 20,
-        7 => 28,
-        _ => 34,
-    });
-    let redis = fixture.load_as_written_at(SystemTime::now() + spent);
+    let redis = fixture.load_as_written_at(SystemTime::now() + age_of_disagreement(fixture));
     let (_, text) = eventually(CAP, || read(&redis, "mirror").status.disagreement.ok_or("no disagreement"));
     assert!(text.contains("standby has another command than writer"), "{text}");
 
@@ -145,4 +139,13 @@ pub(super) fn a_run_that_failed_after_its_shell_had_succeeded_is_no_success(fixt
 
 fn read(redis: &Loaded, group: &str) -> History {
     history(&redis.store(), group).expect("a history")
+}
+
+/// The whole seconds from the stored disagreement to the dump.
+fn age_of_disagreement(fixture: Fixture) -> Duration {
+    let (recorded, commands) = fixture.read();
+    let mut values = commands.iter().flatten().map(|value| String::from_utf8_lossy(value));
+    let value = values.find(|value| value.contains("has another command")).expect("a disagreement");
+    let micros = value.split(' ').nth(1).and_then(|word| word.parse::<u64>().ok()).expect("its time");
+    Duration::from_secs(recorded.cast_unsigned() - micros.div_ceil(1_000_000))
 }

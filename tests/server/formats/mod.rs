@@ -20,6 +20,7 @@ mod stuck;
 mod tasks;
 mod timestamps;
 mod undone;
+mod unreadable;
 mod workflows;
 
 use std::time::Duration;
@@ -103,5 +104,14 @@ formats! {
         undone::a_dead_service_dates_from_its_last_renewal,
         undone::a_late_job_whose_schedule_is_new_is_only_a_warning,
         undone::a_late_job_does_not_notify_again,
+    ]
+    format_9 = 9 [
+        every::a_stored_pause_is_respected,
+        every::the_count_of_failures_continues,
+        unreadable::a_delayed_task_takes_the_lock_that_it_owes,
+        unreadable::a_refused_task_still_expires,
+        unreadable::a_refused_task_keeps_its_place_within_its_key,
+        unreadable::a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key,
+        workflows::a_count_that_a_batch_has_received_is_not_added_again,
     ]
 }

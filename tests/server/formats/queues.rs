@@ -131,8 +131,8 @@ pub(super) fn the_history_of_a_queue_is_listed(fixture: Fixture) {
             history.points.iter().map(|point| (point.succeeded.unwrap_or(0), point.failed.unwrap_or(0)));
         assert_eq!(runs.fold((0, 0), |sum, runs| (sum.0 + runs.0, sum.1 + runs.1)), (5, 6), "{history:?}");
         assert!(history.points.iter().any(|point| point.depth.is_some()), "{history:?}");
-        // A recording reaches back less than three steps, and the loader rounds each start down by less than one.
-        let recording = written_at - 4 * history.step..=written_at;
+        // The group was written in the five minutes before the dump. The release and the loader each round down to a step.
+        let recording = written_at - Duration::from_secs(5 * 60) - 2 * history.step..=written_at;
         assert!(history.points.iter().all(|point| recording.contains(&point.start)), "{history:?}");
     }
 }

@@ -164,6 +164,20 @@ pub(super) fn delayed_steps_and_cancellations_are_finished(fixture: Fixture) {
     Listing::expect(&client, &[]);
 }
 
+pub(super) fn a_count_that_a_batch_has_received_is_not_added_again(fixture: Fixture) {
+    let redis = fixture.load();
+    // This instance forwards the count, and does not serve the queue of the batch's other member.
+    let source = Instance::start(&redis, "returns", [Task::new("order")], |builder, _| builder);
+    redis.expect_no_keys("*:outbox:returns");
+    source.stop();
+    Listing::expect(&redis.client("returns"), &["ship recounted waiting"]);
+
+    let target = Instance::start(&redis, "returns", [ship()], |builder, _| builder.add_queue("shipping"));
+    let runs = target.expect_runs(&["ship recounted waiting", "ship recounted final waiting"]);
+    assert_eq!(runs[1].finished_batch.as_ref().map(counts).as_deref(), Some("2 + 0 + 0 of 2"));
+    target.stop();
+}
+
 fn returning(
     reporter: Reporter,
 ) -> impl Fn(&Context, String) -> Result<String, Box<dyn Error + Send + Sync>> {
