@@ -13,8 +13,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The last release, and its data format.
-release=0.1.3 format=8
+# The last release, its data format, its program in tests/soak/upgrade, and the release before it.
+release=0.1.4 format=9 program=backoff previous=0.1.3
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -35,8 +35,8 @@ cron         7  `taskrunner cron` with 50 jobs on three machines that are killed
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     21  each of seven releases and this build in one group, rolled forward and back; needs the git history
-released    14  the tests of the last two releases, on this library and command line; needs the git history
+upgrade     24  each release since 4f39bc6 and this build in one group, rolled forward and back; needs the git history
+released    17  every check on every data format, and the tests of the last two releases on this build; needs the git history
 versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 simulation   7  three million leases in simulated worlds full of faults
 models       9  every interleaving of the threads that share the proof of leadership
@@ -64,6 +64,8 @@ simulate() {
 # Takes a release, its data format, the program of its instances, and arguments for the tests.
 upgrade_from() {
     local instance
+    # The README's program is built only against the last release.
+    [ "$1" = "$release" ] || set -- "$@" --skip readme::
     instance=$(tests/release.sh "$1" "tests/soak/upgrade/$3.rs")
     # These tests mostly wait and measure no time, so they run side by side.
     UPGRADE_RELEASE=$1 UPGRADE_FORMAT=$2 UPGRADE_INSTANCE=$instance \
@@ -116,8 +118,11 @@ run() {
     upgrade)
         # Each skipped test is about a feature that only some of the releases lack.
         local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
-        upgrade_from "$release" "$format" instance "${skip[@]}"
+        UPGRADE_README=$(tests/release.sh "$release" src/guide/examples/election.rs)
+        export UPGRADE_README
+        upgrade_from "$release" "$format" "$program" "${skip[@]}"
         ((!short)) || return 0
+        upgrade_from 0.1.3 8 every "${skip[@]}"
         upgrade_from 0.1.2 7 services "${skip[@]}"
         upgrade_from 0.1.1 6 bulk "${skip[@]}" --skip suspects::
         upgrade_from aed8c8dc 5 priorities "${skip[@]}" --skip dead_letters:: --skip suspects::
@@ -127,7 +132,8 @@ run() {
         ;;
     released)
         local tested status=0
-        for tested in "$release" 0.1.2; do
+        cargo test --test server formats:: || status=1
+        for tested in "$release" "$previous"; do
             SOAK_FULL=0 tests/released/run.sh "$tested" || status=1
         done
         return "$status"

@@ -29,6 +29,8 @@ pub(super) struct Ledger {
     services: Terms,
     /// The terms of the group with the job of `every`, from their first run to their last.
     runs: Terms,
+    /// The calls of `retry_backoff`, by their time in µs.
+    backoffs: BTreeMap<u64, Backoff>,
     pub(super) killed: Vec<InstanceId>,
     pub(super) timeline: Timeline,
 }
@@ -42,6 +44,12 @@ struct Term {
     leader: InstanceId,
     first: u64,
     last: u64,
+}
+
+#[derive(Debug)]
+struct Backoff {
+    build: Build,
+    failures: u64,
 }
 
 impl Ledger {
@@ -69,11 +77,15 @@ impl Ledger {
                 let term = Term { leader: by, first: at, last: at };
                 terms.entry((number(token), by.pid)).or_insert(term).last = at;
             }
+            ["pauses", failures, at] => {
+                self.backoffs.insert(number(at), Backoff { build: by.build, failures: number(failures) });
+            }
             ["error", "Permanent" | "Payload" | "Panicked", ..] | ["wrong", ..] => {
                 panic!("{by:?}: {line}")
             }
             _ if line.contains("NOPERM") => panic!("{by:?}: {line}"),
             _ if line.contains("planned failure") || line.contains("task \"expired\"") => {}
+            _ if line.contains("\"billing\": demoted") && line.ends_with("the leader work failed") => {}
             _ => println!("{by:?}: {line}"),
         }
     }
@@ -91,6 +103,16 @@ impl Ledger {
     /// Whether this build has made the latest run of `every`.
     pub(super) fn has_latest_run(&self, build: Build) -> bool {
         self.runs.last_key_value().is_some_and(|(_, term)| term.leader.build == build)
+    }
+
+    /// Whether this build has counted the latest failure of `every`, which was not the first.
+    pub(super) fn has_latest_backoff(&self, build: Build) -> bool {
+        self.backoffs.last_key_value().is_some_and(|(_, last)| last.build == build && last.failures > 1)
+    }
+
+    /// No leader has started the count of failures over. A number repeats if its write did not reach Redis.
+    pub(super) fn check_backoffs(&self) {
+        assert!(self.backoffs.values().is_sorted_by_key(|it| it.failures), "{:?}", self.backoffs);
     }
 
     pub(super) fn has_worked(&self, instance: InstanceId) -> bool {

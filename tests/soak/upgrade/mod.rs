@@ -9,8 +9,11 @@ mod coalescing;
 mod dead_letters;
 mod delays;
 mod fleet;
+// The last release's program, which includes the earlier ones.
+#[path = "backoff.rs"]
 mod instance;
 mod ledger;
+mod readme;
 mod suspects;
 mod timeline;
 
@@ -95,6 +98,7 @@ fn run_instance() -> Result<(), Box<dyn Error>> {
         5 => priorities::main(),
         6 => bulk::main(),
         7 => instance::services::main(),
+        8 => instance::every::main(),
         _ => instance::main(),
     })
 }
@@ -155,6 +159,12 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
             if format() >= 8 {
                 check_periods(&mut fleet, &store, to);
             }
+            if format() >= 9 {
+                fleet.wait(|ledger| {
+                    ledger.has_latest_backoff(to).then_some(()).ok_or("the failing job has not moved")
+                });
+                fleet.ledger.check_backoffs();
+            }
         }
     }
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
@@ -174,7 +184,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
 /// Waits until this build runs the job of `every`, and checks that no period has had a second success.
 fn check_periods(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
     fleet.wait(|ledger| ledger.has_latest_run(build).then_some(()).ok_or("the job of `every` has not moved"));
-    let mut runs = fleet.wait(|_| history(store, instance::DIGEST)).runs;
+    let mut runs = fleet.wait(|_| history(store, instance::every::DIGEST)).runs;
     runs.retain(|run| run.outcome == RunOutcome::Succeeded);
     assert!(!runs.is_empty() && runs.is_sorted_by(|later, earlier| later.due > earlier.due), "{runs:#?}");
 }

@@ -1,7 +1,6 @@
 //! The instance with a service, plus a job of `every` that spawns its work.
 //!
-//! This file is compiled twice: as a module of the test, and by `tests/release.sh` against the last release. It can use
-//! only what that release has.
+//! `tests/release.sh` also builds this file against 0.1.3, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "services.rs"]
