@@ -10,6 +10,7 @@ use super::instance::Instance;
 use super::plan::{Conditions, Nanos, Plan};
 use super::server::{Ask, Server};
 use super::world::run;
+use crate::base::Instant;
 use crate::election::model::{Action, Answer, CountedReplicas, InstanceId, LeaseOperation, ScriptReply};
 use crate::election::rules::machine::{Effect, Input, Moment};
 use crate::election::store::Lease;
@@ -39,6 +40,28 @@ pub(super) enum Bug {
     NoRenewalBesideWork,
     /// The lease is released while a guard exists.
     GuardNotAwaited,
+    /// The lease is released without a wait for the callbacks.
+    CallbacksNotAwaited,
+    /// Callbacks hold the release back as a guard does.
+    CallbacksCountAsGuard,
+    /// The grace period begins while a service is still starting.
+    StartNotAwaited,
+    /// The wait for a service's start has no limit.
+    StartAwaitedForever,
+    /// An instance contends although a callback is stuck.
+    StuckCallbackIgnored,
+    /// An instance still yields after its stuck callback has returned.
+    BlockedForGood,
+    /// An instance whose clean-up has panicked contends again without a pause.
+    FailedCleanUpIgnored,
+    /// A step-down after a failure does not end the term.
+    FailedStepDownIgnored,
+    /// A step-down after a failure counts as a plain one.
+    FailedStepDownIsPlain,
+    /// An instance that is drained only steps down.
+    DrainOnlyStepsDown,
+    /// A leader does not verify a lease that seems to be gone.
+    DoubtIgnored,
     /// The lease is kept after a job has reported its failure.
     FailureIgnored,
     /// The heartbeat watches only leader work.
@@ -134,18 +157,32 @@ impl Bug {
             | (Self::NotificationsIgnored, Input::ReleaseNotified { .. })
             | (Self::ReconnectIgnored, Input::NotificationsLost | Input::NotificationsRestored)
             | (Self::FailureIgnored, Input::JobFailed { .. })
+            | (Self::StuckCallbackIgnored, Input::SetBlocked(true))
+            | (Self::BlockedForGood, Input::SetBlocked(false))
+            | (Self::FailedCleanUpIgnored, Input::CleanUpFailed)
+            | (Self::FailedStepDownIgnored, Input::StepDownFailed { .. })
+            | (Self::DoubtIgnored, Input::RenewNow)
             | (Self::StopIgnored, Input::Stop) => Input::Tick,
+            (Self::FailedStepDownIsPlain, Input::StepDownFailed { pause }) => Input::StepDown { pause },
+            (Self::DrainOnlyStepsDown, Input::SetCandidate(false)) => {
+                Input::StepDown { pause: Duration::ZERO }
+            }
             (Self::ClockReadBeforeWaiting, input @ Input::Answer { .. }) => {
                 now.at = sent_at;
                 input
             }
             (_, input) => input,
         };
-        if self == Self::GuardNotAwaited {
-            machine.set_guarded(false);
-        }
-        if self == Self::CallbackJobNotWatched && it.settings.is_guarded {
-            machine.work_was_alive(now.at);
+        match self {
+            Self::GuardNotAwaited => machine.set_guarded(false),
+            Self::CallbackJobNotWatched if it.settings.is_guarded => machine.work_was_alive(now.at),
+            Self::CallbacksNotAwaited => machine.set_has_callbacks(false),
+            Self::CallbacksCountAsGuard if it.callbacks.is_some() => machine.set_guarded(true),
+            Self::StartNotAwaited => machine.await_start(None),
+            Self::StartAwaitedForever => {
+                machine.await_start(it.work.and_then(|work| work.starting_until).and(Some(Instant::NEVER)))
+            }
+            _ => {}
         }
         machine.handle(now, input, out);
         for output in &mut *out {
@@ -344,6 +381,7 @@ fn every_planted_bug_breaks_its_promise() {
         (OvertakenAttemptWins, Within, "outlives its lease"),
         (LeaseExpiresEarly, Within, "outlives its lease"),
         (RefusedRenewalCounts, Outside, "outlives its lease"),
+        (DoubtIgnored, Outside, "does not verify a lease"),
         // The deadline decides, and it counts from before the request was sent.
         (LapseIgnored, Within, "believes a reply that came after its deadline"),
         (ClockReadBeforeWaiting, Within, "believes a reply that came after its deadline"),
@@ -358,7 +396,19 @@ fn every_planted_bug_breaks_its_promise() {
         (WorkForgottenAfterGrace, Within, "releases the lease while its work runs"),
         (GuardNotAwaited, Within, "releases the lease while its work runs"),
         (NoRenewalBesideWork, Calm, "lets its lease expire"),
+        // A clean-up gets its time, and no more.
+        (CallbacksNotAwaited, Within, "before its callbacks have had the safety margin"),
+        (CallbacksCountAsGuard, Calm, "waits for its callbacks beyond the safety margin"),
+        (StartNotAwaited, Within, "cuts the grace period short"),
+        (StartAwaitedForever, Within, "waits for its work beyond the grace period"),
+        // Giving up takes effect at once.
+        (FailedStepDownIgnored, Within, "leads on after giving up"),
+        (FailedStepDownIsPlain, Within, "hides the failure of its job"),
+        (DrainOnlyStepsDown, Within, "contends while it is no candidate"),
         // Somebody does the job.
+        (StuckCallbackIgnored, Within, "contends while a callback is stuck"),
+        (BlockedForGood, Within, "nobody leads"),
+        (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),
         (CallbackJobNotWatched, Within, "its job is Hung"),
         // A takeover is as fast as the lease allows.

@@ -128,7 +128,15 @@ fn options(renew_error: RenewErrorPolicy, strict: Option<Strict>) -> Options {
 fn small_world(renew_error: RenewErrorPolicy, ppm: [i64; 2], works: bool, story: Option<FaultKind>) -> Plan {
     let timing = options(renew_error, None).check().expect("it keeps to the rules");
     let instances = ppm
-        .map(|ppm| Settings { timing, ppm, origin: 1 << 40, works, is_guarded: ppm > 0, priority: Some(0) })
+        .map(|ppm| Settings {
+            timing,
+            ppm,
+            origin: 1 << 40,
+            works,
+            is_guarded: ppm > 0,
+            has_callbacks: ppm < 0,
+            priority: Some(0),
+        })
         .to_vec();
     // Right after the first term has begun, and for longer than it lasts without renewal.
     let faults = story.map(|kind| Fault { at: TTL / 10, lasts: TTL * 12 / 10, kind }).into_iter().collect();

@@ -1,11 +1,12 @@
 //! One instance of a world: the real machine, and the state of the simulated threads around it.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
 use crate::election::model::{Action, EndReason, Group, InstanceId, LeaseOperation, Reason};
-use crate::election::rules::machine::Machine;
+use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::strict::{Evaluation, StrictState};
 
 /// One instance. Each of its lives is a new process with a new id.
@@ -42,11 +43,18 @@ pub(super) struct Instance {
     pub(super) asks: usize,
     /// The machine's last request, and the time of the instance's clock then.
     pub(super) asked: Option<(Request, Instant)>,
+    /// Whether the machine has yet to get the answer to that request.
+    pub(super) awaits_answer: bool,
+    pub(super) duties: Duties,
+    /// Inputs that the driver must take in this order.
+    pub(super) switches: VecDeque<Input>,
     /// The highest token in any answer of this life.
     pub(super) seen: u64,
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
+    pub(super) callbacks: Option<Callbacks>,
+    pub(super) clean_ups_panic_until: Nanos,
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
     pub(super) jobs_hang: bool,
@@ -87,12 +95,33 @@ pub(super) struct Request {
     pub(super) until: Instant,
 }
 
+/// What the machine has been asked to do.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Duties {
+    pub(super) paused_until: Option<Instant>,
+    pub(super) is_drained: bool,
+    pub(super) is_blocked: bool,
+    pub(super) must_renew: bool,
+}
+
+/// The callbacks of the latest term, until `on_demote` has returned.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Callbacks {
+    pub(super) token: u64,
+    /// When the release may go ahead without them. Never during the term.
+    pub(super) awaited_until: Instant,
+}
+
 /// Running leader work.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Work {
     pub(super) token: u64,
     /// Its term has ended, and `lost()` has disconnected.
     pub(super) is_leaving: bool,
+    /// While its start has not returned: how long a step-down waits for that.
+    pub(super) starting_until: Option<Instant>,
+    /// When its grace period begins. Never during the term.
+    pub(super) grace_from: Instant,
     /// It has outlived its grace period.
     pub(super) overran: bool,
     pub(super) condition: JobCondition,
@@ -104,9 +133,22 @@ pub(super) enum JobCondition {
     /// It has reported a failure, and only cleans up.
     Failed,
     HungSince(Instant),
+    /// The job may still run, so its guard stays.
+    CleanUpPanicked,
 }
 
 impl Work {
+    pub(super) fn new(token: u64) -> Self {
+        Self {
+            token,
+            is_leaving: false,
+            starting_until: None,
+            grace_from: Instant::NEVER,
+            overran: false,
+            condition: JobCondition::Healthy,
+        }
+    }
+
     pub(super) fn hung_since(&self) -> Option<Instant> {
         if let JobCondition::HungSince(at) = self.condition { Some(at) } else { None }
     }
@@ -134,9 +176,14 @@ impl Instance {
             view: 0,
             asks: 0,
             asked: None,
+            awaits_answer: false,
+            duties: Duties::default(),
+            switches: VecDeque::new(),
             seen: 0,
             sends: (0, 0),
             work: None,
+            callbacks: None,
+            clean_ups_panic_until: 0,
             jobs_broken_until: 0,
             jobs_hang: false,
             packet_faults: PacketFaults::default(),

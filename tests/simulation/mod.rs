@@ -4,7 +4,8 @@
 //! scripts that `MemoryStore` uses, and [`model`] compares that with the scripts on a real server. Clocks, threads, the
 //! network and replication are simulated ([`world`]), and each step is checked against the promises ([`checker`]). The faults
 //! are drawn from a seed ([`random`]), chosen exhaustively in small worlds ([`explore`]), or listed by hand
-//! ([`stories`], [`switchover`]). Bugs that are planted on purpose show that a broken promise is found ([`bugs`]).
+//! ([`stories`], [`switchover`]). Bugs that are planted on purpose show that a broken promise is found ([`bugs`]), and
+//! [`coverage`] shows that no input is left out.
 //!
 //! `tests/soak.sh simulation` searches for longer than a plain test does.
 
@@ -16,6 +17,7 @@
 mod bugs;
 mod chance;
 mod checker;
+mod coverage;
 mod explore;
 mod instance;
 pub(super) mod model;

@@ -61,6 +61,8 @@ pub(super) struct Settings {
     pub(super) works: bool,
     /// Whether that work is started by callbacks, so that the machine knows only its guard.
     pub(super) is_guarded: bool,
+    /// Whether it has callbacks without a guard, which a release waits for only briefly.
+    pub(super) has_callbacks: bool,
     /// `None` for an older release, which ignores all advice on succession.
     pub(super) priority: Option<i64>,
 }
@@ -88,6 +90,16 @@ pub(super) enum FaultKind {
     CrashLoop { who: usize, stops: bool },
     /// It steps down, and does not contend until the end.
     StepDown(usize),
+    /// The same, because its job has failed.
+    StepDownFailed(usize),
+    /// It is no candidate until the end. Its leader work is a service whose start takes this much longer, if any.
+    Drain { who: usize, start_takes: Option<Nanos> },
+    /// One of its callbacks is stuck.
+    StuckCallback(usize),
+    /// It steps down without a pause. Until the end, each of its clean-ups that holds a guard panics.
+    PanickingCleanUp(usize),
+    /// A fenced write suggests that its lease is gone.
+    DoubtfulLease(usize),
     /// Its leader work returns before the term ends.
     WorkEnds(usize),
     /// Its jobs fail, or hang under a heartbeat. A permanent fault outlasts all others.
@@ -217,6 +229,7 @@ impl Plan {
                 origin: dice.below(1 << 50),
                 works: dice.below(3) > 0,
                 is_guarded: dice.below(2) == 0,
+                has_callbacks: dice.below(2) == 0,
                 priority: (dice.below(6) > 0).then(|| dice.below(priorities) as i64),
             })
             .collect();
@@ -336,6 +349,24 @@ impl Plan {
         self.faults.iter().any(|fault| looks(&fault.kind))
     }
 
+    /// When the last fault is over, and so is each pause that a fault has caused.
+    pub(super) fn pauses_end_at(&self) -> Nanos {
+        let pauses = self.faults.iter().map(|fault| match fault.kind {
+            // The pause starts when the work has ended, which other faults can delay.
+            FaultKind::StepDown(_) | FaultKind::StepDownFailed(_) => fault.lasts,
+            _ => 0,
+        });
+        // A clean-up that has panicked ends with the next report of an overrun.
+        let clean_ups = self.faults.iter().map(|fault| match fault.kind {
+            FaultKind::PanickingCleanUp(who) => {
+                let timing = &self.instances[who].timing;
+                fault.at + fault.lasts + nanos(timing.grace_period.max(timing.wait))
+            }
+            _ => 0,
+        });
+        clean_ups.fold(self.quiet_at, Nanos::max) + pauses.max().unwrap_or(0)
+    }
+
     /// How long after the last fault somebody must lead: ttl + wait, one call and the delays of the threads. In strict mode
     /// there is also one hold, which can follow a failed one. An instance whose jobs stay broken adds its heartbeat and a ttl.
     pub(super) fn patience(&self) -> Nanos {
@@ -361,10 +392,11 @@ impl fmt::Display for Plan {
         let Self { seed, conditions, go, replicas, .. } = self;
         writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
         for (who, it) in self.instances.iter().enumerate() {
-            let Settings { timing, ppm, works, is_guarded, priority, .. } = it;
+            let Settings { timing, ppm, works, is_guarded, has_callbacks, priority, .. } = it;
             writeln!(
                 f,
-                "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}, priority: {priority:?}"
+                "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}, \
+                 callbacks: {has_callbacks}, priority: {priority:?}"
             )?;
         }
         for Fault { at, lasts, kind } in &self.faults {
@@ -484,7 +516,7 @@ fn draw_fault(
             _ => (FaultKind::Jump(dice.below(4 * ttl) as i64 - 2 * ttl as i64), 0),
         };
     }
-    match dice.below(if go { 22 } else { 20 }) {
+    match dice.below(if go { 27 } else { 25 }) {
         0 | 1 => (FaultKind::Pause(who), lasts),
         2 => (FaultKind::Stall(who), lasts),
         3 | 4 => (FaultKind::Crash(who), lasts),
@@ -517,7 +549,12 @@ fn draw_fault(
             let has_substitute = who == 1 && !go && timing.wait > timing.ttl;
             (FaultKind::BrokenJobs { who, hangs, is_permanent: has_substitute && dice.below(2) == 0 }, lasts)
         }
-        20 => (FaultKind::GoCrash, lasts),
+        20 => (FaultKind::StepDownFailed(who), lasts),
+        21 => (FaultKind::Drain { who, start_takes: (dice.below(3) > 0).then(|| dice.below(lasts)) }, lasts),
+        22 => (FaultKind::StuckCallback(who), lasts),
+        23 => (FaultKind::PanickingCleanUp(who), lasts),
+        24 => (FaultKind::DoubtfulLease(who), 0),
+        25 => (FaultKind::GoCrash, lasts),
         _ => (FaultKind::GoStop, lasts),
     }
 }

@@ -76,11 +76,18 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
         ..Options::default()
     };
     let timing = options.check().expect("it keeps to the rules");
-    let instances =
-        vec![
-            Settings { timing, ppm: 0, origin: 1 << 40, works: true, is_guarded: false, priority: Some(0) };
-            3
-        ];
+    let instances = vec![
+        Settings {
+            timing,
+            ppm: 0,
+            origin: 1 << 40,
+            works: true,
+            is_guarded: false,
+            has_callbacks: false,
+            priority: Some(0)
+        };
+        3
+    ];
     let quiet_at: Nanos = faults.iter().map(|fault| fault.at + fault.lasts).fold(8 * TTL, Nanos::max);
     Plan {
         seed: 0,

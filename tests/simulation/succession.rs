@@ -18,6 +18,7 @@ fn preferred_leaders(priorities: &[i64], faults: &[Fault], bug: Option<Bug>) -> 
         origin: 1 << 40,
         works: false,
         is_guarded: false,
+        has_callbacks: false,
         priority: Some(*priority),
     };
     let is_preferred = |seed: &u64| {

@@ -24,6 +24,7 @@ fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
         works: true,
         priority: Some(0),
         is_guarded: dice.below(2) == 0,
+        has_callbacks: false,
     };
     let instances = (0..4).map(instance).collect();
     let restart = |who, at, lasts| Fault { at, lasts, kind: FaultKind::Crash(who) };

@@ -38,6 +38,21 @@ impl<C: Chance> World<'_, C> {
             FaultKind::StepDown(who) => {
                 self.tell(who, Input::StepDown { pause: Duration::from_nanos(lasts) });
             }
+            FaultKind::StepDownFailed(who) => {
+                self.tell(who, Input::StepDownFailed { pause: Duration::from_nanos(lasts) });
+            }
+            FaultKind::Drain { who, start_takes } => {
+                if let Some(takes) = start_takes {
+                    self.delay_start(who, takes);
+                }
+                self.tell_in_order(who, Input::SetCandidate(false));
+            }
+            FaultKind::StuckCallback(who) => self.tell_in_order(who, Input::SetBlocked(true)),
+            FaultKind::PanickingCleanUp(who) => {
+                self.instances[who].clean_ups_panic_until = fault_ends;
+                self.tell(who, Input::StepDown { pause: Duration::ZERO });
+            }
+            FaultKind::DoubtfulLease(who) => self.tell(who, Input::RenewNow),
             FaultKind::WorkEnds(who) => {
                 let it = &self.instances[who];
                 if let Some(work) = it.work.filter(|work| !work.is_leaving) {
@@ -145,6 +160,8 @@ impl<C: Chance> World<'_, C> {
                 self.check_stop(who);
                 self.start_process(who);
             }
+            FaultKind::Drain { who, .. } => self.tell_in_order(who, Input::SetCandidate(true)),
+            FaultKind::StuckCallback(who) => self.tell_in_order(who, Input::SetBlocked(false)),
             FaultKind::BrokenJobs { who, .. } => self.repair_jobs(who),
             FaultKind::PacketFaults(who, _) => self.instances[who].packet_faults = PacketFaults::default(),
             FaultKind::Deaf(who) => self.tell(who, Input::NotificationsRestored),
@@ -207,6 +224,14 @@ impl<C: Chance> World<'_, C> {
         let life = self.instances[who].life;
         let lag = self.chance.lag(who, self.instances[who].turns);
         self.push(lag, Event::Turn { who, life, input });
+    }
+
+    /// As [`tell`](Self::tell), for the inputs that switch something on and off, and so must not overtake each other.
+    fn tell_in_order(&mut self, who: usize, input: Input) {
+        let it = &mut self.instances[who];
+        it.switches.push_back(input);
+        let life = it.life;
+        self.push(SOON, Event::Switch { who, life });
     }
 
     pub(super) fn reset(&mut self, who: usize) {

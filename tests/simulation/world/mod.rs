@@ -1,5 +1,7 @@
 //! A world in virtual time: instances, a network, a server and the faults of a plan, one event after the other.
 
+mod clean_up;
+mod commands;
 mod faults;
 mod go;
 mod jobs;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use super::chance::Chance;
 use super::checker::{Cause, Checker, Figures};
 use super::instance::Instance;
-use super::plan::{FaultKind, Nanos, Plan, millis};
+use super::plan::{Nanos, Plan, millis};
 use super::replicas::Servers;
 use super::server::Ask;
 use crate::election::model::{InstanceId, ScriptReply};
@@ -40,6 +42,11 @@ enum Event {
         who: usize,
         life: u64,
         input: Input,
+    },
+    /// The driver's thread takes the first of the instance's `switches`.
+    Switch {
+        who: usize,
+        life: u64,
     },
     /// The time has come that the machine asked to be called at.
     Alarm {
@@ -113,6 +120,18 @@ enum Event {
     },
     /// The leader work returns.
     Returned {
+        who: usize,
+        life: u64,
+        token: u64,
+    },
+    /// The callbacks of a term return.
+    CallbacksReturned {
+        who: usize,
+        life: u64,
+        token: u64,
+    },
+    /// The slow start of a service returns.
+    ServiceStarted {
         who: usize,
         life: u64,
         token: u64,
@@ -234,9 +253,7 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         trace: traced.then(Vec::new),
     };
     world.begin();
-    // The pause of a step-down starts when the work has ended, which other faults can delay.
-    let pauses = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::StepDown(_)));
-    let mut end = plan.quiet_at + pauses.map(|fault| fault.lasts).max().unwrap_or(0) + plan.patience();
+    let mut end = plan.pauses_end_at() + plan.patience();
     while world.runs_to(end) {
         world.conclude();
         if !world.deposes() {
@@ -354,6 +371,14 @@ impl<C: Chance> World<'_, C> {
                     self.turn(who, input);
                 }
             }
+            Event::Switch { who, life } => {
+                if self.lives(who, life)
+                    && !self.postpone(who, |_| Event::Switch { who, life })
+                    && let Some(input) = self.instances[who].switches.pop_front()
+                {
+                    self.turn(who, input);
+                }
+            }
             Event::Alarm { who, life, alarm } => {
                 if self.lives(who, life)
                     && self.instances[who].alarm == alarm
@@ -382,6 +407,8 @@ impl<C: Chance> World<'_, C> {
             Event::ComeBack { fault } => self.come_back(fault),
             Event::Timeout { who, life, op } => self.timeout(who, life, op),
             Event::Returned { who, life, token } => self.returned(who, life, token),
+            Event::CallbacksReturned { who, life, token } => self.callbacks_returned(who, life, token),
+            Event::ServiceStarted { who, life, token } => self.service_started(who, life, token),
             Event::LeaseEnds { node } => {
                 self.serve(node, Cause::Expired, |server, now| server.expire(now));
             }
@@ -404,6 +431,9 @@ fn later(input: &Input, by: Nanos) -> Input {
     match input {
         Input::StepDown { pause } => {
             Input::StepDown { pause: pause.saturating_sub(Duration::from_nanos(by)) }
+        }
+        Input::StepDownFailed { pause } => {
+            Input::StepDownFailed { pause: pause.saturating_sub(Duration::from_nanos(by)) }
         }
         other => other.clone(),
     }

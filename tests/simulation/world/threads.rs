@@ -2,7 +2,7 @@
 
 use super::super::chance::{Chance, ExtraFault};
 use super::super::checker::Cause;
-use super::super::instance::{JobCondition, LastEvent, Proof, Request, Work};
+use super::super::instance::{Callbacks, Duties, JobCondition, LastEvent, Proof, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
@@ -43,6 +43,10 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         it.life += 1;
         (it.machine, it.work, it.stopping, it.names_itself) = (None, None, None, false);
+        it.callbacks = None;
+        it.awaits_answer = false;
+        it.duties = Duties::default();
+        it.switches.clear();
     }
 
     pub(super) fn turn(&mut self, who: usize, input: Input) {
@@ -53,6 +57,7 @@ impl<C: Chance> World<'_, C> {
         let dice = self.chance.dice(who, turns);
         let at = it.local(now);
         let moment = Moment { at, dice };
+        let was_leading = it.proof.is_some();
         let is_time = matches!(input, Input::Tick);
         let Some(out) = self.handle(who, moment, input.clone()) else { return };
         let is_due = self.instances[who].machine.as_ref().is_some_and(|machine| machine.wake_at() <= at);
@@ -61,8 +66,14 @@ impl<C: Chance> World<'_, C> {
         }
         self.note(|| format!("{who}: {input:?} -> {out:?}"));
         self.see(who, &input);
+        self.begin_postponed_grace(who, &input);
         self.apply(who, moment, out);
         self.check_no(who, &input);
+        if was_leading {
+            self.check_gave_up(who, &input);
+        }
+        self.check_verifies(who);
+        self.check_overrun_is_reported(who);
         let it = &self.instances[who];
         self.checker.holds(now, !it.names_itself || it.proof.is_some(), || {
             format!("instance {who} names itself without leading")
@@ -75,9 +86,12 @@ impl<C: Chance> World<'_, C> {
 
     /// Gives the machine an input and returns the effects. `None` if there is no process.
     fn handle(&mut self, who: usize, moment: Moment, input: Input) -> Option<Vec<Effect>> {
+        self.note_command(who, &input);
         let (it, mut out) = (&mut self.instances[who], Vec::new());
         let machine = it.machine.as_mut()?;
         machine.set_guarded(it.settings.is_guarded && it.work.is_some());
+        machine.set_has_callbacks(it.callbacks.is_some());
+        machine.await_start(it.work.and_then(|work| work.starting_until));
         machine.work_was_alive(it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at));
         match self.plan.bug {
             Some(bug) => bug.handle(it, moment, input, &mut out),
@@ -86,17 +100,18 @@ impl<C: Chance> World<'_, C> {
         Some(out)
     }
 
-    /// Notes the token in an answer. Promise 4 covers every token that this instance has seen, even if the server has lost it
+    /// Notes an answer and its token. Promise 4 covers every token that this instance has seen, even if the server has lost it
     /// and its clock was set back.
     pub(super) fn see(&mut self, who: usize, input: &Input) {
-        let Input::Answer { op, result: Ok(answer) } = input else { return };
+        let Input::Answer { op, result } = input else { return };
         let it = &mut self.instances[who];
-        let token = match answer {
-            Answer::Won { token, .. } => Some(*token),
-            Answer::Held(holding) => holding.token,
+        let token = match result {
+            Ok(Answer::Won { token, .. }) => Some(*token),
+            Ok(Answer::Held(holding)) => holding.token,
             _ => None,
         };
         if it.asked.is_some_and(|(request, _)| request.op == *op) {
+            it.awaits_answer = false;
             it.seen = it.seen.max(token.unwrap_or(0));
         }
     }
@@ -159,13 +174,13 @@ impl<C: Chance> World<'_, C> {
     /// Carries out the machine's effects, as the driver does.
     pub(super) fn apply(&mut self, who: usize, moment: Moment, outputs: Vec<Effect>) {
         let now = self.now;
-        let mut follow_up = None;
+        let mut follow_ups = Vec::new();
         for output in outputs {
             match output {
                 Effect::Send { op, action, until } => self.send(who, moment.at, op, action, until),
                 Effect::Shorten { op, until } => self.shorten(who, op, until),
                 Effect::Promoted { token, deadline, .. } => {
-                    follow_up = self.promoted(who, token, deadline);
+                    follow_ups.extend(self.promoted(who, token, deadline));
                     self.plan_exit(who);
                 }
                 Effect::Renewed { deadline, .. } => {
@@ -178,16 +193,12 @@ impl<C: Chance> World<'_, C> {
                     let read = it.local(now + slip);
                     match &mut it.proof {
                         Some(proof) if read < proof.until => proof.until = deadline,
-                        _ => follow_up = Some(Input::RenewedTooLate),
+                        _ => follow_ups.push(Input::RenewedTooLate),
                     }
                     self.check_proof(who);
                 }
                 Effect::Demoted { token, reason } => self.demoted(who, token, reason),
-                Effect::WorkOverran { token, .. } => {
-                    // The work may have returned at the same moment.
-                    let work = self.instances[who].work.as_mut().filter(|work| work.token == token);
-                    work.into_iter().for_each(|work| work.overran = true);
-                }
+                Effect::WorkOverran { token, .. } => follow_ups.extend(self.work_overran(who, token)),
                 Effect::Resubscribe => {
                     let life = self.instances[who].life;
                     self.push(2 * SOON, Event::Turn { who, life, input: Input::NotificationsRestored });
@@ -210,7 +221,7 @@ impl<C: Chance> World<'_, C> {
                 | Effect::TokenFarAhead { .. } => {}
             }
         }
-        if let Some(input) = follow_up {
+        for input in follow_ups {
             let Some(out) = self.handle(who, moment, input.clone()) else { return };
             self.note(|| format!("{who}: {input:?} -> {out:?}"));
             self.apply(who, moment, out);
@@ -228,7 +239,14 @@ impl<C: Chance> World<'_, C> {
                 format!("instance {who} asks for a token above {floor}, and has seen {seen}")
             });
         }
+        match action {
+            Action::Acquire { .. } => self.check_may_contend(who),
+            Action::Renew { .. } => it.duties.must_renew = false,
+            Action::Release { token } => self.check_release(who, token),
+            _ => {}
+        }
         let it = &mut self.instances[who];
+        it.awaits_answer = true;
         let contends = matches!(action, Action::Acquire { .. });
         self.checker.holds(now, !contends || it.work.is_none(), || {
             format!("instance {who} contends while the work of an earlier term runs")
@@ -254,6 +272,7 @@ impl<C: Chance> World<'_, C> {
     pub(super) fn promoted(&mut self, who: usize, token: u64, until: Instant) -> Option<Input> {
         let now = self.now;
         self.check_deadline(who, Some(until));
+        self.check_may_contend(who);
         self.checker.promoted(now, token);
         for other in (0..self.instances.len()).filter(|other| *other != who) {
             if self.instances[other].is_leader(now) {
@@ -265,12 +284,13 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(now, fits, || format!("instance {who} is promoted after {:?}", it.last_event));
         it.last_event = LastEvent::Promoted(token);
         it.proof = Some(Proof { token, since: now, until });
+        it.callbacks =
+            it.settings.has_callbacks.then_some(Callbacks { token, awaited_until: Instant::NEVER });
         let begins = it.settings.works;
         self.checker
             .holds(now, it.work.is_none(), || format!("instance {who} begins a term beside its old work"));
         if begins {
-            it.work =
-                Some(Work { token, is_leaving: false, overran: false, condition: JobCondition::Healthy });
+            it.work = Some(Work::new(token));
             self.strike_job(who);
             self.check_works(who);
         }
@@ -323,16 +343,9 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         it.last_event = LastEvent::Nothing;
         it.last_demotion = Some((now, reason));
-        if let Some(work) = it.work.as_mut().filter(|work| work.token == token) {
-            work.is_leaving = true;
-            let (life, grace) = (it.life, nanos(it.settings.timing.grace_period));
-            let mut takes = self.chance.reaction(who, it.turns, grace);
-            // After the last fault no work hangs.
-            if now + takes > self.plan.quiet_at {
-                takes = takes.min(grace / 2).min(MS);
-            }
-            self.push(takes, Event::Returned { who, life, token });
-        }
+        it.duties.must_renew = false;
+        self.end_work(who, token, reason);
+        self.call_on_demote(who);
     }
 
     /// Ends the term that readers see, and checks that no other instance led at the same time.
@@ -393,6 +406,14 @@ impl<C: Chance> World<'_, C> {
         if self.now < it.awake_at {
             let at = it.awake_at;
             return self.push_at(at, Event::Returned { who, life, token });
+        }
+        if let Some(work) = &mut it.work
+            && work.is_leaving
+            && it.settings.is_guarded
+            && self.now < it.clean_ups_panic_until
+        {
+            work.condition = JobCondition::CleanUpPanicked;
+            return;
         }
         (it.work, it.free_at) = (None, self.now);
         let input = if it.settings.is_guarded {
