@@ -32,6 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+pub(crate) use super::rules::machine::Participant;
 use callbacks::Callbacks;
 pub(crate) use callbacks::channels::{EventReceivers, elector_channels};
 pub(crate) use callbacks::events::{EventSenders, SUBSCRIPTION_CAPACITY};
@@ -42,7 +43,7 @@ pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
 pub(crate) use driver::PING_LIMIT;
 use driver::election::Election;
-pub(crate) use driver::election::{ElectionSetup, Participant};
+pub(crate) use driver::election::ElectionSetup;
 pub(crate) use handle::ElectionHandle;
 use handle::new_shared_state;
 pub(crate) use settings::{Settings, WorkKind};

@@ -12,7 +12,7 @@ use super::server::{Ask, Server};
 use super::world::run;
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, CountedReplicas, InstanceId, LeaseOperation, ScriptReply};
-use crate::election::rules::machine::{Effect, Input, Moment};
+use crate::election::rules::machine::{Effect, Input, JobState, Moment};
 use crate::election::store::Lease;
 use crate::redis::CallError;
 
@@ -143,7 +143,14 @@ impl Bug {
     }
 
     /// Gives the machine an input, and takes its outputs.
-    pub(super) fn handle(self, it: &mut Instance, mut now: Moment, input: Input, out: &mut Vec<Effect>) {
+    pub(super) fn handle(
+        self,
+        it: &mut Instance,
+        mut now: Moment,
+        mut job: JobState,
+        input: Input,
+        out: &mut Vec<Effect>,
+    ) {
         let Some(machine) = &mut it.machine else { return };
         let sent_at = it.asked.map_or(now.at, |(_, at)| at);
         let arrived_at = now.at;
@@ -174,17 +181,17 @@ impl Bug {
             (_, input) => input,
         };
         match self {
-            Self::GuardNotAwaited => machine.set_guarded(false),
-            Self::CallbackJobNotWatched if it.settings.is_guarded => machine.work_was_alive(now.at),
-            Self::CallbacksNotAwaited => machine.set_has_callbacks(false),
-            Self::CallbacksCountAsGuard if it.callbacks.is_some() => machine.set_guarded(true),
-            Self::StartNotAwaited => machine.await_start(None),
-            Self::StartAwaitedForever => {
-                machine.await_start(it.work.and_then(|work| work.starting_until).and(Some(Instant::NEVER)))
+            Self::GuardNotAwaited => job.is_guarded = false,
+            Self::CallbackJobNotWatched if it.settings.is_guarded => job.alive_at = now.at,
+            Self::CallbacksNotAwaited => job.has_callbacks = false,
+            Self::CallbacksCountAsGuard if job.has_callbacks => job.is_guarded = true,
+            Self::StartNotAwaited => job.starting_until = None,
+            Self::StartAwaitedForever if job.starting_until.is_some() => {
+                job.starting_until = Some(Instant::NEVER)
             }
             _ => {}
         }
-        machine.handle(now, input, out);
+        machine.handle(now, job, input, out);
         for output in &mut *out {
             match (self, output) {
                 (
@@ -212,7 +219,7 @@ impl Bug {
             _ => None,
         });
         if let Some(token) = returned {
-            machine.handle(now, Input::WorkReturned { token, has_failed: true }, out);
+            machine.handle(now, job, Input::WorkReturned { token, has_failed: true }, out);
         }
         if self == Self::StopReturnsEarly && stops {
             let release = out.iter().position(|output| matches!(output, Effect::Send { .. }));

@@ -8,7 +8,8 @@ use super::world::run;
 
 /// The variants of `Input`. They are read from the source, so that a new one cannot be forgotten.
 fn declared_inputs() -> BTreeSet<String> {
-    let source = syn::parse_file(include_str!("../../src/election/rules/machine.rs")).expect("it is Rust");
+    let source =
+        syn::parse_file(include_str!("../../src/election/rules/machine/messages.rs")).expect("it is Rust");
     let variants = source.items.iter().find_map(|item| match item {
         syn::Item::Enum(declared) if declared.ident == "Input" => Some(&declared.variants),
         _ => None,

@@ -6,7 +6,7 @@
 //! - An attempt on a free lease gives way to a better standby, and wakes it. After [`RESERVATION`] it gives way only to
 //!   those that have answered, and after twice that time to nobody.
 //!
-//! Instances return from an [`Outage`] at random times. So one that has just returned gives those with a higher priority
+//! Instances return from an outage at random times. So one that has just returned gives those with a higher priority
 //! [`OUTAGE_RESERVATION`] instead. That includes standbys whose entries have expired, and a leader that was cut off.
 //!
 //! An instance lowers its own rank when its job fails, but a restart forgets that. So the store also ignores all ranks while the
@@ -48,10 +48,10 @@ const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const SHORTEST_PENALTY: Duration = Duration::from_secs(60);
 
 /// An instance's own rank over time.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Ranking {
-    pub(crate) priority: i64,
-    pub(crate) outage: Outage,
+    priority: i64,
+    pub(crate) last_outage: LastOutage,
     failures: Option<FailureStreak>,
 }
 
@@ -63,37 +63,52 @@ struct FailureStreak {
 }
 
 impl Ranking {
-    pub(crate) fn rank(&self, now: Instant) -> Rank {
-        Rank::new(self.failures.filter(|it| now < it.penalty_until).map_or(0, |it| it.count), self.priority)
+    pub(crate) fn new(priority: i64) -> Self {
+        Self { priority, last_outage: LastOutage::default(), failures: None }
     }
 
+    /// The instance's priority, lowered by its failed terms while their penalty lasts.
+    pub(crate) fn rank(&self, now: Instant) -> Rank {
+        let failures = match self.failures {
+            Some(streak) if now < streak.penalty_until => streak.count,
+            _ => 0,
+        };
+        Rank::new(failures, self.priority)
+    }
+
+    pub(crate) fn term_succeeded(&mut self) {
+        self.failures = None;
+    }
+
+    /// Lowers the rank for a while.
+    ///
     /// The penalty grows with the time for which terms have been failing. So it soon outlasts the term of another broken
     /// instance, and it ends soon after a short outage that made the job fail everywhere.
-    pub(crate) fn term_ended(&mut self, now: Instant, has_failed: bool) {
-        let (count, since) = self.failures.map_or((0, now), |it| (it.count, it.since));
-        let penalty_until =
-            now + LONGEST_PENALTY.min(SHORTEST_PENALTY + now.saturating_duration_since(since));
-        self.failures =
-            has_failed.then_some(FailureStreak { count: count.saturating_add(1), since, penalty_until });
+    pub(crate) fn term_failed(&mut self, now: Instant) {
+        let streak = self.failures.get_or_insert(FailureStreak { count: 0, since: now, penalty_until: now });
+        let penalty = SHORTEST_PENALTY + now.saturating_duration_since(streak.since);
+        streak.count = streak.count.saturating_add(1);
+        streak.penalty_until = now + penalty.min(LONGEST_PENALTY);
     }
 }
 
-/// Whether an instance's calls to the store were failing a moment ago.
+/// Whether an instance's calls to the store were failing a moment ago. If so, it waits for better instances to return.
 #[derive(Debug, Default)]
-pub(crate) struct Outage {
+pub(crate) struct LastOutage {
     recent_until: Option<Instant>,
 }
 
-impl Outage {
+impl LastOutage {
     pub(crate) fn is_recent(&self, now: Instant) -> bool {
         self.recent_until.is_some_and(|until| now < until)
     }
 
-    /// Somebody must lead within ttl plus `wait` of the store's recovery, which came after this call.
+    /// The outage counts as recent for at most ttl plus `wait`, because somebody must lead that soon after a recovery.
     pub(crate) fn call_failed(&mut self, sent_at: Instant, timing: &Timing) {
         self.recent_until = Some(sent_at + timing.ttl + timing.wait);
     }
 
+    /// The store is back, so the outage stays recent only until the others have had time to reconnect and answer.
     pub(crate) fn call_succeeded(&mut self, now: Instant) {
         self.recent_until = self.recent_until.map(|until| until.min(now + OUTAGE_RESERVATION + RESERVATION));
     }
@@ -114,15 +129,15 @@ mod tests {
 
     #[test]
     fn a_failure_counts_for_a_minute_plus_the_time_since_the_first_in_a_row() {
-        let (second, mut ranking) = (|it: u64| Instant::from_millis(it * 1000), Ranking::default());
+        let (second, mut ranking) = (|it: u64| Instant::from_millis(it * 1000), Ranking::new(0));
         for (at, failures, until) in [(0, 1, 60), (1000, 2, 2060)] {
-            ranking.term_ended(second(at), true);
+            ranking.term_failed(second(at));
             assert_eq!(
                 [until - 1, until].map(|it| ranking.rank(second(it))),
                 [Rank::new(failures, 0), Rank::DEFAULT]
             );
         }
-        ranking.term_ended(second(1001), false);
+        ranking.term_succeeded();
         assert_eq!(ranking.rank(second(1001)), Rank::DEFAULT);
     }
 }

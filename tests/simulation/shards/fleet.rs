@@ -11,7 +11,9 @@ use crate::base::Instant;
 use crate::election::model::{
     Action, DataSetId, Group, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing, look,
 };
-use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment};
+use crate::election::rules::machine::{
+    Effect, ElectionActivity, Input, JobState, Machine, Moment, Participant,
+};
 use crate::election::shards::balancer::{Balancer, ShardOrder};
 use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
 use crate::election::store::{GroupKeys, ServerState};
@@ -326,9 +328,9 @@ impl Fleet {
         for (name, order) in &orders {
             match order {
                 ShardOrder::Start => {
-                    let mut machine =
-                        Machine::new(self.instances[who].id.clone(), self.timing, self.moment());
-                    machine.start_as_shard(self.now);
+                    let shard = Participant::Shard { uptime: self.now };
+                    let machine =
+                        Machine::new(self.instances[who].id.clone(), self.timing, shard, self.moment());
                     let (number, alarm) = (self.number(), Instant::NEVER);
                     let election = SimulatedElection {
                         number,
@@ -406,7 +408,12 @@ impl Fleet {
         let (now, is_guarded, mut effects) = (self.moment(), self.is_guarded, Vec::new());
         let Some(election) = self.election(address) else { return };
         election.works &= !matches!(input, Input::WorkReturned { token, .. } if token == election.token);
-        election.machine.set_guarded(is_guarded && election.works);
+        let job = JobState {
+            alive_at: now.at,
+            is_guarded: is_guarded && election.works,
+            has_callbacks: false,
+            starting_until: None,
+        };
         // Only leader work can fail.
         let input = match input {
             Input::WorkStarted { .. } | Input::WorkReturned { has_failed: false, .. } if is_guarded => {
@@ -414,7 +421,7 @@ impl Fleet {
             }
             input => input,
         };
-        election.machine.handle(now, input, &mut effects);
+        election.machine.handle(now, job, input, &mut effects);
         let (alarm, activity) = (election.machine.wake_at(), election.machine.activity(now.at));
         if std::mem::replace(&mut election.alarm, alarm) != alarm && alarm != Instant::NEVER {
             self.input_at(alarm, address, Input::Tick);

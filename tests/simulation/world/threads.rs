@@ -7,7 +7,7 @@ use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, InstanceId, Reason};
-use crate::election::rules::machine::{Effect, Input, Machine, Moment};
+use crate::election::rules::machine::{Effect, Input, JobState, Machine, Moment, Participant};
 
 impl<C: Chance> World<'_, C> {
     /// Delays an event while the instance's driver stands still.
@@ -27,8 +27,9 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         let id: InstanceId = format!("{who}-{}", it.life).as_str().into();
         let moment = Moment { at: it.local(now), dice };
-        let machine = it.machine.insert(Machine::new(id.clone(), it.settings.timing, moment));
-        machine.set_priority(it.settings.priority.unwrap_or(0));
+        let participant =
+            Participant::Elector { is_candidate: true, priority: it.settings.priority.unwrap_or(0) };
+        it.machine = Some(Machine::new(id.clone(), it.settings.timing, participant, moment));
         it.id = id;
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
         (it.last_demotion, it.request, it.seen) = (None, None, 0);
@@ -89,13 +90,15 @@ impl<C: Chance> World<'_, C> {
         self.note_command(who, &input);
         let (it, mut out) = (&mut self.instances[who], Vec::new());
         let machine = it.machine.as_mut()?;
-        machine.set_guarded(it.settings.is_guarded && it.work.is_some());
-        machine.set_has_callbacks(it.callbacks.is_some());
-        machine.await_start(it.work.and_then(|work| work.starting_until));
-        machine.work_was_alive(it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at));
+        let job = JobState {
+            alive_at: it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at),
+            is_guarded: it.settings.is_guarded && it.work.is_some(),
+            has_callbacks: it.callbacks.is_some(),
+            starting_until: it.work.and_then(|work| work.starting_until),
+        };
         match self.plan.bug {
-            Some(bug) => bug.handle(it, moment, input, &mut out),
-            None => machine.handle(moment, input, &mut out),
+            Some(bug) => bug.handle(it, moment, job, input, &mut out),
+            None => machine.handle(moment, job, input, &mut out),
         }
         Some(out)
     }

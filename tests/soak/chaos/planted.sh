@@ -44,16 +44,16 @@ plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/co
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'
-plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine.rs \
-    'self.end_term(now, Reason::WorkFailed, out);' '_ = (now, out);'
+plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine/leading.rs \
+    'match *input {' 'match *input { Input::JobFailed { .. } => {} Input::WorkReturned { .. } => self.has_work = false,'
 plant ignored-guards one_server 'two jobs' src/election/rules/machine.rs \
-    'self.is_guarded = is_guarded;' '_ = is_guarded;'
+    'Step::new(self, now, job,' 'Step::new(self, now, JobState { is_guarded: false, ..job },'
 plant unawaited-callbacks one_server 'two jobs: defaults' src/election/rules/machine.rs \
-    'self.has_callbacks = has_callbacks;' '_ = has_callbacks;'
+    'Step::new(self, now, job,' 'Step::new(self, now, JobState { has_callbacks: false, ..job },'
 plant skipped-demotion one_server 'out of order' src/election/runtime/callbacks/queue.rs \
     'pending.calls.remove(&term.place)' 'pending.calls.remove(&term.place).or(Some(Call::Promote(term.clone(), None)))'
-plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine.rs \
-    '// Only a renewal from before the deadline' 'term.overrun_at = None; //'
+plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine/releasing/clean_up.rs \
+    '// Only a renewal from before the deadline' 'self.clean_up.overrun_at = None; //'
 plant open-fence one_server 'stale write' src/election/store/redis/scripts/fenced_write.lua \
     'if tonumber(highest) > tonumber(token) then return false end' ''
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \

@@ -6,9 +6,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use super::tests::CANDIDATE;
 use super::*;
 use crate::cases::cases;
-use crate::election::model::{HeldLease, LONGEST_TOKEN, Options};
+use crate::election::model::{HeldLease, LONGEST_TOKEN, Options, RenewErrorPolicy};
 use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
@@ -187,7 +188,8 @@ proptest! {
         steps in vec(step(), 0..60),
     ) {
         let mut now = Moment { at: start, dice: 0.5 };
-        let mut machine = Machine::new("me".into(), timing, now);
+        let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
+        let mut job = JobState { alive_at: start, is_guarded: false, has_callbacks: false, starting_until: None };
         let mut leads = None;
         for step in steps {
             now = Moment {
@@ -197,14 +199,18 @@ proptest! {
                 },
                 dice: step.dice,
             };
+            // The job gives no sign of life after its term has begun.
+            if !machine.is_leading() {
+                job.alive_at = now.at;
+            }
             let input = match step.happens {
                 Happens::Input(input) => input,
-                Happens::Answer(result) => Input::Answer { op: machine.last_op, result },
-                Happens::Lead { begins: true } => Input::WorkStarted { token: machine.last_won_token },
-                Happens::Lead { begins: false } => Input::WorkReturned { token: machine.last_won_token, has_failed: true },
+                Happens::Answer(result) => Input::Answer { op: machine.requests.last_op, result },
+                Happens::Lead { begins: true } => Input::WorkStarted { token: machine.requests.last_won_token },
+                Happens::Lead { begins: false } => Input::WorkReturned { token: machine.requests.last_won_token, has_failed: true },
             };
             let (mut out, shown) = (Vec::new(), format!("{input:?}"));
-            machine.handle(now, input, &mut out);
+            machine.handle(now, job, input, &mut out);
             for output in &out {
                 match output {
                     Effect::Promoted { token, deadline, .. } => {
@@ -224,7 +230,7 @@ proptest! {
             prop_assert!(out.len() < 10, "{:?}", out);
             // What is due now is done now: a driver that calls at once again would do nothing else.
             out.clear();
-            machine.handle(now, Input::Tick, &mut out);
+            machine.handle(now, job, Input::Tick, &mut out);
             let wanted = machine.wake_at();
             prop_assert!(
                 wanted > now.at || now.at == Instant::NEVER,
@@ -235,10 +241,10 @@ proptest! {
         }
         // However it was left, it ends.
         let mut out = Vec::new();
-        machine.handle(now, Input::Stop, &mut out);
+        machine.handle(now, job, Input::Stop, &mut out);
         let bound = timing.grace_period + timing.call_limit * 2;
         now.at = now.at + bound;
-        machine.handle(now, Input::Tick, &mut out);
+        machine.handle(now, job, Input::Tick, &mut out);
         prop_assert!(matches!(machine.phase, Phase::Stopped), "{:?}", machine);
         prop_assert_eq!(machine.wake_at(), Instant::NEVER);
         prop_assert!(matches!(out.last(), Some(Effect::Stopped)) || out.is_empty());

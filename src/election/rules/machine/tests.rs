@@ -5,10 +5,13 @@ mod slow_start;
 mod strict;
 
 use super::*;
-use crate::election::model::HeldLease;
+use crate::election::model::{Action, HeldLease, Leader, RenewErrorPolicy};
 use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
+pub(super) const CANDIDATE: Participant = Participant::Elector { is_candidate: true, priority: 0 };
+const NO_JOB: JobState =
+    JobState { alive_at: Instant::NEVER, is_guarded: false, has_callbacks: false, starting_until: None };
 
 /// ttl 1000, wait 1200, no jitter, safety margin 50, call limit 500, lead grace 300 ms.
 ///
@@ -35,6 +38,8 @@ const JITTER: Timing = Timing { jitter: Duration::from_millis(100), ..TIMING };
 /// A machine, and its past in short lines.
 struct Scene {
     machine: Machine,
+    /// Comes with each input. A promotion counts as a sign of life.
+    job: JobState,
     dice: f64,
     now: u64,
 }
@@ -45,8 +50,12 @@ impl Scene {
     }
 
     fn with(timing: Timing, dice: f64) -> Self {
+        Self::of(CANDIDATE, timing, dice)
+    }
+
+    fn of(participant: Participant, timing: Timing, dice: f64) -> Self {
         let now = Moment { at: Instant::from_millis(0), dice };
-        Self { machine: Machine::new("me".into(), timing, now), dice, now: 0 }
+        Self { machine: Machine::new("me".into(), timing, participant, now), job: NO_JOB, dice, now: 0 }
     }
 
     /// Gives an input at a time; what follows must be exactly these lines.
@@ -56,7 +65,10 @@ impl Scene {
         self.now = now;
         let mut out = Vec::new();
         let moment = Moment { at: Instant::from_millis(now), dice: self.dice };
-        self.machine.handle(moment, input, &mut out);
+        self.machine.handle(moment, self.job, input, &mut out);
+        if out.iter().any(|effect| matches!(effect, Effect::Promoted { .. })) {
+            self.job.alive_at = moment.at;
+        }
         let out: Vec<String> = out.iter().map(shown).collect();
         assert_eq!(out, expected, "at {now} ms");
         self
@@ -81,7 +93,7 @@ impl Scene {
     /// The answer to the operation in flight.
     #[track_caller]
     fn answer(&mut self, now: u64, result: Result<Answer, CallError>, expected: &[&str]) -> &mut Self {
-        let op = self.machine.last_op;
+        let op = self.machine.requests.last_op;
         self.at(now, Input::Answer { op, result }, expected)
     }
 
@@ -293,7 +305,8 @@ mod heartbeat {
     fn each_sign_of_life_moves_the_end_also_without_leader_work() {
         let mut scene = leading(WATCHED);
         scene.wakes(500, &["renew 7 by 950"]).answer(510, renewed(), &["renewed until 1450"]);
-        scene.machine.work_was_alive(Instant::from_millis(600));
+        scene.job.alive_at = Instant::from_millis(600);
+        scene.wakes(710, &[]);
         scene.wakes(1000, &["renew 7 by 1450"]).answer(1010, renewed(), &["renewed until 1950"]);
         scene.wakes(1300, &["demoted 7 silent", "leader none", "release 7 by 1800"]);
     }
@@ -456,9 +469,9 @@ mod contending {
             at = millis(scene.machine.wake_at()).expect("it tries again").max(at);
             let mut out = Vec::new();
             let moment = Moment { at: Instant::from_millis(at), dice: 0.5 };
-            scene.machine.handle(moment, Input::Tick, &mut out);
-            let op = scene.machine.last_op;
-            scene.machine.handle(moment, Input::Answer { op, result: unknown() }, &mut out);
+            scene.machine.handle(moment, scene.job, Input::Tick, &mut out);
+            let op = scene.machine.requests.last_op;
+            scene.machine.handle(moment, scene.job, Input::Answer { op, result: unknown() }, &mut out);
             let pause = millis(scene.machine.wake_at()).expect("it tries again") - at;
             assert!(pause <= 600, "{pause}");
         }

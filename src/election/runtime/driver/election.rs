@@ -16,7 +16,9 @@ use crate::election::leadership::{Event, SharedState};
 use crate::election::model::{
     Demotion, Error, ErrorKind, Group, Inspection, InstanceId, Leader, Operation, Reason, Timing, look,
 };
-use crate::election::rules::machine::{Effect, ElectionActivity, Input, Machine, Moment};
+use crate::election::rules::machine::{
+    Effect, ElectionActivity, Input, JobState, Machine, Moment, Participant,
+};
 use crate::election::runtime::callbacks::events::EventSenders;
 use crate::election::runtime::callbacks::queue::{CallQueue, TermCall};
 use crate::election::runtime::callbacks::rules::CallbackWait;
@@ -35,12 +37,6 @@ pub(crate) struct ElectionSetup {
     pub(crate) events: EventSenders,
     /// `None` for an elector.
     pub(crate) on_activity: Option<Box<OnActivity>>,
-}
-
-/// How an instance takes part in an election.
-pub(crate) enum Participant {
-    Elector { is_candidate: bool, priority: i64 },
-    Shard { uptime: Duration },
 }
 
 /// Called when a shard's activity changes. It runs on the driver's thread, so it must not block.
@@ -140,15 +136,7 @@ impl Election {
         calls: Option<Arc<CallQueue>>,
     ) -> Self {
         let now = present_moment();
-        let mut machine = Machine::new(id.clone(), timing, now);
-        match setup.participant {
-            Participant::Elector { is_candidate, priority } => {
-                machine.start_as_candidate(is_candidate);
-                machine.set_priority(priority);
-            }
-            Participant::Shard { uptime } => machine.start_as_shard(uptime),
-        }
-
+        let machine = Machine::new(id.clone(), timing, setup.participant, now);
         Self {
             shared: Arc::clone(&handle.shared),
             handle,
@@ -209,11 +197,8 @@ impl Election {
         // No guard can be added during this call, so the machine never releases a lease that a guard relies on.
         let mut effects = Vec::new();
         let is_guarded = self.shared.decide(|is_guarded| {
-            self.machine.work_was_alive(alive_at);
-            self.machine.set_guarded(is_guarded);
-            self.machine.set_has_callbacks(has_callbacks);
-            self.machine.await_start(self.starting_until);
-            self.machine.handle(now, input, &mut effects);
+            let job = JobState { alive_at, is_guarded, has_callbacks, starting_until: self.starting_until };
+            self.machine.handle(now, job, input, &mut effects);
             self.machine.is_leading()
         });
 

@@ -4,14 +4,14 @@ use super::*;
 
 fn with_callbacks(timing: Timing) -> Scene {
     let mut scene = leading(timing);
-    scene.machine.set_has_callbacks(true);
+    scene.job.has_callbacks = true;
     scene
 }
 
 #[test]
 fn the_release_follows_the_callbacks_without_a_renewal() {
     let mut scene = with_callbacks(TIMING);
-    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none"]).machine.set_has_callbacks(false);
+    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none"]).job.has_callbacks = false;
     scene.at(120, Input::Tick, &["release 7 by 620"]);
 }
 

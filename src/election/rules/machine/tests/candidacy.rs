@@ -16,8 +16,7 @@ fn a_win_that_arrives_after_a_drain_is_released_without_a_promotion() {
 
 #[test]
 fn a_non_candidate_looks_less_and_less_often_and_contends_as_soon_as_it_may() {
-    let mut scene = Scene::new(TIMING);
-    scene.machine.start_as_candidate(false);
+    let mut scene = Scene::of(Participant::Elector { is_candidate: false, priority: 0 }, TIMING, 0.0);
     for at in [0, 25, 75, 175, 375, 775, 1275] {
         scene.looks(at);
     }

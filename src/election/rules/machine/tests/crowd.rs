@@ -23,11 +23,11 @@ fn attempts(
         let Some(now) = millis(at).filter(|now| *now < end) else { return sent };
         let mut moment = || Moment { at, dice: random.random() };
         let mut out = Vec::new();
-        next.handle(moment(), Input::Tick, &mut out);
+        next.handle(moment(), NO_JOB, Input::Tick, &mut out);
         for output in out {
             if let Effect::Send { op, action, .. } = output {
                 sent.extend(matches!(action, Action::Acquire { .. }).then_some(now));
-                next.handle(moment(), Input::Answer { op, result: reply(now) }, &mut Vec::new());
+                next.handle(moment(), NO_JOB, Input::Answer { op, result: reply(now) }, &mut Vec::new());
             }
         }
     }
@@ -45,7 +45,8 @@ fn fifty_that_cannot_reach_the_store_do_not_come_in_step_and_not_often() {
     for seed in 0..rounds(20, 2) {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Moment { at: Instant::from_millis(0), dice: 0.5 };
-        let mut machines: Vec<_> = (0..MACHINES).map(|_| Machine::new("me".into(), JITTERY, now)).collect();
+        let mut machines: Vec<_> =
+            (0..MACHINES).map(|_| Machine::new("me".into(), JITTERY, CANDIDATE, now)).collect();
         // All of them are refused for 30 ttls; they began at the same time.
         let all = attempts(&mut machines, &mut random, 30_000, |_| refused());
         // The second second and what follows: by then the back-off has grown to the wait.
@@ -63,7 +64,8 @@ fn fifty_that_cannot_reach_the_store_do_not_come_in_step_and_not_often() {
 fn fifty_followers_ask_once_for_each_end_of_the_lease_that_they_know() {
     let mut random = StdRng::seed_from_u64(7);
     let now = Moment { at: Instant::from_millis(0), dice: 0.5 };
-    let mut machines: Vec<_> = (0..MACHINES).map(|_| Machine::new("me".into(), JITTERY, now)).collect();
+    let mut machines: Vec<_> =
+        (0..MACHINES).map(|_| Machine::new("me".into(), JITTERY, CANDIDATE, now)).collect();
     // A leader that renews its lease of a second each half of it.
     let all = attempts(&mut machines, &mut random, 30_000, |now| held("leader", 5, 1000 - now % 500));
     // They ask soon after a renewal, when almost all of the ttl is left.

@@ -58,7 +58,7 @@ impl Stage {
     fn new(timing: Timing, way: u64) -> Self {
         let moment = Moment { at: Instant::from_millis(0), dice: 0.5 };
         Self {
-            machine: Machine::new("me".into(), timing, moment),
+            machine: Machine::new("me".into(), timing, CANDIDATE, moment),
             now: 0,
             way,
             lease: None,
@@ -74,7 +74,7 @@ impl Stage {
     fn give(&mut self, input: Input) {
         let mut out = Vec::new();
         let moment = Moment { at: Instant::from_millis(self.now), dice: 0.5 };
-        self.machine.handle(moment, input, &mut out);
+        self.machine.handle(moment, NO_JOB, input, &mut out);
         for output in out {
             match &output {
                 Effect::Send { op, action, until } => {
@@ -317,15 +317,15 @@ fn between_the_latest_renewal_and_the_deadline_lies_a_quarter_of_the_ttl_for_eve
     ] {
         let timing = options.check().expect("legal");
         let mut now = Moment { at: Instant::from_millis(0), dice: 1.0 };
-        let mut machine = Machine::new("me".into(), timing, now);
+        let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
         let mut out = Vec::new();
         let mut answer = won(7);
         // After the acquire, and then after a renewal.
         for _ in 0..2 {
             now.at = machine.wake_at();
-            machine.handle(now, Input::Tick, &mut out);
-            let op = machine.last_op;
-            machine.handle(now, Input::Answer { op, result: answer }, &mut out);
+            machine.handle(now, NO_JOB, Input::Tick, &mut out);
+            let op = machine.requests.last_op;
+            machine.handle(now, NO_JOB, Input::Answer { op, result: answer }, &mut out);
             answer = renewed();
             let Phase::Leading(term) = &machine.phase else { panic!("{options:?}: not leading") };
             let room = term.deadline.saturating_duration_since(machine.wake_at());

@@ -2,10 +2,11 @@
 
 use super::*;
 
+const SHARD: Participant = Participant::Shard { uptime: Duration::ZERO };
+
 #[test]
 fn a_shard_that_finds_its_lease_held_asks_again_soon_and_at_least_five_times_per_ttl() {
-    let mut scene = Scene::new(TIMING);
-    scene.machine.start_as_shard(Duration::ZERO);
+    let mut scene = Scene::of(SHARD, TIMING, 0.0);
     scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
     scene.answer(0, held("other", 9, 1000), &["leader other 9"]);
     for (attempt, at) in (2..).zip([50, 150, 350, 550, 750]) {
@@ -16,8 +17,7 @@ fn a_shard_that_finds_its_lease_held_asks_again_soon_and_at_least_five_times_per
 
 #[test]
 fn a_shard_tries_again_within_a_fifth_of_the_ttl_however_long_an_outage_lasts() {
-    let mut scene = Scene::with(TIMING, 1.0);
-    scene.machine.start_as_shard(Duration::ZERO);
+    let mut scene = Scene::of(SHARD, TIMING, 1.0);
     scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
     scene.answer(0, refused(), &["failed acquire: oh"]);
     for (attempt, at) in (2..).zip([50, 150, 350, 550, 750]) {

@@ -9,9 +9,9 @@ fn awaiting_start() -> Scene {
     scene.answer(0, won(7), &["promoted 7 until 950", "leader me 7"]);
     scene.at(0, Input::WorkStarted { token: 7 }, &[]);
 
-    scene.machine.await_start(Some(Instant::from_millis(700)));
+    scene.job.starting_until = Some(Instant::from_millis(700));
     let now = Moment { at: Instant::from_millis(100), dice: 0.0 };
-    scene.machine.handle(now, Input::SetCandidate(false), &mut Vec::new());
+    scene.machine.handle(now, scene.job, Input::SetCandidate(false), &mut Vec::new());
     scene.answer(100, Ok(Answer::Renewed { left: 900 * MS, resign: false }), &[]);
     scene.wakes(600, &[&format!("renew 7 by {}", 600 + TIMING.retry_limit().as_millis())]);
     scene
@@ -25,7 +25,7 @@ fn a_start_that_never_returns_overruns_after_its_limit() {
 #[test]
 fn the_grace_period_begins_when_the_start_returns() {
     let mut scene = awaiting_start();
-    scene.machine.await_start(None);
+    scene.job.starting_until = None;
     scene.at(650, Input::Tick, &[]).wakes(950, &["overrun 7 since 100"]);
 }
 

@@ -36,10 +36,10 @@ fn a_vanished_lease_is_released_only_once_whatever_the_answer() {
         let mut scene = leading(STRICT);
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "release 7 by 1010"]);
-        let op = scene.machine.last_op;
+        let op = scene.machine.requests.last_op;
         let mut out = Vec::new();
         let moment = Moment { at: Instant::from_millis(520), dice: 0.0 };
-        scene.machine.handle(moment, Input::Answer { op, result: result.clone() }, &mut out);
+        scene.machine.handle(moment, scene.job, Input::Answer { op, result: result.clone() }, &mut out);
         assert!(
             out.iter().any(|output| matches!(output, Effect::ReleaseFinished { unreleased: None })),
             "{out:?}"

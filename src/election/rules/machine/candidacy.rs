@@ -1,0 +1,114 @@
+//! Whether an instance may contend for the lease, and from when.
+
+use std::time::Duration;
+
+use super::ElectionActivity;
+use crate::base::Instant;
+
+/// The first backoff after a failed attempt. It doubles with each further failure.
+pub(super) const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+
+/// All that can keep an instance from contending. Several reasons can hold at once.
+#[derive(Debug)]
+pub(super) struct Candidacy {
+    /// The user's choice.
+    pub(super) is_candidate: bool,
+    /// Whether a callback is stuck.
+    pub(super) is_blocked: bool,
+    /// Set by a stop: the election ends by then.
+    pub(super) stop_by: Option<Instant>,
+    /// A *cooldown* follows trouble with the store. It ends early when another instance releases the lease.
+    cooldown_until: Instant,
+    /// A *pause* follows a step-down or a failed job. Nothing ends it early.
+    paused_until: Instant,
+    /// Until then, the reason for the pause is a failed job.
+    failed_until: Instant,
+    /// How many attempts have failed in a row. For a shard, that includes those that found the lease held.
+    failed_attempts: u32,
+}
+
+impl Candidacy {
+    pub(super) fn new(is_candidate: bool, now: Instant) -> Self {
+        Self {
+            is_candidate,
+            is_blocked: false,
+            stop_by: None,
+            cooldown_until: now,
+            paused_until: now,
+            failed_until: now,
+            failed_attempts: 0,
+        }
+    }
+
+    /// The earliest time for an attempt.
+    pub(super) fn contends_from(&self) -> Instant {
+        if self.is_candidate { self.resumes_at() } else { Instant::NEVER }
+    }
+
+    /// When both the cooldown and the pause are over. Never while a callback is stuck.
+    pub(super) fn resumes_at(&self) -> Instant {
+        if self.is_blocked { Instant::NEVER } else { self.cooldown_until.max(self.paused_until) }
+    }
+
+    /// Whether this instance would keep a lease that it has just won.
+    pub(super) fn wants_lease(&self, now: Instant) -> bool {
+        self.is_candidate && !self.is_blocked && !self.is_stopping() && now >= self.paused_until
+    }
+
+    /// The activity of a follower that has no attempt in flight.
+    pub(super) fn activity(&self, now: Instant) -> ElectionActivity {
+        if now < self.failed_until {
+            ElectionActivity::Failed
+        } else if now < self.resumes_at() {
+            ElectionActivity::Paused
+        } else if self.is_candidate {
+            ElectionActivity::Contending
+        } else {
+            ElectionActivity::Idle
+        }
+    }
+
+    pub(super) fn cool_down_until(&mut self, end: Instant) {
+        self.cooldown_until = end;
+    }
+
+    pub(super) fn end_cooldown(&mut self, now: Instant) {
+        self.cooldown_until = now;
+    }
+
+    /// Begins or extends the pause. It is never shortened.
+    pub(super) fn pause_until(&mut self, end: Instant) {
+        self.paused_until = self.paused_until.max(end);
+    }
+
+    /// Pauses until `end`, and reports the whole pause as [`ElectionActivity::Failed`].
+    pub(super) fn pause_after_failure(&mut self, end: Instant) {
+        self.pause_until(end);
+        self.failed_until = self.paused_until;
+    }
+
+    /// Counts a failed attempt, and returns the backoff after it. The caller caps that.
+    pub(super) fn next_backoff(&mut self) -> Duration {
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failed_attempts.min(30));
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
+        backoff
+    }
+
+    pub(super) fn reset_backoff(&mut self) {
+        self.failed_attempts = 0;
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stop_by.is_some()
+    }
+
+    /// Whether a stop has used up its time, so that the election must end now.
+    pub(super) fn is_stop_overdue(&self, now: Instant) -> bool {
+        self.stop_by.is_some_and(|stop_by| now >= stop_by)
+    }
+
+    /// Returns `time`, or the deadline of a stop if that is earlier.
+    pub(super) fn cap_at_stop(&self, time: Instant) -> Instant {
+        self.stop_by.map_or(time, |stop_by| stop_by.min(time))
+    }
+}

@@ -1,0 +1,262 @@
+//! A leader **renews** the lease every half ttl. Each renewal moves the deadline, and the term ends if that passes.
+//!
+//! If the store may have lost the lease, the leader *verifies* it with an early renewal, whose failure does not end the term.
+
+use std::time::Duration;
+
+use super::releasing::{Releasing, TermSummary};
+use super::{Effect, Input, Phase, Requests, Step};
+use crate::base::Instant;
+use crate::election::model::{Action, Answer, Leader, Operation, Reason, RenewErrorPolicy, Timing};
+use crate::redis::CallError;
+
+/// A flapping connection causes about this many early renewals per ttl at most.
+const EARLY_RENEWALS_PER_TTL: u32 = 10;
+
+/// A term in which this instance leads.
+#[derive(Debug)]
+pub(super) struct Leading {
+    pub(super) token: u64,
+    /// When the last successful acquire or renew was sent.
+    renewed_at: Instant,
+    /// When the term ends unless it is renewed. `SharedState` has the same deadline, and the last word: see
+    /// [`Input::RenewedTooLate`].
+    pub(super) deadline: Instant,
+    /// The latest expiry of the lease. Even a renewal that was not answered may have moved it.
+    expires_at: Instant,
+    /// When to send the next renewal.
+    renew_at: Instant,
+    /// Why renewals fail under [`RenewErrorPolicy::Retry`]. It is reported only if the term expires because of it.
+    error: Option<CallError>,
+
+    /// When to send an early renewal. Never if there is no doubt about the lease.
+    verify_at: Instant,
+    /// When the last early renewal was sent.
+    verified_at: Option<Instant>,
+
+    /// Whether leader work runs.
+    has_work: bool,
+    /// When the job counts as hanging, unless it gives a sign of life first. Never without a heartbeat.
+    silent_at: Instant,
+}
+
+/// Renewing the lease.
+impl Leading {
+    /// Promotes this instance, whose winning attempt was sent at `sent_at`.
+    pub(super) fn begin(token: u64, sent_at: Instant, step: &mut Step<'_>) -> Self {
+        let deadline = deadline(sent_at, step.timing);
+        step.emit(Effect::Promoted { token, sent_at, deadline });
+        step.set_leader(Some(Leader::new(step.id, Some(token))));
+        Self {
+            token,
+            renewed_at: sent_at,
+            deadline,
+            expires_at: sent_at + step.timing.ttl,
+            renew_at: next_renewal(sent_at, step),
+            error: None,
+            verify_at: Instant::NEVER,
+            verified_at: None,
+            has_work: false,
+            silent_at: heartbeat_deadline(step.now, step.timing),
+        }
+    }
+
+    pub(super) fn wake_at(&self, requests: &Requests) -> Instant {
+        let send_at = requests.if_idle(self.renew_at.min(self.verify_at));
+        send_at.min(self.deadline).min(self.silent_at)
+    }
+
+    /// Ends the term if it was not renewed in time, or if its job has missed a heartbeat.
+    pub(super) fn check_deadlines(mut self, step: &mut Step<'_>) -> Phase {
+        self.silent_at = heartbeat_deadline(step.job.alive_at, step.timing);
+        if step.now >= self.deadline {
+            self.end(Reason::Expired, step)
+        } else if step.now >= self.silent_at {
+            self.end(Reason::Silent, step)
+        } else {
+            Phase::Leading(self)
+        }
+    }
+
+    /// Sends a renewal if one is due.
+    pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
+        if step.requests.is_idle() && step.now >= self.renew_at.min(self.verify_at) {
+            self.renew(step);
+        }
+        Phase::Leading(self)
+    }
+
+    fn renew(&mut self, step: &mut Step<'_>) {
+        self.expires_at = step.now + step.timing.ttl;
+        self.verify_at = Instant::NEVER;
+        let is_early = step.now < self.renew_at;
+        if is_early {
+            self.verified_at = Some(step.now);
+        }
+
+        // A renewal whose failure would end the term gets all the time that is left. Any other leaves time for a retry.
+        let is_last_chance = !is_early && step.timing.renew_error == RenewErrorPolicy::Demote;
+        let until = if is_last_chance {
+            self.deadline
+        } else {
+            self.deadline.min(step.now + step.timing.retry_limit())
+        };
+        step.send(Action::Renew { token: self.token }, until);
+    }
+
+    pub(super) fn renewal_answered(
+        mut self,
+        sent_at: Instant,
+        result: Result<Answer, CallError>,
+        step: &mut Step<'_>,
+    ) -> Phase {
+        match result {
+            Ok(Answer::Renewed { left, resign }) => {
+                self.renewed_at = sent_at;
+                self.deadline = deadline(sent_at, step.timing);
+                self.renew_at = next_renewal(sent_at, step);
+                self.error = None;
+                step.emit(Effect::Renewed { sent_at, deadline: self.deadline, left });
+                if resign { self.end(Reason::Resigned, step) } else { Phase::Leading(self) }
+            }
+            // The lease is gone, or belongs to another term.
+            Ok(answer) => {
+                let mut releasing = self.demote(Reason::Lost, Duration::ZERO, step);
+                releasing.lease_was_lost(sent_at, answer, step);
+                Phase::Releasing(releasing)
+            }
+            Err(error) => self.renewal_failed(sent_at, error, step),
+        }
+    }
+
+    /// Ends the term or plans a retry, as the user's policy says. An early renewal is always retried.
+    fn renewal_failed(mut self, sent_at: Instant, error: CallError, step: &mut Step<'_>) -> Phase {
+        let was_early = sent_at < self.renew_at;
+        if was_early {
+            self.verify_after(sent_at, step.timing);
+            return Phase::Leading(self);
+        }
+
+        match step.timing.renew_error {
+            RenewErrorPolicy::Demote => {
+                let phase = self.end(Reason::RenewError, step);
+                step.report(Operation::Renew, error);
+                phase
+            }
+            RenewErrorPolicy::Retry => {
+                self.renew_at = step.now + step.timing.retry_pause();
+                // Shortly before the deadline, a renewal may fail only for lack of time. Then an earlier error says more.
+                let had_enough_time = sent_at + step.timing.retry_limit() <= self.deadline;
+                if had_enough_time || self.error.is_none() {
+                    self.error = Some(error);
+                }
+                Phase::Leading(self)
+            }
+        }
+    }
+}
+
+/// Ending the term.
+impl Leading {
+    /// Ends the term. If its job has failed, this instance then leaves the lease to others for `wait`.
+    pub(super) fn end(self, reason: Reason, step: &mut Step<'_>) -> Phase {
+        let pause = if reason.is_failure() { step.timing.wait } else { Duration::ZERO };
+        Phase::Releasing(self.demote(reason, pause, step))
+    }
+
+    /// Announces the end of the term, and begins its release. `pause` is how long not to contend after a failed job.
+    pub(super) fn demote(self, reason: Reason, pause: Duration, step: &mut Step<'_>) -> Releasing {
+        step.emit(Effect::Demoted { token: self.token, reason });
+        Self::update_candidacy(reason, pause, step);
+
+        let mut is_unexplained = false;
+        if reason == Reason::Expired {
+            match self.error {
+                Some(error) => step.report(Operation::Renew, error),
+                None => is_unexplained = true,
+            }
+        }
+
+        let term = TermSummary {
+            token: self.token,
+            reason,
+            pause,
+            expires_at: self.expires_at,
+            is_unexplained,
+            has_work: self.has_work,
+            needs_verifying: self.verify_at != Instant::NEVER,
+        };
+        Releasing::after_term(&term, step)
+    }
+
+    /// Gives the other instances a chance after a term that ended badly. Trouble with the store says nothing about the job,
+    /// so it does not change this instance's rank.
+    fn update_candidacy(reason: Reason, pause: Duration, step: &mut Step<'_>) {
+        match reason {
+            Reason::SteppedDown | Reason::Resigned | Reason::Stopped => step.ranking.term_succeeded(),
+            Reason::WorkFailed | Reason::Silent => {
+                step.ranking.term_failed(step.now);
+                step.candidacy.pause_after_failure(step.now + pause);
+            }
+            // This policy has a shorter cooldown, which begins after the release.
+            Reason::Expired if step.timing.renew_error == RenewErrorPolicy::Retry => {}
+            Reason::Expired | Reason::RenewError => {
+                step.candidacy.cool_down_until(step.now + step.timing.wait)
+            }
+            Reason::Lost => {}
+        }
+    }
+}
+
+/// News of the job, and doubts about the lease.
+impl Leading {
+    pub(super) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
+        match *input {
+            Input::WorkStarted { token } if token == self.token => self.has_work = true,
+            Input::WorkReturned { token, has_failed: false } if token == self.token => self.has_work = false,
+            // The term ends first. Its clean-up then learns that the work has returned.
+            Input::WorkReturned { token, has_failed: true } if token == self.token => {
+                return self.demote(Reason::WorkFailed, step.timing.wait, step).handle(input, step);
+            }
+            Input::JobFailed { token } if token == self.token => return self.end(Reason::WorkFailed, step),
+            Input::RenewedTooLate => return self.end(Reason::Expired, step),
+
+            Input::RenewNow => self.verify_by(step.now),
+            // The primary may have moved, and the new one may lack even the latest renewal.
+            Input::NotificationsLost => match self.verified_at {
+                Some(verified_at) => self.verify_after(verified_at, step.timing),
+                None => self.verify_by(step.now),
+            },
+            Input::NotificationsRestored => self.verify_after(self.renewed_at, step.timing),
+            _ => {}
+        }
+        Phase::Leading(self)
+    }
+
+    /// Plans an early renewal, but not right after the request sent at `previous`. So a flapping connection cannot flood the
+    /// store.
+    pub(super) fn verify_after(&mut self, previous: Instant, timing: &Timing) {
+        self.verify_by(previous + timing.ttl / EARLY_RENEWALS_PER_TTL);
+    }
+
+    /// Plans an early renewal for `at`, unless one is planned sooner.
+    fn verify_by(&mut self, at: Instant) {
+        self.verify_at = self.verify_at.min(at);
+    }
+}
+
+/// Until when an instance may lead after a successful acquire or renew. It counts from before the request was sent, so it
+/// passes before the lease expires, however slow the network is.
+pub(super) fn deadline(sent_at: Instant, timing: &Timing) -> Instant {
+    sent_at + (timing.ttl - timing.safety_margin)
+}
+
+/// When the next renewal is due after a successful acquire or renew.
+pub(super) fn next_renewal(sent_at: Instant, step: &Step<'_>) -> Instant {
+    sent_at + step.timing.renewal_interval() + step.jitter()
+}
+
+/// When a job that was last alive at this time counts as hanging.
+fn heartbeat_deadline(alive_at: Instant, timing: &Timing) -> Instant {
+    timing.max_silence.map_or(Instant::NEVER, |max_silence| alive_at + max_silence)
+}

@@ -1,0 +1,257 @@
+//! After its term, an instance waits for the user's code to [`clean_up`], and then **releases** the lease. A failed release
+//! is repeated until the lease has expired.
+
+mod clean_up;
+
+use std::time::Duration;
+
+use super::candidacy::FIRST_BACKOFF;
+use super::requests::{Requests, SentRequest};
+use super::{Effect, ElectionActivity, Following, Phase, Step, UnreleasedLease, following};
+use crate::base::Instant;
+use crate::election::model::{Action, Answer, Operation, Reason, RenewErrorPolicy};
+use crate::redis::{CallError, ErrorClass};
+use clean_up::CleanUpWait;
+
+/// The shortest delay before a failed release is sent again.
+const SHORTEST_RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Later delays are the time since the term ended, divided by this. So a release comes at most 0.5 % of an outage late.
+const RETRY_DELAY_DIVISOR: u32 = 200;
+/// The token of no term. A release with it makes the store say under which token this instance holds the lease.
+const UNKNOWN_TOKEN: u64 = 0;
+
+/// This instance does not lead, but may still hold the lease.
+#[derive(Debug)]
+pub(super) struct Releasing {
+    token: u64,
+    ended_at: Instant,
+    /// Why the term ended. `None` if it never began.
+    reason: Option<Reason>,
+    /// See [`TermSummary::is_unexplained`].
+    is_unexplained: bool,
+    lease: OwnLease,
+    /// The latest expiry of the lease.
+    expires_at: Instant,
+    clean_up: CleanUpWait,
+    /// When to send the next request: a renewal during the clean-up, and a release after it.
+    send_at: Instant,
+    /// Why the last release failed.
+    error: Option<CallError>,
+    /// When to try to win the lease again: at the end of another instance's lease, if that is known.
+    contend_at: Instant,
+}
+
+/// What has become of this instance's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OwnLease {
+    MayBeHeld,
+    /// It has vanished before its expiry, in strict mode. The other instances wait until it would have expired, unless a
+    /// release tells them that nobody leads.
+    Vanished,
+    Gone,
+}
+
+/// What a term passes on to its release.
+pub(super) struct TermSummary {
+    pub(super) token: u64,
+    pub(super) reason: Reason,
+    /// How long not to contend after the clean-up.
+    pub(super) pause: Duration,
+    pub(super) expires_at: Instant,
+    /// The term has expired, and no error has said why. A renewal that is still in flight may.
+    pub(super) is_unexplained: bool,
+    pub(super) has_work: bool,
+    /// An early renewal was planned.
+    pub(super) needs_verifying: bool,
+}
+
+/// Releasing the lease.
+impl Releasing {
+    pub(super) fn after_term(term: &TermSummary, step: &Step<'_>) -> Self {
+        Self {
+            reason: Some(term.reason),
+            is_unexplained: term.is_unexplained,
+            clean_up: CleanUpWait::begin(term, step),
+            ..Self::without_term(term.token, step.now, term.expires_at)
+        }
+    }
+
+    /// Releases a lease under which no term has begun, so that there is nothing to clean up.
+    pub(super) fn without_term(token: u64, now: Instant, expires_at: Instant) -> Self {
+        Self {
+            token,
+            ended_at: now,
+            reason: None,
+            is_unexplained: false,
+            lease: OwnLease::MayBeHeld,
+            expires_at,
+            clean_up: CleanUpWait::default(),
+            send_at: now,
+            error: None,
+            contend_at: now,
+        }
+    }
+
+    pub(super) fn wake_at(&self, requests: &Requests) -> Instant {
+        let release_or_expiry = requests.if_idle(self.send_at.min(self.expires_at));
+        self.clean_up_wake_at(requests).unwrap_or(release_or_expiry)
+    }
+
+    /// Waits for the clean-up, then sends the release, and finishes once the lease is gone.
+    pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
+        self.update_clean_up(step);
+        if step.candidacy.is_stop_overdue(step.now) {
+            return self.finish(step);
+        }
+
+        let has_expired = step.requests.is_idle() && step.now >= self.expires_at;
+        if has_expired && self.lease == OwnLease::MayBeHeld {
+            self.lease = OwnLease::Gone;
+        }
+        if self.is_cleaning_up() {
+            return self.advance_clean_up(step);
+        }
+        if !step.requests.is_idle() {
+            return Phase::Releasing(self);
+        }
+
+        match self.lease {
+            OwnLease::MayBeHeld if step.now >= self.send_at => self.release(step),
+            OwnLease::MayBeHeld => {}
+            // One release tells the others. It is not repeated.
+            OwnLease::Vanished => {
+                self.release(step);
+                self.lease = OwnLease::Gone;
+            }
+            // The next attempt may be due at once.
+            OwnLease::Gone => return self.finish(step).advance(step),
+        }
+        Phase::Releasing(self)
+    }
+
+    fn release(&self, step: &mut Step<'_>) {
+        let until = step.candidacy.cap_at_stop(step.now + step.timing.call_limit);
+        step.send(Action::Release { token: self.token }, until);
+    }
+
+    /// Takes the answer to a release, or to a renewal that came before it.
+    pub(super) fn answered(
+        self,
+        request: &SentRequest,
+        result: Result<Answer, CallError>,
+        step: &mut Step<'_>,
+    ) -> Phase {
+        if matches!(request.action, Action::Renew { .. }) {
+            return self.renewal_answered(request.sent_at, result, step);
+        }
+        match result {
+            Ok(answer) => self.release_answered(answer, step),
+            Err(error) => self.release_failed(error, step),
+        }
+    }
+
+    /// Finishes, unless the answer shows another lease of this instance, which is released next.
+    fn release_answered(mut self, answer: Answer, step: &mut Step<'_>) -> Phase {
+        if let Some(token) = self.unnoticed_win(&answer, step) {
+            self.token = token;
+            self.send_at = step.now;
+            return Phase::Releasing(self);
+        }
+        self.lease = OwnLease::Gone;
+        step.note_holder(Operation::Release, answer);
+        self.finish(step)
+    }
+
+    /// Plans a retry. After a permanent error it gives up, since the lease expires before anybody can fix the cause.
+    fn release_failed(mut self, error: CallError, step: &mut Step<'_>) -> Phase {
+        let is_permanent = error.class() == ErrorClass::Permanent;
+        self.error = Some(error);
+        if is_permanent {
+            return self.finish(step);
+        }
+
+        let delay = step.now.saturating_duration_since(self.ended_at) / RETRY_DELAY_DIVISOR;
+        self.send_at = step.now + delay.max(SHORTEST_RETRY_DELAY);
+        Phase::Releasing(self)
+    }
+
+    /// Reports how the release has ended. This instance then stops, or follows again.
+    fn finish(self, step: &mut Step<'_>) -> Phase {
+        let unreleased = self.unreleased(step.now);
+        if step.candidacy.is_stopping() {
+            return step.finish_stop(unreleased);
+        }
+        step.emit(Effect::ReleaseFinished { unreleased });
+
+        let timing = step.timing;
+        match self.reason {
+            // The pause counts from here, however long the work took to end: another instance must get the lease.
+            Some(Reason::Resigned) => step.candidacy.pause_until(step.now + timing.wait),
+            // The others get the first try, since their connections may be better.
+            Some(Reason::Expired) if timing.renew_error == RenewErrorPolicy::Retry => {
+                let head_start = timing.jitter + FIRST_BACKOFF;
+                step.candidacy.cool_down_until(step.now + head_start.min(timing.wait));
+            }
+            _ => {}
+        }
+        Phase::Following(Following::after_release(self.contend_at, step))
+    }
+
+    /// The lease that this instance leaves to expire, if there is one.
+    fn unreleased(&self, now: Instant) -> Option<UnreleasedLease> {
+        if self.lease != OwnLease::MayBeHeld || now >= self.expires_at {
+            return None;
+        }
+        Some(UnreleasedLease {
+            token: (self.token != UNKNOWN_TOKEN).then_some(self.token),
+            expires_at: self.expires_at,
+            work_runs: self.clean_up.is_job_stuck(),
+            error: self.error.clone(),
+        })
+    }
+
+    pub(super) fn activity(&self) -> ElectionActivity {
+        if self.token == UNKNOWN_TOKEN {
+            // No attempt is known to have won.
+            ElectionActivity::Contending
+        } else if self.lease == OwnLease::MayBeHeld {
+            ElectionActivity::Holding
+        } else {
+            ElectionActivity::Overrunning
+        }
+    }
+}
+
+/// A lease that was lost, or that was won without this instance's knowledge.
+impl Releasing {
+    /// Takes the refusal of a renewal, which has just ended the term.
+    pub(super) fn lease_was_lost(&mut self, sent_at: Instant, answer: Answer, step: &mut Step<'_>) {
+        let is_strict = step.timing.strict.is_some();
+        self.lease = if is_strict && answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
+
+        // Only another instance's lease is a reason to wait. One with this instance's id can be won at once.
+        if let Answer::Held(lease) = &answer
+            && lease.holder != *step.id
+        {
+            self.contend_at = following::retry_time(lease, sent_at, step);
+        }
+        step.note_holder(Operation::Renew, answer);
+    }
+
+    /// Releases whatever an unanswered attempt may have won.
+    pub(super) fn after_unanswered_attempt(step: &Step<'_>) -> Self {
+        Self::without_term(UNKNOWN_TOKEN, step.now, step.now + step.timing.ttl)
+    }
+
+    /// The token of a lease that an unanswered attempt has won, if the answer to a release shows one that must go too.
+    fn unnoticed_win(&self, answer: &Answer, step: &Step<'_>) -> Option<u64> {
+        // An instance that is going to contend takes such a lease over with its next attempt.
+        let is_leaving = step.candidacy.is_stopping() || self.token == UNKNOWN_TOKEN;
+        match answer {
+            Answer::Held(lease) if is_leaving && lease.holder == *step.id => {
+                lease.token.filter(|token| *token != self.token)
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! How a release waits for the user's code.
+//!
+//! - The *job*, which is leader work or whatever holds a guard, gets the grace period. Meanwhile the lease is still renewed,
+//!   so no other instance begins to work beside it. A job that takes longer is an *overrun*: it is reported, and the lease is
+//!   left to expire.
+//! - Callbacks without a guard get the safety margin, for which the lease needs no renewal. Then the release goes ahead.
+
+use std::time::Duration;
+
+use super::{OwnLease, Releasing, TermSummary};
+use crate::base::Instant;
+use crate::election::model::{Action, Answer, Operation, Reason, Timing};
+use crate::election::rules::machine::{Effect, Input, Phase, Requests, Step, leading};
+use crate::redis::CallError;
+
+/// What holds a release back. By default, nothing does.
+#[derive(Debug, Default)]
+pub(super) struct CleanUpWait {
+    /// Whether leader work runs.
+    has_work: bool,
+    /// Set while the job runs: when to report the next overrun. The first is at the end of the grace period.
+    overrun_at: Option<Instant>,
+    /// Set while the release waits for callbacks: when it goes ahead anyway.
+    callbacks_until: Option<Instant>,
+    /// The job has missed a heartbeat or outlived its grace period, so the lease is no longer renewed for it.
+    lets_expire: bool,
+    /// The store may have lost the lease since the last renewal was sent.
+    needs_verifying: bool,
+    /// How long not to contend once the clean-up has ended.
+    pause: Duration,
+}
+
+impl CleanUpWait {
+    pub(super) fn begin(term: &TermSummary, step: &Step<'_>) -> Self {
+        // A service cannot be stopped while it is starting, so a step-down postpones its grace period.
+        let grace_from = match step.job.starting_until {
+            Some(until) if term.reason == Reason::SteppedDown => until.max(step.now),
+            _ => step.now,
+        };
+        let job_runs = term.has_work || step.job.is_guarded;
+        Self {
+            has_work: term.has_work,
+            overrun_at: job_runs.then_some(grace_from + step.timing.grace_period),
+            callbacks_until: step.job.has_callbacks.then_some(step.now + step.timing.callback_limit()),
+            lets_expire: term.reason == Reason::Silent,
+            needs_verifying: term.needs_verifying,
+            pause: term.pause,
+        }
+    }
+
+    fn awaits_job(&self) -> bool {
+        self.overrun_at.is_some()
+    }
+
+    fn awaits_callbacks(&self) -> bool {
+        self.callbacks_until.is_some()
+    }
+
+    /// Whether the job still runs after a missed heartbeat, or after its grace period.
+    pub(super) fn is_job_stuck(&self) -> bool {
+        self.awaits_job() && self.lets_expire
+    }
+}
+
+impl Releasing {
+    pub(crate) fn is_cleaning_up(&self) -> bool {
+        self.clean_up.awaits_job() || self.clean_up.awaits_callbacks()
+    }
+
+    /// Whether the lease is still being renewed, to protect a job in its grace period.
+    pub(crate) fn renews_for_job(&self) -> bool {
+        self.clean_up.awaits_job() && self.lease == OwnLease::MayBeHeld && !self.clean_up.lets_expire
+    }
+
+    /// How long a stop must allow for the clean-up.
+    pub(crate) fn clean_up_limit(&self, timing: &Timing) -> Duration {
+        if self.clean_up.awaits_job() {
+            timing.grace_period
+        } else if self.clean_up.awaits_callbacks() {
+            timing.callback_limit()
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Keeps this instance from contending for at least `pause` once the clean-up has ended.
+    pub(crate) fn pause_after_clean_up(&mut self, pause: Duration) {
+        self.clean_up.pause = self.clean_up.pause.max(pause);
+    }
+
+    /// When the clean-up next needs a tick. `None` if it is over.
+    pub(super) fn clean_up_wake_at(&self, requests: &Requests) -> Option<Instant> {
+        let Some(overrun_at) = self.clean_up.overrun_at else { return self.clean_up.callbacks_until };
+        let renewal_or_expiry = match self.lease {
+            OwnLease::MayBeHeld if self.clean_up.lets_expire => self.expires_at,
+            OwnLease::MayBeHeld => self.send_at,
+            OwnLease::Vanished | OwnLease::Gone => Instant::NEVER,
+        };
+        Some(overrun_at.min(requests.if_idle(renewal_or_expiry)))
+    }
+
+    /// Stops waiting for a job that has ended, and for callbacks that have returned or had their time.
+    pub(super) fn update_clean_up(&mut self, step: &mut Step<'_>) {
+        if !self.is_cleaning_up() {
+            return;
+        }
+        if !self.clean_up.has_work && !step.job.is_guarded {
+            self.clean_up.overrun_at = None;
+        }
+        if !step.job.has_callbacks || self.clean_up.callbacks_until.is_some_and(|until| step.now >= until) {
+            self.clean_up.callbacks_until = None;
+        }
+
+        if !self.is_cleaning_up() {
+            self.clean_up_ended(step);
+        }
+    }
+
+    /// Makes the release due, and starts the pause.
+    fn clean_up_ended(&mut self, step: &mut Step<'_>) {
+        self.send_at = step.now;
+
+        // A stop does not spend the rest of the grace period on the release.
+        if let Some(stop_by) = step.candidacy.stop_by {
+            step.candidacy.stop_by = Some(stop_by.min(step.now + step.timing.release_limit()));
+        }
+
+        // A pause that had passed during the clean-up would give no other instance a chance.
+        let pause_end = step.now + self.clean_up.pause;
+        if self.has_term_failed() {
+            step.candidacy.pause_after_failure(pause_end);
+        } else {
+            step.candidacy.pause_until(pause_end);
+        }
+    }
+
+    /// Renews the lease for the job during its grace period, and reports an overrun after it.
+    pub(super) fn advance_clean_up(mut self, step: &mut Step<'_>) -> Phase {
+        self.begin_postponed_grace(step);
+        if self.clean_up.overrun_at.is_some_and(|overrun_at| step.now >= overrun_at) {
+            return self.overrun(step);
+        }
+        if self.renews_for_job() && step.requests.is_idle() && step.now >= self.send_at {
+            self.renew(step);
+        }
+        Phase::Releasing(self)
+    }
+
+    /// A grace period that waits for a service's start begins when that returns, the instance stops, or the lease is gone.
+    fn begin_postponed_grace(&mut self, step: &Step<'_>) {
+        let still_waits = step.job.starting_until.is_some()
+            && !step.candidacy.is_stopping()
+            && self.lease == OwnLease::MayBeHeld;
+        if still_waits || self.clean_up.is_job_stuck() {
+            return;
+        }
+        // This leaves a grace period alone that has already begun.
+        if let Some(overrun_at) = self.clean_up.overrun_at {
+            self.clean_up.overrun_at = Some(overrun_at.min(step.now + step.timing.grace_period));
+        }
+    }
+
+    /// Reports that the job still runs, and will do so again after `wait`. A stop waits no longer.
+    fn overrun(mut self, step: &mut Step<'_>) -> Phase {
+        self.clean_up.lets_expire = true;
+        self.clean_up.overrun_at = Some(step.now + step.timing.wait);
+        step.emit(Effect::WorkOverran { token: self.token, ended_at: self.ended_at });
+        if step.candidacy.is_stopping() { self.finish(step) } else { Phase::Releasing(self) }
+    }
+
+    fn renew(&mut self, step: &mut Step<'_>) {
+        self.expires_at = step.now + step.timing.ttl;
+        self.clean_up.needs_verifying = false;
+        let until = step.candidacy.cap_at_stop(step.now + step.timing.retry_limit());
+        step.send(Action::Renew { token: self.token }, until);
+    }
+
+    /// Takes the answer to a renewal for the job, or to one that was in flight when the term ended. If no job runs, the
+    /// release is due at once.
+    pub(super) fn renewal_answered(
+        mut self,
+        sent_at: Instant,
+        result: Result<Answer, CallError>,
+        step: &mut Step<'_>,
+    ) -> Phase {
+        let job_runs = self.clean_up.awaits_job();
+        match result {
+            Ok(Answer::Renewed { .. }) => {
+                let can_wait = job_runs && !self.clean_up.needs_verifying;
+                self.send_at = if can_wait { leading::next_renewal(sent_at, step) } else { step.now };
+            }
+            Ok(answer) => {
+                self.lease = OwnLease::Gone;
+                step.note_holder(Operation::Renew, answer);
+            }
+            Err(error) => {
+                self.send_at = if job_runs { step.now + step.timing.retry_pause() } else { step.now };
+                // Only a renewal from before the deadline says why the term expired.
+                if self.is_unexplained && sent_at < self.ended_at {
+                    step.report(Operation::Renew, error);
+                }
+            }
+        }
+        Phase::Releasing(self)
+    }
+
+    /// Takes news of the job, or a doubt about the lease.
+    pub(crate) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
+        match *input {
+            // The term ended just as the work was started.
+            Input::WorkStarted { token } if token == self.token => {
+                self.clean_up.has_work = true;
+                self.clean_up.overrun_at = Some(self.ended_at + step.timing.grace_period);
+            }
+            Input::WorkReturned { token, .. } if token == self.token => self.work_returned(step),
+            Input::CleanUpFailed => self.clean_up_failed(step),
+            // The job still relies on the lease, so a renewal verifies it at once.
+            Input::RenewNow | Input::NotificationsLost | Input::NotificationsRestored
+                if self.clean_up.awaits_job() =>
+            {
+                self.clean_up.needs_verifying = true;
+                self.send_at = step.now;
+            }
+            _ => {}
+        }
+        Phase::Releasing(self)
+    }
+
+    fn work_returned(&mut self, step: &Step<'_>) {
+        self.clean_up.has_work = false;
+
+        // If renewals stopped only because this work had missed a heartbeat, they resume: a guard may still need the lease.
+        let is_in_grace_period = step.now < self.ended_at + step.timing.grace_period;
+        if self.clean_up.lets_expire && is_in_grace_period {
+            self.clean_up.lets_expire = false;
+            self.send_at = step.now;
+        }
+    }
+
+    /// Treats a clean-up that has panicked like a failed job. One term lowers the rank only once.
+    fn clean_up_failed(&mut self, step: &mut Step<'_>) {
+        self.pause_after_clean_up(step.timing.wait);
+        if !self.has_term_failed() {
+            step.ranking.term_failed(step.now);
+        }
+    }
+
+    fn has_term_failed(&self) -> bool {
+        self.reason.is_some_and(Reason::is_failure)
+    }
+}

@@ -1,0 +1,95 @@
+//! An election's requests to the store. At most one is in flight.
+
+use crate::base::Instant;
+use crate::election::model::{Action, Answer};
+use crate::redis::{CallError, ErrorClass};
+
+/// The request in flight, and what the answers to earlier ones have shown.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    in_flight: Option<SentRequest>,
+    pub(super) last_op: u64,
+    last_attempt: u64,
+    /// The highest token that any answer had.
+    pub(super) highest_token: u64,
+    pub(super) last_won_token: u64,
+    needs_intervention: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct SentRequest {
+    pub(super) action: Action,
+    /// When the machine asked for it. That is before anything was sent, so a term's deadline can count from it.
+    pub(super) sent_at: Instant,
+}
+
+impl Requests {
+    pub(super) fn new(last_attempt: u64) -> Self {
+        Self { last_attempt, ..Self::default() }
+    }
+
+    /// Notes a new request, and returns the number that its answer will have.
+    pub(super) fn begin(&mut self, action: Action, now: Instant) -> u64 {
+        self.in_flight = Some(SentRequest { action, sent_at: now });
+        self.last_op += 1;
+        self.last_op
+    }
+
+    /// Notes the result of the request in flight, and returns that request. `None` if the result is not for it.
+    pub(super) fn finish(&mut self, op: u64, result: &Result<Answer, CallError>) -> Option<SentRequest> {
+        if op != self.last_op {
+            return None;
+        }
+        let request = self.in_flight.take()?;
+
+        if let Ok(Answer::Held(lease)) = result {
+            self.highest_token = self.highest_token.max(lease.token.unwrap_or(0));
+        }
+        self.needs_intervention = match result {
+            // A lease without an expiry stays until somebody deletes it.
+            Ok(Answer::Held(lease)) => lease.remaining.is_none(),
+            Ok(_) => false,
+            Err(error) => error.class() == ErrorClass::Permanent,
+        };
+        Some(request)
+    }
+
+    /// Stops waiting for the request in flight.
+    pub(super) fn abandon(&mut self) {
+        self.in_flight = None;
+    }
+
+    /// Numbers an acquire, so that the store can refuse one that a later one has overtaken.
+    pub(super) fn next_attempt(&mut self) -> u64 {
+        self.last_attempt += 1;
+        self.last_attempt
+    }
+
+    pub(super) fn note_win(&mut self, token: u64) {
+        self.highest_token = self.highest_token.max(token);
+        self.last_won_token = token;
+    }
+
+    /// Whether this instance has won the term with this token, or a later one.
+    pub(super) fn has_won_since(&self, token: u64) -> bool {
+        token <= self.last_won_token
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
+    pub(super) fn is_acquiring(&self) -> bool {
+        matches!(self.in_flight, Some(SentRequest { action: Action::Acquire { .. }, .. }))
+    }
+
+    /// Returns `due_at`, or never while a request is in flight: its answer will wake the machine anyway.
+    pub(super) fn if_idle(&self, due_at: Instant) -> Instant {
+        if self.is_idle() { due_at } else { Instant::NEVER }
+    }
+
+    /// Whether the last answer stays the same until a person acts, so that asking again soon is pointless.
+    pub(super) fn needs_intervention(&self) -> bool {
+        self.needs_intervention
+    }
+}
