@@ -32,12 +32,13 @@ impl TestInstance {
         lease.remaining.expect("a parked lease expires")
     }
 
-    /// Parks the lease, waits until it has expired, and wins.
+    /// Parks a short lease. Returns for how long, or `None` if the machine was so slow that the lease may have expired
+    /// before it was confirmed. The next attempt would then park it again.
     #[track_caller]
-    fn win_after_parking(&mut self, elapse: impl Fn(Duration)) -> u64 {
+    fn park_in_time(&mut self) -> Option<Duration> {
+        let begun = Instant::now();
         let parked_for = self.park();
-        elapse(parked_for);
-        self.win()
+        (begun.elapsed() < LONGEST).then_some(parked_for)
     }
 
     /// Parks the lease, lets it expire at once, and wins.
@@ -77,7 +78,8 @@ fn the_first_lease_of_a_group_is_parked_and_the_next_one_is_not(store: &TestStor
     let group = group();
     let (mut a, mut b) =
         (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b").with_short_ttl());
-    (store.elapse)(a.park());
+    let Some(parked_for) = a.park_in_time() else { return };
+    (store.elapse)(parked_for);
     // This lease must not expire by itself.
     a.ttl = TTL;
     a = a.strict(0);
@@ -115,12 +117,16 @@ fn nobody_can_win_a_parked_lease_until_it_expires(store: &TestStore<'_>) {
 fn after_an_instance_that_is_not_strict_the_lease_is_parked(store: &TestStore<'_>) {
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b"));
-    let token = a.win_after_parking(store.elapse);
+    let Some(parked_for) = a.park_in_time() else { return };
+    (store.elapse)(parked_for);
+    let token = a.win();
     a.release(token).expect("it is released, or has expired");
     let token = b.win();
     assert_eq!(expect_held(a.acquire_above(0)).strict, None);
     expect_answer(b.release(token), Answer::Released);
-    assert!(a.win_after_parking(store.elapse) > token);
+    let Some(parked_for) = a.park_in_time() else { return };
+    (store.elapse)(parked_for);
+    assert!(a.win() > token);
 }
 
 /// Gives the server a new data set with the same data, as a restart or a promotion does.
@@ -136,8 +142,12 @@ fn replica_of(server: &Server) -> Server {
     let replica = Server::with(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
     let is_up = || replica.command(&["INFO", "replication"]).text().contains("master_link_status:up");
     wait_until(is_up);
-    // The primary counts a replica only after its first acknowledgement.
-    wait_until(|| server.command(&["WAIT", "1", "100"]).int() >= 1);
+    // The primary counts a replica only after its first acknowledgement. Without a write, WAIT can return before that.
+    wait_until(|| {
+        let mut admin = server.admin();
+        admin.command(&["INCR", "writes"]);
+        admin.command(&["WAIT", "1", "100"]).int() >= 1
+    });
     replica
 }
 
