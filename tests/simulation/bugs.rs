@@ -187,7 +187,7 @@ impl Bug {
             Self::CallbacksCountAsGuard if job.has_callbacks => job.is_guarded = true,
             Self::StartNotAwaited => job.starting_until = None,
             Self::StartAwaitedForever if job.starting_until.is_some() => {
-                job.starting_until = Some(Instant::NEVER)
+                job.starting_until = Some(Instant::NEVER);
             }
             _ => {}
         }

@@ -132,7 +132,7 @@ impl<'a> Shares<'a> {
             for shard in shards {
                 match shard.holder {
                     Some(holder) if self.is_eligible(class, holder) && self.has_room(holder) => {
-                        self.give(class, holder)
+                        self.give(class, holder);
                     }
                     _ => free.push(class),
                 }

@@ -201,7 +201,7 @@ impl Leading {
             // This policy has a shorter cooldown, which begins after the release.
             Reason::Expired if step.timing.renew_error == RenewErrorPolicy::Retry => {}
             Reason::Expired | Reason::RenewError => {
-                step.candidacy.cool_down_until(step.now + step.timing.wait)
+                step.candidacy.cool_down_until(step.now + step.timing.wait);
             }
             Reason::Lost => {}
         }

@@ -34,7 +34,7 @@ impl Listener for RedisListener {
                 }
                 // An ACL may allow only the release channel, which is enough.
                 Err(error) if is_refused_for_good(&error) && self.channels.len() > 1 => {
-                    self.channels.truncate(1)
+                    self.channels.truncate(1);
                 }
                 Err(error) => {
                     // The next connection tries all channels again.
