@@ -85,6 +85,25 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
 }
 
 #[test]
+fn a_link_leads_to_the_same_section_in_rustdoc_and_in_the_repository() {
+    let for_rustdoc = read(&in_repository("src/guide/links.md"));
+    for page in guide_pages().chain([in_repository("README.md")]) {
+        for (name, target) in definitions(&read(&page)) {
+            let Some((file, section)) = target.split_once(".md") else { continue };
+            let expected = match file.trim_start_matches("src/guide/") {
+                "../../README" => format!("crate{section}"),
+                module => format!("crate::guide::{module}{section}"),
+            };
+            assert!(
+                definitions(&for_rustdoc).any(|definition| definition == (name, &expected)),
+                "{}: links.md must define [{name}] as {expected}",
+                page.display()
+            );
+        }
+    }
+}
+
+#[test]
 fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
     let (modules, readme) = (read(&in_repository("src/guide.rs")), read(&in_repository("README.md")));
     let (_, pages) = modules.split_once("pages! {").expect("the list of pages");
