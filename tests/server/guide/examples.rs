@@ -6,6 +6,7 @@ mod programs {
     pub(super) mod bulk;
     pub(super) mod callbacks;
     pub(super) mod cancellation;
+    pub(super) mod channels;
     pub(super) mod election;
     pub(super) mod fenced_writes;
     pub(super) mod inspecting;
@@ -60,6 +61,7 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "billing" => programs::billing::main(),
         "bulk" => programs::bulk::main(),
         "callbacks" => programs::callbacks::main(),
+        "channels" => programs::channels::main(),
         "election" => programs::election::main(),
         "fenced_writes" => programs::fenced_writes::main(),
         "inspecting" => programs::inspecting::main(),
@@ -154,6 +156,36 @@ fn two_callback_programs_never_run_their_jobs_at_once_in_a_deploy() {
         assert!(old.printed().contains("job stopped"), "the old job still runs");
         output_of(std::mem::replace(&mut old, new));
     }
+}
+
+#[test]
+fn the_channels_program_prints_each_change_once_through_a_handover_and_a_stop() {
+    const PROMOTED: &str = "I am now the leader";
+    const DEMOTED: &str = "I am no longer the leader";
+    let stop_and_count = |program: Process| {
+        program.signal(Signal::INT);
+        let printed = output_of(program);
+        [PROMOTED, DEMOTED].map(|line| printed.matches(line).count())
+    };
+    let server = Server::start();
+    let leader = start("channels", &server.url());
+    leader.prints(PROMOTED);
+    let follower = start("channels", &server.url());
+    let successor = start("channels", &server.url());
+    expect_listeners(&mut server.admin(), &key_of("my-app-coordinator"), 3);
+
+    assert_eq!(stop_and_count(follower), [0, 0]);
+    assert_eq!(stop_and_count(leader), [1, 1]);
+    successor.prints(PROMOTED);
+    assert_eq!(stop_and_count(successor), [1, 1]);
+}
+
+#[test]
+fn the_channels_program_prints_errors() {
+    let server = Server::start();
+    server.command(&["ACL", "SETUSER", "default", "-eval"]);
+    let printed = run_until("channels", &server.url(), &["election error: "]);
+    assert!(!printed.contains("I am"), "{printed}");
 }
 
 #[test]

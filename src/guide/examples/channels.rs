@@ -1,0 +1,50 @@
+//! The standalone elector of the Go TaskRunner, with its three channels.
+
+#![allow(clippy::print_stdout, reason = "an example prints")]
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use std::{thread, time::Duration};
+use taskrunner::crossbeam_channel::select;
+use taskrunner::election::Elector;
+
+fn print_changes(elector: &Elector) {
+    let on_promote = elector.on_promote();
+    let on_demote = elector.on_demote();
+    let on_error = elector.on_error();
+    loop {
+        select! {
+            recv(on_promote) -> leadership => match leadership {
+                Ok(_) => println!("I am now the leader"),
+                Err(_) => break,
+            },
+            recv(on_demote) -> demotion => match demotion {
+                Ok(_) => println!("I am no longer the leader"),
+                Err(_) => break,
+            },
+            recv(on_error) -> error => match error {
+                Ok(error) => println!("election error: {error}"),
+                Err(_) => break,
+            },
+        }
+    }
+    // `select!` may have seen a disconnect before the last demotion.
+    if on_demote.recv().is_ok() {
+        println!("I am no longer the leader");
+    }
+}
+
+pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
+    let elector = Elector::builder(&url, "my-app-coordinator")
+        .ttl(Duration::from_secs(5))
+        .wait(Duration::from_secs(6))
+        .jitter(Duration::from_millis(5))
+        .start()?;
+    thread::scope(|scope| {
+        scope.spawn(|| print_changes(&elector));
+        signals.forever().next();
+        Ok(elector.stop()?) // Disconnects the channels, which ends that thread.
+    })
+}
