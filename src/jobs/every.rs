@@ -96,7 +96,7 @@ impl Builder {
     ///
     /// The failure still hands the job over, and the next leader keeps leading while it waits. The pause is kept in the
     /// store, so it holds across instances and restarts. It ends with the period at the latest. The next run is then for the
-    /// new period, and the failed one is not made up for.
+    /// new period, and the failed one is not made up for. Nothing ends a pause early, not even a deploy, so cap it.
     ///
     /// If the closure panics, that is reported, and there is no pause. Without `every`, [`start`](Self::start) returns an error.
     ///
@@ -108,10 +108,10 @@ impl Builder {
     /// use std::time::Duration;
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// // Waits for a minute after the first failure, for two after the second, and so on.
+    /// // Waits for a minute after the first failure, for two after the second, and at most for ten.
     /// let builder = Elector::builder(MemoryStore::new(), "report")
     ///     .every(Duration::from_secs(3600), |_| Err("the database is down".into()))
-    ///     .retry_backoff(|failures| Duration::from_secs(60) * failures);
+    ///     .retry_backoff(|failures| Duration::from_secs(60) * failures.min(10));
     /// ```
     pub fn retry_backoff(self, backoff: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
         self.with_retry_backoff(Box::new(backoff))

@@ -17,8 +17,10 @@ pub enum RenewErrorPolicy {
     Retry,
 }
 
-/// Strict mode: the group never has two leaders, even if Redis loses a lease in a failover, in a restart or by a deleted
-/// key.
+/// Strict mode: prevents two leaders when Redis loses a lease in a failover, in a restart or by a deleted key.
+///
+/// It relies on your [number of replicas](crate::guide::strict#adding-and-removing-replicas), and has
+/// [a few exceptions](crate::guide::strict#what-strict-mode-does-not-cover), such as clock jumps.
 ///
 /// Redis acknowledges a write before its replicas have it, and without persistence it forgets all writes in a restart. If
 /// a lease is lost that way, another instance can win it while the first still leads. Strict mode prevents this by two

@@ -22,7 +22,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "billing")
         .every(DAY, |leadership| bill(leadership.due()))
-        .retry_backoff(|failures| Duration::from_secs(60) * failures)
+        .retry_backoff(|failures| Duration::from_secs(60) * failures.min(10))
         .renew_error(RenewErrorPolicy::Retry)
         .start()?;
     signals.forever().next();
