@@ -7,7 +7,7 @@
 //! | queue tasks | [Tasks] | [Task lifecycle], [Workers], [Dispatching], [Avoiding repeated work], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
 //! | schedule a job | [Choosing a scheduler] | [A job on a timer], [Periodic tasks] |
 //! | deploy, and be on call | [Going to production] | [Problems and alerts], [Dashboard], [Redis], [Monitoring], [Failover], [Upgrading] |
-//! | look something up | [Glossary] | [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design], [Builds before 0.1.1] |
+//! | look something up | [Glossary] | [Platforms, features and logging], [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design], [Builds before 0.1.1] |
 //!
 #![doc = include_str!("guide/links.md")]
 
@@ -23,9 +23,9 @@ macro_rules! pages {
 
 pages! {
     command_line command_reference crontab dashboard design dispatching early_builds election
-    election_reference every failover fenced_writes from_go glossary guarantees inspecting keys lifecycle
-    monitoring options performance periodic problems production rate_limits redis schedulers shards strict tasks
-    testing unique upgrading workers workflows
+    election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
+    lifecycle monitoring options performance periodic problems production rate_limits redis schedulers shards
+    strict tasks testing unique upgrading workers workflows
 }
 
 // Released paths whose pages are sections of others.
