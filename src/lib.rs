@@ -1,6 +1,5 @@
 #![doc = include_str!("guide/links.md")]
 #![doc = include_str!("../README.md")]
-
 // On docs.rs, each item says which feature it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
