@@ -13,6 +13,14 @@
 //! This file starts them from `settings.rs`, and `stop.rs` ends them. The driver calls the other two parts, which answer
 //! through `commands.rs`. They share `handle.rs` (one election, seen from any thread), `thread.rs` and `warnings.rs`.
 //!
+//! The words of this folder:
+//!
+//! - The *job* is whatever the user runs during a term. *Leader work* is a job that was given to `lead`, `service`,
+//!   `every` or `run`.
+//! - A *clean-up* is what the job still does after its term. One that outlasts the grace period is an *overrun*.
+//! - A *guard* is a `ReleaseGuard`, which delays the release of the lease until it is dropped.
+//! - Callbacks are *awaited* under `wait_for_callbacks(true)`. They then hold a guard.
+//!
 //! Leader work, guards and awaited callbacks hold a release back in the same way: the term ends, and the lease is
 //! renewed until they are done. A guard is counted under the lock that the driver holds while it ends the term, so it is
 //! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
@@ -77,7 +85,7 @@ pub(crate) struct Runtime {
     ignores_late_work: bool,
     /// Whether the shards' coordinator has ended without a stop.
     has_crashed: AtomicBool,
-    last_election: AtomicU64,
+    next_election: AtomicU64,
     /// By the name of their shard.
     elections: Mutex<BTreeMap<Arc<str>, Arc<ElectionHandle>>>,
 }
@@ -125,7 +133,7 @@ impl Runtime {
             work,
             ignores_late_work,
             has_crashed: AtomicBool::new(false),
-            last_election: AtomicU64::new(0),
+            next_election: AtomicU64::new(0),
             elections: Mutex::default(),
         });
 
@@ -146,7 +154,7 @@ impl Runtime {
         let Some(calls) = self.calls.clone() else { return Ok(()) };
         stopper.spawn(ThreadRole::Callback, "tr-callbacks", move || {
             callbacks.run(&calls);
-            // The thread of `on_error` must outlive this one.
+            // Held until here, so that a panic of the last callback still reaches `on_error`.
             drop(reports_open);
         })?;
         Ok(())
@@ -176,8 +184,9 @@ impl Runtime {
         handle
     }
 
+    /// Numbers a new election, and builds the parts of it that the driver shares with other threads.
     fn new_handle(&self, setup: &ElectionSetup) -> ElectionHandle {
-        let number = self.last_election.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_election.fetch_add(1, Ordering::Relaxed);
         let commands = self.driver.commands(number);
         let threads = WorkThreads::new(self.owner);
         let shared =
@@ -209,6 +218,7 @@ impl Runtime {
         for (shard, election) in self.elections().iter() {
             match election.shared.check_health() {
                 Ok(()) => {}
+                // An elector's only election has no shard name to add.
                 Err(error) if shard.is_empty() => return Err(error),
                 Err(error) => return Err(Error::new(error.kind(), format!("shard {shard:?}: {error}"))),
             }
@@ -225,10 +235,12 @@ impl Runtime {
         Ok(())
     }
 
+    /// Notes that the shards' coordinator has ended unexpectedly, so that `health()` and `stop()` fail.
     pub(crate) fn set_crashed(&self) {
         self.has_crashed.store(true, Ordering::Release);
     }
 
+    /// Fails if the shards' coordinator has ended unexpectedly. A crash of the driver shows in each election instead.
     pub(crate) fn check_crashed(&self) -> Result<(), Error> {
         if self.has_crashed.load(Ordering::Acquire) { Err(Error::crashed()) } else { Ok(()) }
     }

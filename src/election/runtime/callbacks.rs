@@ -9,6 +9,9 @@
 //! - `queue.rs` carries the calls from the driver to `tr-callbacks`.
 //! - `rules.rs` says how long a release waits for them.
 //! - `stuck.rs` judges a call that does not return, and `late.rs` reports one that has returned too late.
+//!
+//! Callbacks are *awaited* under `wait_for_callbacks(true)`: each term then has a guard, which delays the release of its
+//! lease.
 
 pub(super) mod channels;
 pub(super) mod events;
@@ -60,14 +63,16 @@ impl Callbacks {
             match call {
                 Call::Promote(term, guard) => thread.promote(&term, guard),
                 Call::Demote(term, demotion, clean_up) => thread.demote(&term, demotion, &clean_up),
+                // `tr-reports` makes this call. It came through here to stay behind the promotion or demotion that led to
+                // it.
                 Call::NewLeader(election, leader) => {
                     election.reports.new_leader(Arc::clone(&election), leader);
                 }
             }
 
             // Shards that end together get one report, after the last of their demotions.
-            if thread.late.is_pending() && !queue.has_demotion() {
-                thread.late.report();
+            if thread.late.needs_flush() && !queue.has_demotion() {
+                thread.late.flush();
             }
         }
     }
@@ -92,7 +97,8 @@ impl CallbackThread<'_> {
         self.started.insert(term.place, guard);
         self.call_on_promote(term);
 
-        // Without `on_demote`, the release has nothing more to wait for.
+        // Without `on_demote`, the release has nothing more to wait for. A term that has already ended is left to
+        // `demote`, which checks whether `on_promote` has outlasted the lease.
         if self.callbacks.on_demote.is_none() && term.leadership.is_valid() {
             self.finish(term);
         }
@@ -115,6 +121,7 @@ impl CallbackThread<'_> {
     fn must_skip(&self, term: &TermCall) -> bool {
         let rules = &self.queue.rules;
         if !rules.starts_job() {
+            // A call that only notifies does no harm when it is late.
             return false;
         }
 
@@ -131,7 +138,8 @@ impl CallbackThread<'_> {
         let Some(on_promote) = &mut self.callbacks.on_promote else { return };
         let TermCall { election, leadership, .. } = term;
 
-        // A heartbeat gives this call the grace period before it expects signs of life.
+        // If the `heartbeat` option is set, the job must give signs of life. It cannot while it is starting, so this call
+        // gets the grace period before silence counts.
         let grace_period = self.queue.rules.timing.grace_period;
         leadership.with_heartbeat(|heartbeat| heartbeat.begin_start(grace_period));
         match caught(|| on_promote(&election.shard, leadership.clone())) {
@@ -140,7 +148,10 @@ impl CallbackThread<'_> {
         }
     }
 
-    /// Calls `on_demote`, and reports a panic. If the call is awaited, a panic also holds back the release and fails `health()`.
+    /// Calls `on_demote`, and reports a panic.
+    ///
+    /// An awaited `on_demote` is what stops the job, so after its panic the job may still run. The lease is then kept for
+    /// the grace period, and `health()` fails.
     fn call_on_demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
         let Some(on_demote) = &mut self.callbacks.on_demote else { return };
         let ended_at = demotion.at;
@@ -148,7 +159,7 @@ impl CallbackThread<'_> {
 
         let call = || on_demote(&term.election.shard, demotion);
         let returned = if is_awaited {
-            // An awaited call is what stops the job.
+            // `stop_job` notes a panic for `health()`, and lets it unwind further.
             caught(|| term.leadership.stop_job("on_demote", call))
         } else {
             caught(call)
@@ -157,7 +168,8 @@ impl CallbackThread<'_> {
 
         if is_awaited {
             term.election.shared.set_clean_up_failed(clean_up.token, ended_at);
-            // The release now waits out the grace period, which must not be logged as a slow clean-up.
+            // The release now waits out the grace period. Use up the clean-up's one warning, so that this wait is not
+            // logged as a slow clean-up.
             clean_up.claim_warning();
         }
         let panic = format!("{panic}; if it was to stop a job, that may still run");

@@ -59,6 +59,8 @@ impl Subscriber {
         Self { sender: Some(sender), shared }
     }
 
+    /// Hands the channel to the election, which from now on is the one to send `Stopped`. Always `Some`: the field is an
+    /// `Option` only so that it can be moved out before `drop`.
     pub(super) fn into_sender(mut self) -> Option<Sender<Event>> {
         self.sender.take()
     }

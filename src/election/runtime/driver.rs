@@ -69,7 +69,7 @@ impl Driver {
         let (listener, listener_thread) = ListenerThread::start(elector, listener, sender.clone())?;
         let driver_thread = Thread::spawn(elector, ThreadRole::Engine, "tr-driver", move || {
             EventLoop::new(receiver, io, listener, calls).run();
-            // The thread of `on_error` must outlive this one.
+            // Held until here, so that the driver's last errors still reach `on_error`.
             drop(reports_open);
         })?;
 
@@ -77,7 +77,8 @@ impl Driver {
         Ok((driver, vec![driver_thread, io_thread, listener_thread]))
     }
 
-    /// Whether the driver has handled all earlier messages within the limit.
+    /// Waits until the driver has handled all earlier messages. Returns false if it has ended, or takes longer than
+    /// `limit`.
     pub(crate) fn ping(&self, limit: Duration) -> bool {
         let until = Instant::now() + limit;
         let (done, answer) = bounded(1);
@@ -95,6 +96,8 @@ impl Driver {
     }
 
     /// Passes the notifications of `group` to `watcher` in place of the elections. Shards watch their membership this way.
+    ///
+    /// If the store refuses the subscription, the listener tries again after `retry_after`.
     pub(crate) fn watch(&self, group: Group, retry_after: Duration, watcher: Box<Watcher>) {
         self.sender.send(DriverMessage::Watch { group, retry_after, watcher }).ok();
     }

@@ -35,8 +35,11 @@ impl ElectionHandle {
         self.publish_error(error);
     }
 
-    /// Passes an error to the status, the `on_error` callback and the channels, from a thread other than the driver's.
-    /// Only the channels need the driver, which may have ended.
+    /// Passes an error to the status, the `on_error` callback and the channels. The driver must not call this, since it
+    /// could block on its own message queue.
+    ///
+    /// The first two get the error directly, so that it arrives even after the driver has ended. The driver owns the
+    /// channels.
     pub(super) fn publish_error(self: &Arc<Self>, error: Error) {
         self.record_error(&error);
         self.commands.send(Command::SendErrorEvent(error));
@@ -63,8 +66,11 @@ impl ElectionHandle {
     }
 }
 
-/// The state behind an election's `Leadership` values. That layer cannot import the runtime, so it gets a function for
-/// each command that it sends.
+/// Creates the state behind an election's `Leadership` values. The `leadership` module cannot import the runtime, so it
+/// gets a function for each command that it sends.
+///
+/// The two commands that end a term must not be lost, or the driver would keep renewing a lease that the job has given
+/// up. The other commands are dropped if the driver is held up.
 pub(super) fn new_shared_state(
     group: Group,
     commands: &Commands,

@@ -55,7 +55,7 @@ impl Settings {
             self.note_setter(kind.setter());
         }
         self.works.push((kind, work));
-        // The error for a conflict does not depend on the order of the calls.
+        // Sorted, so that a conflict gives the same error in whichever order the setters were called.
         self.works.sort_by_key(|(kind, _)| *kind);
     }
 
@@ -102,7 +102,8 @@ impl WorkKind {
     }
 }
 
-/// The error for a builder that was given two jobs.
+/// The error for a builder that was given two jobs. They come in the order of [`WorkKind`], so if either is `Every`,
+/// `second` is.
 fn conflict_error(first: WorkKind, second: WorkKind) -> Error {
     let conflict = if first == second {
         format!("{}() is set more than once", first.setter())

@@ -1,4 +1,7 @@
 //! Stops an instance, and bounds every wait for a release.
+//!
+//! A release waits for the job's clean-up, for up to the grace period. The job itself may call `stop()` or `step_down()`,
+//! so each wait first checks which thread is calling. `election/runtime.rs` defines guards and awaited callbacks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -76,10 +79,13 @@ impl Stopper {
     /// Ends all elections, waits for the threads, and returns how that went.
     fn stop_threads(&self) -> Result<(), Error> {
         let deadline = self.request_stop();
-        if self.runtime.prepare_to_wait() == ReleaseWait::WouldDeadlock {
+        if self.runtime.release_needs_caller() {
+            // The caller cannot wait for itself. The threads end after it has returned.
+            self.runtime.wait_for_demotion();
             return Ok(());
         }
 
+        self.runtime.note_waiting_callback();
         let still_running = self.join_threads(deadline);
         if !still_running.is_empty() {
             self.has_timed_out.store(true, Ordering::Relaxed);
@@ -87,6 +93,7 @@ impl Stopper {
 
         self.is_outcome_reported.store(true, Ordering::Relaxed);
         match self.runtime.outcome() {
+            // A crash is returned as it is, even if threads are left.
             Err(error) if error.kind() == ErrorKind::Crashed => Err(error),
             outcome if still_running.is_empty() => outcome,
             outcome => Err(self.abandon_threads(&still_running, outcome.err())),
@@ -116,10 +123,12 @@ impl Stopper {
         deadline
     }
 
-    /// Waits for all threads, and joins those that end. Returns what each of the others is doing.
+    /// Waits for all threads, and joins those that end in time. Returns a label for each thread that is still running,
+    /// for the error of `stop()`.
     fn join_threads(&self, deadline: Instant) -> Vec<&'static str> {
-        let engine_left = count_running_at(deadline + SLACK, &self.end_signals(ThreadRole::Engine));
-        // Only those threads start DNS look-ups, so each look-up gets at most one call limit from here.
+        let engine_left = wait_and_count_running(deadline + SLACK, &self.end_signals(ThreadRole::Engine));
+        // Only the engine's threads start DNS look-ups, so no new one begins now. Those in flight get one more call
+        // limit.
         let lookup_deadline = deadline.min(Instant::now() + self.runtime.timing.call_limit);
 
         let callbacks_left = self.wait_for_callbacks(deadline);
@@ -136,16 +145,18 @@ impl Stopper {
         still_running
     }
 
-    /// Waits for the callbacks' threads, unless the caller is one of them. Returns how many did not end in time.
+    /// Waits for `tr-callbacks` and then `tr-reports`, where they exist. Returns how many did not end in time.
     fn wait_for_callbacks(&self, deadline: Instant) -> usize {
         if self.runtime.owner.role_of_caller() == Some(ThreadRole::Callback) {
+            // A callback has called `stop()`, and would wait for itself.
             return 0;
         }
 
         let mut still_running = 0;
         for signal in self.end_signals(ThreadRole::Callback) {
-            still_running += count_running_at(with_time_to_end(deadline), &[signal]);
-            // The thread of `on_error` comes last. It must end even if a stuck thread keeps its queue open.
+            still_running += wait_and_count_running(with_time_to_end(deadline), &[signal]);
+            // `tr-reports` ends only when its queue closes, and a stuck `tr-callbacks` would keep that queue open.
+            // Closing it before the first wait would lose the errors of the last callbacks.
             self.runtime.reports.close();
         }
         still_running
@@ -159,7 +170,7 @@ impl Stopper {
         let mut still_running = 0;
         for election in elections {
             let threads = &election.leader_work.threads;
-            still_running += count_running_at(deadline, &threads.ended());
+            still_running += wait_and_count_running(deadline, &threads.end_signals());
             threads.join_ended();
         }
         still_running
@@ -176,14 +187,15 @@ impl Stopper {
             .collect()
     }
 
-    /// Ends the elections without the threads that are still running, and returns the error that lists those.
+    /// Gives up waiting: marks all elections as ended, and returns the error that lists the threads that are still
+    /// running. `cause` is the error with which an election has already ended, if any.
     fn abandon_threads(&self, still_running: &[&'static str], cause: Option<Error>) -> Error {
         if let Some(calls) = &self.runtime.calls {
             calls.log_unfinished();
         }
 
         let error = Error::threads_left(self.runtime.group.name(), still_running, cause);
-        // The driver may be one of them. This instance does not lead any more, whatever the driver does later.
+        // The driver itself may be stuck, so end the terms from here: `is_leader()` must be false after `stop()`.
         for election in self.runtime.elections().values() {
             election.shared.end_elector(Err(error.clone()));
         }
@@ -204,10 +216,12 @@ impl Stopper {
 impl Drop for Stopper {
     /// Stops, and logs an error that no caller has seen.
     fn drop(&mut self) {
+        // The child of a fork has no driver to report a failure to.
         if std::thread::panicking() && self.runtime.owner.check_process().is_ok() {
             self.fail_terms_after_panic();
         }
 
+        // Read first, because the `stop()` below sets the flag.
         let was_reported = self.is_outcome_reported.load(Ordering::Relaxed);
         if let Err(error) = self.stop()
             && !was_reported
@@ -220,7 +234,7 @@ impl Drop for Stopper {
 }
 
 /// Waits until these threads have ended, or until the deadline. Returns how many are still running.
-fn count_running_at(deadline: Instant, end_signals: &[Receiver<()>]) -> usize {
+fn wait_and_count_running(deadline: Instant, end_signals: &[Receiver<()>]) -> usize {
     let mut still_running = 0;
     for signal in end_signals {
         if signal.recv_timeout(deadline.time_left()) == Err(RecvTimeoutError::Timeout) {
@@ -235,28 +249,23 @@ fn with_time_to_end(deadline: Instant) -> Instant {
     deadline.max(Instant::now() + THREAD_END_LIMIT)
 }
 
-/// Whether the calling thread may wait for a release.
-#[derive(PartialEq, Eq)]
-enum ReleaseWait {
-    Allowed,
-    /// The release may be waiting for this very thread.
-    WouldDeadlock,
-}
-
 /// Waiting for a release.
 impl Runtime {
-    /// Waits for the answer that follows a release. `limit` counts from the end of the user's clean-up, which may take up
-    /// to the grace period.
+    /// Waits for the driver's `answer` to a command that releases a lease, such as a step-down. The release is sent only
+    /// after the job's clean-up, so `limit` counts from the end of the clean-up, or of the grace period if that comes
+    /// first.
     ///
-    /// Returns `Ok(None)` without waiting if the calling thread may be part of that clean-up.
+    /// Returns `Ok(None)` without the answer if the release may be waiting for the calling thread.
     pub(crate) fn wait_for_release<T>(
         &self,
         answer: &Receiver<T>,
         limit: Duration,
     ) -> Result<Option<T>, RecvTimeoutError> {
-        if self.prepare_to_wait() == ReleaseWait::WouldDeadlock {
+        if self.release_needs_caller() {
+            self.wait_for_demotion();
             return Ok(None);
         }
+        self.note_waiting_callback();
 
         let asked_at = Instant::now();
         let mut deadline = asked_at + limit + SLACK;
@@ -277,7 +286,9 @@ impl Runtime {
         }
     }
 
-    /// When the last clean-up ended, but no earlier than `since`. While one is still running, this is the present time.
+    /// The time from which the timeout counts for releases that were requested at `since`: the end of the last clean-up
+    /// of any election, but no earlier than `since`. While a clean-up is running, this is the present time, so the
+    /// timeout keeps moving.
     pub(crate) fn cleaned_up_since(&self, since: Instant) -> Instant {
         let elections = self.elections();
         let last_end = elections.values().filter_map(|election| election.shared.cleaned_up_at()).max();
@@ -297,7 +308,8 @@ impl Runtime {
             || self.elections().values().any(|election| election.shared.uses_guards())
     }
 
-    /// How long the end of a term can wait for the user's code.
+    /// How long a release may have to wait for the user's code. Zero if the program has no code that a release waits for,
+    /// so that its `stop()` has a shorter timeout.
     fn grace_period(&self) -> Duration {
         let has_work =
             self.work.is_some() || self.elections().values().any(|election| election.leader_work.is_used());
@@ -305,23 +317,31 @@ impl Runtime {
         if waits { self.timing.grace_period } else { Duration::ZERO }
     }
 
-    /// Finds out whether the calling thread may wait for the release that it has just asked for.
-    ///
-    /// User code that may not still waits here for the driver, so that its term has ended when its call returns.
-    fn prepare_to_wait(&self) -> ReleaseWait {
+    /// Whether a release may depend on the calling thread, which would then deadlock if it waited for that release.
+    fn release_needs_caller(&self) -> bool {
         match self.owner.role_of_caller() {
-            None => ReleaseWait::Allowed,
-            Some(ThreadRole::Engine) => ReleaseWait::WouldDeadlock,
-            // Without guards, the release waits for a callback only for the safety margin.
-            Some(ThreadRole::Callback) if !self.uses_guards() => {
-                HAS_WAITED_FOR_RELEASE.set(true);
-                ReleaseWait::Allowed
-            }
-            // The release waits for leader work, and for guards, which `on_demote` may have to drop.
-            Some(ThreadRole::LeaderWork | ThreadRole::Callback) => {
-                self.driver.ping(PING_LIMIT);
-                ReleaseWait::WouldDeadlock
-            }
+            None => false,
+            // The engine's threads send the release, and only after the leader work has returned.
+            Some(ThreadRole::Engine | ThreadRole::LeaderWork) => true,
+            // `on_demote` may have to drop a guard. Without guards, the release goes ahead after the safety margin.
+            Some(ThreadRole::Callback) => self.uses_guards(),
+        }
+    }
+
+    /// Waits until the driver has handled the caller's request to stop or step down. User code that cannot wait for the
+    /// release thus still finds its term ended when its call returns.
+    fn wait_for_demotion(&self) {
+        // The caller may be the driver itself, which cannot answer its own ping.
+        if self.owner.role_of_caller() != Some(ThreadRole::Engine) {
+            self.driver.ping(PING_LIMIT);
+        }
+    }
+
+    /// If the caller is a callback, notes that it is about to wait for a release. It will then outlast the lease, and
+    /// the warning in `callbacks/late.rs` should name this wait as the cause.
+    fn note_waiting_callback(&self) {
+        if self.owner.role_of_caller() == Some(ThreadRole::Callback) {
+            HAS_WAITED_FOR_RELEASE.set(true);
         }
     }
 }

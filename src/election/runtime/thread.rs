@@ -54,7 +54,8 @@ impl ElectorId {
         (owner == self).then_some(role)
     }
 
-    /// Runs `body` with the calling thread in this role.
+    /// Runs `body` with the calling thread in this role. If `body` calls `stop()` or `step_down()`, they read the role
+    /// with [`role_of_caller`](Self::role_of_caller), so that the thread never waits for itself.
     pub(crate) fn run_as<T>(self, role: ThreadRole, body: impl FnOnce() -> T) -> T {
         /// Restores the thread's role, also when `body` panics.
         struct Restore(Option<(ElectorId, ThreadRole)>);
@@ -65,7 +66,7 @@ impl ElectorId {
         }
 
         let _restore = Restore(CURRENT.replace(Some((self, role))));
-        // A blocked logger or waker must not hold this thread up, so other threads call those.
+        // The user's logger and async wakers may block. While this value lives, their calls are passed to other threads.
         let _defers = defer_on_this_thread();
         body()
     }

@@ -79,7 +79,8 @@ impl Warnings {
         log::repeated!(warning, format_args!("group {group:?}: {text}"));
     }
 
-    /// Remembers an error's text, and returns whether it is new. While the list is full, no text counts as new.
+    /// Remembers an error's text, and returns whether it is new. While the list is full, no text counts as new. Otherwise
+    /// errors whose text differs each time would flood the log.
     fn remember_cause(&self, cause: String, now: Instant) -> bool {
         let mut causes = locked(&self.causes);
         causes.retain(|_, last_at| now < *last_at + CAUSE_LIFETIME);
@@ -87,7 +88,7 @@ impl Warnings {
         has_room && causes.insert(cause, now).is_none()
     }
 
-    /// Makes the next error count as new.
+    /// Lets the next error of every topic be logged as a warning, even if it repeats a recent one.
     pub(super) fn reset(&self) {
         locked(&self.topics).reset();
     }

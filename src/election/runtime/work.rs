@@ -68,18 +68,23 @@ impl LeaderWork {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// Notes that the caller is going to call [`run_here`](Self::run_here) in each term.
+    /// Notes that `Elector::run` is ready to work in the next term. A stop must from now on allow time for that work, and
+    /// an earlier [`abandon`](Self::abandon) no longer applies.
     pub(crate) fn set_used(&self) {
         self.is_used.store(true, Ordering::Release);
         self.is_abandoned.store(false, Ordering::Release);
     }
 
-    /// Notes that `run()` has returned while the election goes on. Its terms fail until it is called again.
+    /// Notes that `Elector::run` has ended while the election goes on. Each new term fails until `run` is called again.
+    /// Otherwise this instance would hold the lease while nobody does the work.
     pub(crate) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Release);
     }
 
     /// Starts the builder's work for a term, on a new thread.
+    ///
+    /// Fails if nobody would do the work: the thread cannot be spawned, or the program relies on `Elector::run` and that
+    /// has ended.
     pub(super) fn start(&self, shard: &Arc<str>, leadership: Leadership) -> Result<WorkStart, Error> {
         let Some(work) = self.work.clone() else {
             if self.is_abandoned.load(Ordering::Acquire) {
@@ -92,7 +97,8 @@ impl LeaderWork {
         let commands = self.commands.clone();
         let has_on_promote = self.has_on_promote;
         self.threads.spawn("tr-lead", move || {
-            // Created on the new thread. Otherwise a failed spawn would make the driver send itself a command, which can block.
+            // Dropping `running` sends the driver the outcome. It is created on the new thread, because a failed spawn
+            // would otherwise drop it on the driver, which could block on its own message queue.
             let mut running = RunningWork::new(commands.clone(), leadership.clone());
             if has_on_promote && wait_for_on_promote(&commands, &leadership).is_err() {
                 return;
@@ -138,7 +144,8 @@ impl LeaderWork {
         self.has_on_promote && self.owner.role_of_caller() != Some(ThreadRole::Callback)
     }
 
-    /// Calls `work`, and stores its error or panic in `running`. A panic then continues to unwind.
+    /// Calls `work`, and stores its error or panic in `running`, which passes it to the driver. A panic then continues to
+    /// unwind, out of the user's call of `Elector::run`.
     fn call_work(&self, work: impl FnOnce(Leadership) -> WorkResult, running: &mut RunningWork) {
         let leadership = &running.leadership;
         let call = AssertUnwindSafe(|| match work(leadership.clone()) {
@@ -204,7 +211,8 @@ impl RunningWork {
 
 impl Drop for RunningWork {
     fn drop(&mut self) {
-        // First, so that the work does not count as silent while the driver is busy.
+        // This comes first because the send can block, and the heartbeat would meanwhile take the finished work for a
+        // hang.
         self.leadership.set_working(false);
         self.commands.send_surely(Command::WorkReturned {
             token: self.leadership.token(),

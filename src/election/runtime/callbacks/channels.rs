@@ -26,7 +26,8 @@ pub(crate) struct EventReceivers {
 }
 
 impl EventReceivers {
-    /// Hands out the channel of demotions. From now on, missing one is worth a warning.
+    /// Hands out the channel of demotions, and notes that the program uses it. Only such a program is warned when a
+    /// promotion replaces a demotion that it has not read.
     pub(crate) fn demotions(&self) -> Receiver<Demotion> {
         self.wants_demotions.store(true, Ordering::Relaxed);
         self.demote.clone()

@@ -1,4 +1,8 @@
 //! Sends the events of one election to its subscriptions, and to the three channels of `channels.rs`. Sending never waits for a receiver.
+//!
+//! A subscription whose channel is full *lags*: its events are dropped and counted. Once it has room again, it catches up
+//! with `Missed` and the *present state*, which is the last promotion or demotion and the present leader. Part of each
+//! channel is reserved, so that `Missed` and the final `Stopped` always fit.
 
 use crossbeam_channel::Sender;
 
@@ -61,14 +65,15 @@ impl EventSenders {
         }
     }
 
-    /// Sends all subscriptions the present leader again, which shows which of them were dropped. Without this they would
-    /// pile up while no event occurs.
+    /// Removes the subscriptions whose receiver was dropped, which would pile up while no event occurs. Only a send shows
+    /// that a receiver is gone, so all of them are sent the present leader again.
     fn remove_disconnected(&mut self) {
         let present = Event::LeaderChanged(self.leader.clone());
         for subscription in &mut self.subscriptions {
             subscription.offer(&present);
         }
         self.subscriptions.retain(|subscription| !subscription.is_disconnected);
+        // Doubling keeps these repeated events rare when many subscriptions are in use.
         self.cleanup_at = FIRST_CLEANUP.max(2 * self.subscriptions.len());
     }
 
@@ -137,7 +142,8 @@ struct EventQueue {
 }
 
 impl EventQueue {
-    /// Sends an event, or drops it if there is no room or an earlier one was dropped.
+    /// Sends an event, or drops it if only the reserved room is left. A lagging subscription drops every event until it
+    /// has caught up, so that its receiver never sees a gap without a `Missed`.
     fn offer(&mut self, event: &Event) {
         if self.dropped == 0 && self.room() > RESERVED {
             self.push(event.clone());

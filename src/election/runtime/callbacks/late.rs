@@ -1,5 +1,8 @@
 //! Reports callbacks whose clean-up has outlasted its lease. Shards that end together get one report, with the time that
 //! covers them all.
+//!
+//! Such callbacks are *late*: if they stop the job, the next leader may have started it while it still ran here. The
+//! callbacks' thread calls `note` after each demotion, and `flush` once no further demotion is queued.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,7 +15,10 @@ use crate::election::runtime::warnings::Topic;
 use crate::election::runtime::work::clean_up::{CleanUp, Cleaner};
 
 thread_local! {
-    /// Whether a callback on this thread has waited for a release, which in turn waited for the callback.
+    /// Whether a callback has called `stop()` or the like, and waited for the release. That alone makes it late, so its
+    /// report needs a different remedy.
+    ///
+    /// `stop.rs` sets this from inside the user's callback, where only a thread-local can reach us. `flush` clears it.
     pub(crate) static HAS_WAITED_FOR_RELEASE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -33,7 +39,8 @@ struct LateCleanUp {
 }
 
 impl LateCallbacks {
-    /// Notes a clean-up that has just ended, if it is late. `in_on_demote` is the part of it that its own `on_demote` took.
+    /// Keeps a clean-up that has just ended for the next report, if it is late. `in_on_demote` is how long the term's own
+    /// `on_demote` ran. The rest of the time went to earlier calls.
     pub(super) fn note(
         &mut self,
         election: &Arc<ElectionHandle>,
@@ -43,6 +50,7 @@ impl LateCallbacks {
     ) {
         let Some(took) = clean_up.duration_if_late(&election.shared) else { return };
         if rules.wait == CallbackWait::Never {
+            // The user has said that the callbacks only notify, so they need no lease.
             return;
         }
 
@@ -50,19 +58,18 @@ impl LateCallbacks {
         self.reaches_on_error |= reaches_on_error;
         let must_log = clean_up.claim_warning();
 
-        // Only the slowest clean-up is reported.
+        // Only the slowest clean-up is reported, since a setting that covers it covers the others too.
         if self.slowest.as_ref().is_some_and(|slowest| slowest.took >= took) {
             return;
         }
 
         // The likely cause decides which remedy the message offers.
-        let in_queue = took.saturating_sub(in_on_demote);
-        let has_queued_long = in_queue > rules.slow_after() && in_queue > in_on_demote / 2;
+        let seems_to_only_notify = !rules.is_awaited() && !reaches_on_error;
         let cleaner = if HAS_WAITED_FOR_RELEASE.get() {
             Cleaner::ReleasingCallbacks
-        } else if !rules.is_awaited() && !reaches_on_error {
+        } else if seems_to_only_notify {
             Cleaner::Notifications
-        } else if election.group.is_shard() && has_queued_long {
+        } else if election.group.is_shard() && has_queued_long(took, in_on_demote, rules) {
             Cleaner::QueuedCallbacks
         } else {
             Cleaner::Callbacks
@@ -71,13 +78,14 @@ impl LateCallbacks {
         self.slowest = Some(LateCleanUp { election: Arc::clone(election), took, error, must_log });
     }
 
-    /// Whether [`report`](Self::report) has a late clean-up to report, or a flag to reset.
-    pub(super) fn is_pending(&self) -> bool {
+    /// Whether a late clean-up is unreported, or [`HAS_WAITED_FOR_RELEASE`] is still set. Left set, the flag would give a
+    /// later term's report the wrong cause.
+    pub(super) fn needs_flush(&self) -> bool {
         self.slowest.is_some() || HAS_WAITED_FOR_RELEASE.get()
     }
 
-    /// Reports the slowest clean-up, and forgets all of them.
-    pub(super) fn report(&mut self) {
+    /// Reports the slowest late clean-up, if there is one, and starts afresh for the next demotions.
+    pub(super) fn flush(&mut self) {
         HAS_WAITED_FOR_RELEASE.set(false);
         let Self { slowest, reaches_on_error } = std::mem::take(self);
         let Some(slowest) = slowest else { return };
@@ -94,10 +102,18 @@ impl LateCallbacks {
 /// Whether callbacks that have outlasted their lease are an error for `on_error`, rather than only a warning.
 fn is_error(election: &ElectionHandle, took: Duration, rules: &CallbackRules) -> bool {
     if rules.is_awaited() {
-        // After the grace period, the machine has already reported an overrun.
+        // Beyond the grace period, `on_error` has already been given an overrun for the same callbacks.
         took < rules.timing.grace_period
     } else {
-        // Only then do the callbacks seem to run the job.
+        // Lateness is a risk only if the callbacks run the job. They seem to if there is an `on_promote` and no leader
+        // work.
         rules.has_on_promote && !election.leader_work.is_used()
     }
+}
+
+/// Whether to blame the calls ahead for a late clean-up: the wait for them was too long by itself, and was more than
+/// a third of the whole time. The rest, `in_on_demote`, was the term's own callback.
+fn has_queued_long(took: Duration, in_on_demote: Duration, rules: &CallbackRules) -> bool {
+    let in_queue = took.saturating_sub(in_on_demote);
+    in_queue > rules.slow_after() && in_queue > in_on_demote / 2
 }

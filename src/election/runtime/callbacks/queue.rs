@@ -1,4 +1,7 @@
 //! The queue between the driver and the thread of `on_promote` and `on_demote`. It never makes the driver wait.
+//!
+//! Calls are ordered by a number, their *place*. The driver also asks here whether the running call is stuck, as
+//! `stuck.rs` defines it. `election/runtime.rs` defines guards, awaited callbacks and overruns.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -69,18 +72,21 @@ impl CallQueue {
         Self { rules, pending: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Queues a promotion. `previous` is why the election's last term ended.
+    /// Queues `on_promote`, and returns the value to pass to [`demote`](Self::demote) when the term ends. `previous_end`
+    /// is why the election's last term ended, if it had one.
     pub(crate) fn promote(
         &self,
         election: &Arc<ElectionHandle>,
         leadership: &Leadership,
-        previous: Option<Reason>,
+        previous_end: Option<Reason>,
     ) -> TermCall {
         let guard = self.rules.is_awaited().then(|| ReleaseGuard::on_promotion(leadership));
         let mut pending = locked(&self.pending);
 
-        // The heartbeat is suspended until `on_promote` starts the job, unless the last term's call still hangs.
-        let still_hangs = previous == Some(Reason::Silent) && pending.is_running_for(election);
+        // A job cannot give signs of life before `on_promote` has started it, so the heartbeat is suspended until then.
+        // But if the last term ended in silence and its callback still hangs, the job may never start. The heartbeat then
+        // stays on, so that it ends this term too.
+        let still_hangs = previous_end == Some(Reason::Silent) && pending.is_running_for(election);
         if self.rules.starts_job() && !still_hangs {
             leadership.with_heartbeat(|heartbeat| heartbeat.await_start());
         }
@@ -108,6 +114,7 @@ impl CallQueue {
         {
             drop(pending);
             if let Some(guard) = guard {
+                // This is the driver. A plain drop would send it a command, and could block on its own message queue.
                 guard.drop_on_driver();
             }
             return DemoteOutcome::TermSkipped;
@@ -142,7 +149,7 @@ impl CallQueue {
 
     fn push(&self, mut pending: MutexGuard<'_, PendingCalls>, place: u64, call: Call) {
         pending.calls.insert(place, call);
-        // Otherwise the thread would wake only to wait for the lock.
+        // Unlock first, or the callbacks' thread would wake only to wait for the lock.
         drop(pending);
         self.changed.notify_one();
     }
@@ -151,7 +158,8 @@ impl CallQueue {
         locked(&self.pending).calls.contains_key(&term.place)
     }
 
-    /// Checks whether the running callback has kept something waiting for too long.
+    /// Tells the driver whether the running callback is stuck, and whether to check again. A slow call is logged here or
+    /// returned as an error, in either case only once.
     pub(crate) fn check_progress(&self) -> CallProgress {
         let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
         let next_call = calls.values().find_map(Call::term);
@@ -163,7 +171,8 @@ impl CallQueue {
             return running.judge(held_up, &self.rules);
         }
 
-        // Nothing waits for this `on_promote`. The driver keeps checking only until it has warned once.
+        // The running call is an `on_promote` with no call behind it. If it is slow, that deserves one warning for the
+        // whole instance, after which the driver need not poll for it.
         if !*has_warned {
             *has_warned = running.log_if_slow(&self.rules);
         }
@@ -173,6 +182,7 @@ impl CallQueue {
     /// Logs why the callbacks have not finished by the end of a stop.
     pub(crate) fn log_unfinished(&self) {
         if self.rules.wait == CallbackWait::Never {
+            // These callbacks only notify, so no job is left running.
             return;
         }
         if let Some((election, error)) = self.check_progress().report {
@@ -191,7 +201,8 @@ impl CallQueue {
         }
     }
 
-    /// While a callback is stuck: the token of the term whose clean-up waits for it, and when that term ended.
+    /// The overrun for `Elector::status` to show while a callback is stuck: the token of the term whose clean-up waits
+    /// for the callback, and when that term ended.
     pub(crate) fn overrun(&self) -> Option<(u64, Instant)> {
         let term = locked(&self.pending).running.as_ref()?.overrun?;
         Some((term.token, term.ended_at))
@@ -216,6 +227,7 @@ impl CallQueue {
 impl CallQueue {
     /// Waits for the next call, which is then the one in progress. `None` once the queue is closed and empty.
     pub(super) fn pop(&self) -> Option<Call> {
+        // The thread asks for a call only after the previous one has returned.
         self.call_returned();
 
         let is_idle = |pending: &mut PendingCalls| pending.calls.is_empty() && !pending.is_closed;
@@ -229,7 +241,8 @@ impl CallQueue {
 
     /// Notes that no callback is running any more.
     pub(super) fn call_returned(&self) {
-        // It may be the last owner of the user's leader work, which must not be dropped under the lock.
+        // The call may hold the last handle of its election, and with it the user's closure. Drop it after unlocking,
+        // since the driver must never wait for a user's destructor.
         let returned = locked(&self.pending).running.take();
         drop(returned);
     }
@@ -247,7 +260,8 @@ impl PendingCalls {
         self.last_place
     }
 
-    /// Whether the term's promotion would wait behind slow calls. Quick callbacks see even the shortest term.
+    /// Whether the term's queued promotion is behind slow calls. Merely having calls ahead is not enough, because
+    /// callbacks that keep up must be called for every term, however short.
     fn has_slow_calls_before(&self, term: &TermCall, slow_after: Duration) -> bool {
         // A call for an earlier term of this election has already outlasted that term's release.
         if self.is_running_for(&term.election) {
@@ -258,7 +272,8 @@ impl PendingCalls {
         let queued = self.calls.range(..term.place).filter_map(|(_, call)| call.term()).map(|(term, _)| term);
         let mut calls_ahead = running.into_iter().chain(queued);
 
-        // A demotion ahead can be newer than this promotion, so the wait of either one counts.
+        // A demotion takes a reserved place, so it can be ahead of this promotion although it was queued later. Its own
+        // wait then understates the delay, so the promotion's wait counts too.
         let has_waited_long = |call: &TermCall| call.queued_at.elapsed() > slow_after;
         calls_ahead.any(|ahead| has_waited_long(ahead) || has_waited_long(term))
     }

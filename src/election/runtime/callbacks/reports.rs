@@ -136,6 +136,7 @@ impl Reports {
         changed.notify_one();
     }
 
+    /// Queues a report. The driver must not wait for a slow callback, so a full queue drops and counts errors.
     fn push(&self, report: QueuedReport) {
         let (pending, changed) = &*self.queue;
         let mut pending = locked(pending);

@@ -39,12 +39,15 @@ impl CallbackRules {
         self.wait == CallbackWait::GracePeriod
     }
 
-    /// Whether `on_promote` must be assumed to start the job.
+    /// Whether `on_promote` must be assumed to start the job. We cannot tell, so it is unless the user has set
+    /// `wait_for_callbacks(false)`.
     pub(super) fn starts_job(&self) -> bool {
         self.has_on_promote && self.wait != CallbackWait::Never
     }
 
-    /// Whether a stuck callback keeps this instance from its job: the release waits for it, or the next `on_promote` would.
+    /// Whether a stuck callback is an overrun, which fails `health()` and keeps the instance from contending. It is if
+    /// the job depends on the callback: either the release waits for it, or the `on_promote` that starts the next job
+    /// would.
     pub(super) fn can_overrun(&self) -> bool {
         self.is_awaited() || self.starts_job()
     }

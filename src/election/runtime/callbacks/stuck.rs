@@ -6,6 +6,10 @@
 //! | any other clean-up | logged |
 //! | the start of another shard | reported; the instance yields only once a heartbeat has passed, too |
 //! | nothing | logged, once for the instance |
+//!
+//! One thread makes all calls, so a call that does not return holds up every later one. A *clean-up* here is an ended
+//! term's `on_demote`. *Reported* means logged and passed to `on_error`. An instance that *yields* stops contending, and
+//! gives up the terms whose job has not started.
 
 use std::mem;
 use std::sync::Arc;
@@ -66,7 +70,7 @@ impl RunningCall {
         Self { term: term.clone(), callback, since: Instant::now(), overrun: None, is_reported: false }
     }
 
-    /// What is waiting for this call to return. `next` is the first call in the queue.
+    /// What is waiting for this call to return, if anything. `next` is the first call in the queue.
     pub(super) fn holds_up(&self, next: Option<(&TermCall, Callback)>) -> Option<HeldUp> {
         // A running `on_demote` is itself the clean-up of its term.
         if self.callback == Callback::OnDemote {
@@ -78,13 +82,15 @@ impl RunningCall {
         }
     }
 
-    /// Decides whether this call is stuck, and what to report, by the table at the top of this file.
+    /// Tells the driver what to do about this call, given what waits for it: whether to yield, and which error to report.
+    /// The call remembers its verdict, so that repeated checks report it only once.
     pub(super) fn judge(&mut self, held_up: HeldUp, rules: &CallbackRules) -> CallProgress {
         let error = match held_up {
-            HeldUp::CleanUp(term) => self.check_clean_up(term, rules),
-            HeldUp::Start { queued_at } => self.check_start(queued_at, rules),
+            HeldUp::CleanUp(term) => self.mark_overrun_if_due(term, rules),
+            HeldUp::Start { queued_at } => self.claim_delayed_start_error(queued_at, rules),
         };
         CallProgress {
+            // The driver must keep polling, to notice when the call becomes stuck or returns.
             is_pending: true,
             is_stuck: self.overrun.is_some() || self.has_missed_heartbeat(rules),
             report: error.map(|error| (Arc::clone(&self.term.election), error)),
@@ -109,8 +115,9 @@ impl RunningCall {
         Some(Error::callback_stuck(self.callback.name(), term.token, term.ended_at.elapsed()))
     }
 
-    /// Marks this call as an overrun once the term's clean-up has waited beyond the grace period. Returns the error to report.
-    fn check_clean_up(&mut self, term: EndedTerm, rules: &CallbackRules) -> Option<Error> {
+    /// Marks this call as an overrun once the term's clean-up has waited beyond the grace period. Returns the error for
+    /// the driver to report, or `None` if there is no new overrun or it is reported elsewhere.
+    fn mark_overrun_if_due(&mut self, term: EndedTerm, rules: &CallbackRules) -> Option<Error> {
         let waited = self.excessive_wait(term.ended_at, rules)?;
         if !rules.can_overrun() {
             // Neither a release nor an `on_promote` depends on this call, so one warning is enough.
@@ -121,12 +128,13 @@ impl RunningCall {
         }
 
         self.overrun = Some(term);
-        // Awaited callbacks hold a guard, and the machine reports the overrun of that.
+        // Awaited callbacks hold a guard. The state machine reports a guard's overrun, so an error from here would be a
+        // duplicate.
         if rules.is_awaited() { None } else { self.overrun_error() }
     }
 
     /// Returns an error, once, if another shard's `on_promote` has waited for this call beyond the grace period.
-    fn check_start(&mut self, queued_at: Instant, rules: &CallbackRules) -> Option<Error> {
+    fn claim_delayed_start_error(&mut self, queued_at: Instant, rules: &CallbackRules) -> Option<Error> {
         let waited = self.excessive_wait(queued_at, rules)?;
         if rules.can_overrun() && self.claim_report() {
             return Some(Error::callback_blocks("the other shards start", waited));
@@ -140,6 +148,7 @@ impl RunningCall {
         if self.overrun.is_some() {
             return None;
         }
+        // Time spent behind earlier calls does not count, or a backlog that moves would look stuck.
         let waited = self.since.max(queued_at).elapsed();
         (waited > rules.stuck_after()).then_some(waited)
     }
@@ -149,12 +158,13 @@ impl RunningCall {
         !mem::replace(&mut self.is_reported, true)
     }
 
-    /// Whether this is an `on_promote` that holds up other shards, and has run for the grace period plus the heartbeat.
-    /// Without a heartbeat, nothing says how long a start may take.
+    /// Whether this `on_promote` holds up other shards and counts as hanging. It gets the grace period to start its job,
+    /// and then the silence that the `heartbeat` option allows. Without that option, nothing says how long a start may
+    /// take.
     fn has_missed_heartbeat(&self, rules: &CallbackRules) -> bool {
         let Some(max_silence) = rules.timing.max_silence else { return false };
-        self.callback == Callback::OnPromote
-            && self.is_reported
-            && self.since.elapsed().saturating_sub(max_silence) > rules.stuck_after()
+        // An `on_promote` is marked as reported once another shard's start has waited too long for it.
+        let holds_up_shards = self.callback == Callback::OnPromote && self.is_reported;
+        holds_up_shards && self.since.elapsed().saturating_sub(max_silence) > rules.stuck_after()
     }
 }

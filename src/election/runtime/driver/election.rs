@@ -1,6 +1,8 @@
 //! One election, on the driver's thread. [`Election::handle`] gives the machine an input, and carries out its effects.
 //!
 //! `election/inputs.rs` has what comes before the machine's decision, and `election/effects.rs` what comes after it.
+//!
+//! `election/runtime.rs` defines job, clean-up, guard, overrun and awaited callbacks.
 
 mod effects;
 mod inputs;
@@ -172,7 +174,8 @@ impl Election {
         let step = self.decide(now, input);
         self.finish_clean_up_if_done(step.is_guarded);
         if is_answer && !self.machine.needs_intervention() {
-            // Any permanent error, such as a wrong password, has been fixed.
+            // Any permanent error, such as a wrong password, has been fixed, so `wait_for_leadership` must stop returning
+            // it.
             self.shared.set_obstacle(None);
         }
 
@@ -181,6 +184,7 @@ impl Election {
             self.handle(Moment { at: Instant::now(), ..now }, next_input, requests);
         }
 
+        // With nothing to release, no `ReleaseFinished` will come to answer a `step_down()`.
         if self.machine.holds_no_lease() {
             self.answer_release_waiters(&Ok(()));
         }
@@ -194,7 +198,8 @@ impl Election {
         self.forget_finished_start();
         let was_in_use = self.machine.is_in_use();
 
-        // No guard can be added during this call, so the machine never releases a lease that a guard relies on.
+        // `SharedState::decide` holds the lock under which guards are taken, and refuses new ones once the closure
+        // returns false. So the machine never releases a lease that a guard relies on.
         let mut effects = Vec::new();
         let is_guarded = self.shared.decide(|is_guarded| {
             let job = JobState { alive_at, is_guarded, has_callbacks, starting_until: self.starting_until };
@@ -202,7 +207,8 @@ impl Election {
             self.machine.is_leading()
         });
 
-        // A caller that waits for a release counts its timeout from the end of the clean-up.
+        // A caller that waits for a release counts its timeout from the end of the clean-up. The lease is in use from the
+        // promotion until that end, and `NEVER` stands for "not yet".
         match (was_in_use, self.machine.is_in_use()) {
             (false, true) => self.shared.set_cleaned_up_at(Instant::NEVER),
             (true, false) => self.shared.set_cleaned_up_at(now.at),
@@ -211,7 +217,8 @@ impl Election {
         MachineStep { decided_at: now.at, is_guarded, effects }
     }
 
-    /// Returns when the job last gave a sign of life. Warns if the job seems to misuse its heartbeat.
+    /// Returns when the job last gave a sign of life, so that the machine can end the term of a job that hangs. Without
+    /// the `heartbeat` option, that is always `now`. Also warns if the job seems to misuse its heartbeat.
     fn check_heartbeat(&self, now: Instant) -> Instant {
         let Some(max_silence) = self.timing.max_silence else { return now };
         // A job that sleeps or is not watched counts as alive now, so that the machine checks again later.
@@ -231,14 +238,16 @@ impl Election {
         self.pending_callbacks.is_some() && calls.rules.wait == CallbackWait::SafetyMargin
     }
 
-    /// Stops waiting for a service's start, once that start or the whole leader work has returned.
+    /// Lets the grace period of a rebalanced shard begin, once its service's start or the whole leader work has returned.
+    /// It was postponed because a service cannot be stopped while it is starting.
     fn forget_finished_start(&mut self) {
         if self.starting_until.is_some() && (!self.is_work_running || self.shared.has_service_started()) {
             self.starting_until = None;
         }
     }
 
-    /// Once an ended term has neither leader work nor guards left, clears their overrun, and warns if they outlasted the lease.
+    /// Closes the clean-up of an ended term, once its leader work has returned and no guard is left (`is_guarded` is
+    /// false). Clears any overrun, so that `health()` recovers, and warns if the clean-up has outlasted the lease.
     fn finish_clean_up_if_done(&mut self, is_guarded: bool) {
         let AnnouncedTerm::Demoted { clean_up, awaits_work } = &mut self.term else { return };
         if !*awaits_work || self.is_work_running || is_guarded {
@@ -260,6 +269,7 @@ impl Election {
     fn note_lease_end(&self, end: LeaseEnd) {
         if let Some(clean_up) = self.term.clean_up() {
             let remaining = self.shared.lease_remaining(clean_up.token);
+            // A lease that had already run out did not end early, and the warning of a late clean-up must not say so.
             if !remaining.is_zero() {
                 clean_up.lease_ended_early(end, Instant::now() + remaining);
             }
@@ -343,7 +353,8 @@ impl Election {
         self.report_store_error(Error::store(Operation::Subscribe, self.group().name(), error));
     }
 
-    /// Reports an error of the store. One that a person must fix also ends `wait_for_leadership(None)`.
+    /// Reports an error of the store. An error that a person must fix is also kept as the election's obstacle, which
+    /// `wait_for_leadership(None)` returns instead of waiting for ever.
     fn report_store_error(&mut self, error: Error) {
         if self.machine.needs_intervention() && error.kind() == ErrorKind::Permanent {
             self.shared.set_obstacle(Some(error.clone()));
@@ -354,6 +365,7 @@ impl Election {
 
     /// Reports that the job of a term has failed. The caller must then end that term.
     fn report_failed_job(&mut self, token: u64, error: Error) {
+        // A late error from an earlier term must not be recorded as the failure of the present one.
         if self.term.is_promoted_with(token) {
             self.term.set_failure(error.clone());
         }
@@ -385,6 +397,7 @@ impl Drop for Election {
 
         // This changes nothing after a stop, because the first outcome stays.
         self.shared.end_elector(Err(Error::crashed()));
+        // A crash during a term still owes the user an `on_demote`, which may be what stops the job.
         if let AnnouncedTerm::Promoted { token, .. } = self.term {
             let at = Instant::now();
             let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, at, self.timing));

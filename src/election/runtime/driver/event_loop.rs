@@ -1,4 +1,7 @@
 //! The loop of `tr-driver`. It sleeps in one place, at the top of [`EventLoop::run`].
+//!
+//! An elector has one election, which gets the release notifications. Shards have many, and their coordinator gets the
+//! notifications instead, through the *watcher*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -138,8 +141,10 @@ impl EventLoop {
 
 /// The elections.
 impl EventLoop {
-    /// Begins an election. Its first input tells it whether it may contend.
+    /// Begins an election. It has missed earlier broadcasts, so its first input says whether the instance is stopping, or
+    /// is blocked by a stuck callback.
     fn add_election(&mut self, election: Box<Election>) {
+        // With a watcher, the listener has already been given the group of all shards.
         if self.watcher.is_none() {
             self.listener.listen(election.group(), election.retry_after());
         }
@@ -295,8 +300,10 @@ impl EventLoop {
             ListenerEvent::Nothing => {}
             ListenerEvent::Listening => {
                 self.is_listening = true;
+                // The store is reachable again, so waiting operations need not back off.
                 self.unsent.end_pause();
-                // Also on first subscribing: we may have missed a release since the first attempt.
+                // A release may have been missed while nobody listened. That includes the time before the first
+                // subscription.
                 self.broadcast(&Input::NotificationsRestored);
                 if let Some(watcher) = &self.watcher {
                     watcher(Ok(()));
@@ -332,8 +339,8 @@ impl EventLoop {
         }
     }
 
-    /// Whether this instance leads while the store is unreachable. The store may return without the lease, and then two
-    /// instances lead until this one has reconnected.
+    /// Whether a job relies on its lease while the store is unreachable, which makes reconnecting urgent. The store may
+    /// return without the lease, and then two instances lead until this one has reconnected.
     fn leads_without_store(&self) -> bool {
         self.unsent.is_failing() && !self.relied_on.is_empty()
     }
@@ -354,6 +361,7 @@ impl EventLoop {
     fn check_callbacks(&mut self) {
         let Some(calls) = &self.calls else { return };
         if calls.rules.wait == CallbackWait::Never {
+            // Callbacks that only notify have no effect on the election.
             return;
         }
 
@@ -361,6 +369,7 @@ impl EventLoop {
         self.has_pending_calls = progress.is_pending;
         if let Some((election, error)) = progress.report {
             election.log(&error);
+            // Not `publish_error`, with which the driver would send itself a message, and could block.
             election.record_error(&error);
             self.handle_command(election.number, Command::SendErrorEvent(error));
         }
@@ -369,7 +378,8 @@ impl EventLoop {
         }
     }
 
-    /// Stops or resumes contending, and gives up the terms whose job has not started.
+    /// Stops contending because a callback is stuck, or resumes because it has returned. Gives up the terms whose job
+    /// still waits in the callbacks' queue, so that other instances can run those jobs.
     fn set_blocked(&mut self, is_blocked: bool) {
         self.is_blocked = is_blocked;
         self.broadcast(&Input::SetBlocked(is_blocked));
@@ -383,11 +393,13 @@ impl EventLoop {
         for (number, input) in yielding {
             self.deliver(number, input);
         }
+        // The loop has already sent this round's batch, and those terms have just queued operations.
         self.send_next_batch();
     }
 }
 
 impl Drop for EventLoop {
+    /// Lets the callbacks' thread end, whether the driver has stopped or panicked.
     fn drop(&mut self) {
         // After a panic, each dropped election queues its `on_demote`. So the queue closes last.
         self.elections.clear();

@@ -56,7 +56,8 @@ impl IoThread {
         self.in_flight.take().map(|batch| batch.operations).unwrap_or_default()
     }
 
-    /// Brings an operation's deadline forward to `until`, if it is in flight.
+    /// Brings an operation's deadline forward to `until`, if it is in flight, so that a release need not wait long behind
+    /// it. The batch ends sooner only if none of its other operations needs the time.
     pub(super) fn shorten(&mut self, election: ElectionId, op: u64, until: Instant) {
         let Some(batch) = &mut self.in_flight else { return };
         if let Some(queued) = batch.operations.iter_mut().find(|queued| queued.has_id(election, op)) {

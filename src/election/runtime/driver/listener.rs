@@ -60,7 +60,8 @@ impl InterruptibleWait {
         deadline
     }
 
-    /// Ends the wait if a command is unread. Otherwise the thread may already be connecting because of the last one.
+    /// Ends the thread's wait, so that it reads the command that was just sent. Does nothing if the thread has already
+    /// taken the command: its present wait may be the very connect that the command asked for.
     fn interrupt_if_unread(&self, commands: &Sender<ListenerCommand>) {
         let deadline = locked(&self.deadline);
         if !commands.is_empty() {
@@ -97,7 +98,8 @@ impl ListenerThread {
         self.send(ListenerCommand::Listen { group: group.clone(), retry_after });
     }
 
-    /// Says whether to reconnect without backing off.
+    /// Says whether to reconnect without backing off. A leader needs that in an outage: the new subscription tells it
+    /// that the store is back, perhaps without its lease.
     pub(super) fn set_urgent(&self, is_urgent: bool) {
         self.is_urgent.store(is_urgent, Ordering::Relaxed);
     }
@@ -164,7 +166,8 @@ impl ListenerLoop {
                 }
                 Err(error) => {
                     log::debug!("release notifications: {error}");
-                    // The backoff starts over only after a connection that has lasted.
+                    // The backoff starts over only after a connection that has lasted. Otherwise a server that accepts
+                    // connections and drops them at once would be retried at full speed for ever.
                     if listening_since.take().is_some_and(|since| since.elapsed() >= LASTING_CONNECTION) {
                         reconnects = Reconnects::after_loss(Instant::now());
                     }
@@ -191,7 +194,7 @@ impl ListenerLoop {
 
     fn apply(&mut self, command: &ListenerCommand) -> Result<(), DriverEnded> {
         match command {
-            // The thread stays with its first group.
+            // The thread listens to one group for its whole life, and `run` has taken that from the first command.
             ListenerCommand::Listen { .. } => {}
             ListenerCommand::Reconnect => self.listener.reset(),
             ListenerCommand::End => return Err(DriverEnded),
@@ -199,11 +202,13 @@ impl ListenerLoop {
         Ok(())
     }
 
-    /// How long to wait after this error before connecting again.
+    /// How long to wait after this error before connecting again. A permanent error, such as a missing permission, lasts
+    /// until a person acts, so it gets the long pause `retry_after`.
     fn pause_after(&self, error: &CallError, reconnects: Reconnects, retry_after: Duration) -> Duration {
         if error.class() == ErrorClass::Permanent {
             retry_after
         } else if self.is_urgent.load(Ordering::Relaxed) {
+            // This instance leads, and must find out at once if the store returns without its lease.
             Reconnects::shortest_pause(rand::random())
         } else {
             reconnects.pause(Instant::now(), rand::random())

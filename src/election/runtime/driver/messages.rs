@@ -74,7 +74,8 @@ impl<T> MessageSender<T> {
         self.drain_if_closed()
     }
 
-    /// Sends a message, or drops it if the channel stays full for `limit`.
+    /// Sends a message, or drops it if the channel stays full for `limit`. That is still `Ok`: a caller that expects an
+    /// answer notices the drop, because the channel for the answer disconnects.
     pub(super) fn send_timeout(&self, message: T, limit: Duration) -> Result<(), DriverEnded> {
         self.sender.send_timeout(message, limit).ok();
         self.drain_if_closed()

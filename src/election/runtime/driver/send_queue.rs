@@ -1,4 +1,6 @@
 //! The operations that wait for the I/O thread, and which of them form its next batch. No I/O, and no clock.
+//!
+//! While the store fails, batches are separated by a *pause*: see [`BatchBackoff`].
 
 #[cfg(test)]
 mod tests;
@@ -62,7 +64,10 @@ impl QueuedOperation {
 }
 
 impl SendQueue {
-    /// When the next batch is due, if the I/O thread is free. Never while nothing waits.
+    /// When the next batch is due, if the I/O thread is free. That is `now` while the store works, and never while
+    /// nothing waits.
+    ///
+    /// In an outage, operations gather until the first of them may pause no longer, or until they fill a batch.
     pub(super) fn due_at(&self, now: Instant) -> Instant {
         if self.waiting.is_empty() {
             return Instant::NEVER;
@@ -119,7 +124,8 @@ impl SendQueue {
         });
         let mut batch = Vec::from_iter(ready.take(LARGEST_BATCH));
 
-        // A record's deadline is short so that it delays no renewal. If only a release follows, it may take as long as that.
+        // `RecordFailure` has a short deadline, so that it delays no renewal. If its election only has the release left
+        // to send, no renewal can be delayed, so the record gets the release's deadline.
         for queued in &mut batch {
             if let Some(until) = release_deadlines.get(&queued.election) {
                 queued.until = queued.until.max(*until);
@@ -133,13 +139,14 @@ impl SendQueue {
         self.backoff = None;
     }
 
-    /// Notes that every operation of a batch has failed.
+    /// Notes that every operation of a batch has failed, and sets the pause before the next batch. It grows with the
+    /// outage.
     pub(super) fn batch_failed(&mut self, now: Moment) {
         if let Some(backoff) = &mut self.backoff {
             backoff.failed_at = now.at;
             backoff.pause = backoff.reconnects.pause(now.at, now.dice);
         } else {
-            // One broken connection is no reason to wait.
+            // The first failure may be just one broken connection, so the next batch goes out at once.
             let reconnects = Reconnects::after_loss(now.at);
             self.backoff = Some(BatchBackoff { reconnects, failed_at: now.at, pause: Duration::ZERO });
         }

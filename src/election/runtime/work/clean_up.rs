@@ -1,4 +1,6 @@
 //! The one check for a clean-up that has outlasted its lease, whether leader work, a guard or a callback did it.
+//!
+//! Such a clean-up is *late*: the next leader may have started the job while it was still running here.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,21 +64,24 @@ impl CleanUp {
         }
     }
 
-    /// Notes how a lease has ended that was to last until `until`. Only the first call counts.
+    /// Notes that the lease was released or lost, though it was to last until `until`. That decides whether the clean-up
+    /// is late, and which remedy to offer. A lease ends only once, so further calls are ignored.
     pub(crate) fn lease_ended_early(&self, end: LeaseEnd, until: Instant) {
         self.lease_end.get_or_init(|| (end, until));
     }
 
-    /// How long the clean-up has taken, if it has outlasted both its lease and the safety margin.
+    /// Judges a clean-up that has just finished. Returns how long it took if it is late, and `None` if there is nothing
+    /// to warn of.
     pub(crate) fn duration_if_late(&self, shared: &SharedState) -> Option<Duration> {
         let took = self.began_at.elapsed();
+        // Every clean-up is allowed the safety margin. If the lease was gone sooner, the user's code is not at fault.
         let is_slow = took > self.timing.callback_limit().max(SHORTEST_SLOW);
-        let is_protected = match self.lease_end.get() {
-            // In strict mode, the others wait until the lease would have expired.
+        let others_must_wait = match self.lease_end.get() {
+            // Redis has lost the lease. Only strict mode keeps other instances from leading until it would have expired.
             Some((LeaseEnd::Vanished, until)) => self.timing.strict.is_some() && Instant::now() < *until,
             _ => !shared.lease_remaining(self.token).is_zero(),
         };
-        (is_slow && !is_protected).then_some(took)
+        (is_slow && !others_must_wait).then_some(took)
     }
 
     /// Returns true only to the first caller, so that a job whose callbacks and guards are both late gets one warning.
@@ -117,6 +122,7 @@ impl CleanUp {
                  set wait_for_callbacks(true) if they stop a job, or wait_for_callbacks(false) if they only notify"
                     .to_owned()
             }
+            // A release goes ahead of a running clean-up if that is a callback that is not awaited.
             (Some(LeaseEnd::Released), _) => format!(
                 "a release gives them only the safety_margin ({:?}), so use service() or wait_for_callbacks(true) \
                  if they stop a job, or wait_for_callbacks(false) if they only notify",
@@ -125,12 +131,14 @@ impl CleanUp {
             _ if self.reason == Reason::Silent => {
                 "a job that misses its heartbeat gets no renewal, so give its calls timeouts or raise heartbeat".to_owned()
             }
+            // Renewals stop after the grace period. In an outage they fail anyway, so a longer one would not help.
             _ if took > grace_period && !is_outage => format!("set grace_period to {:?}", with_headroom(took)),
             _ => self.remedy_for_outage(took),
         }
     }
 
-    /// Without renewals, a clean-up has only the safety margin. A larger margin may need a larger ttl.
+    /// Advises a safety margin that covers `took`, since a clean-up has only that margin when renewals fail. Also advises
+    /// a ttl if the builder would reject the new margin with the present ttl.
     fn remedy_for_outage(&self, took: Duration) -> String {
         let Timing { ttl, jitter, safety_margin, .. } = self.timing;
         let margin = with_headroom(took).max(safety_margin);
@@ -142,7 +150,7 @@ impl CleanUp {
     }
 }
 
-/// Adds 20 %, and rounds up to tenths of a second.
+/// The setting to suggest for a clean-up that took this long: 20 % more, rounded up to tenths of a second.
 fn with_headroom(took: Duration) -> Duration {
     let tenths = (took.as_secs_f64() * 12.0).ceil() as u64;
     Duration::from_millis(tenths * 100)

@@ -19,6 +19,7 @@ where
     R: StopResult<StopKind>,
 {
     Arc::new(move |shard, leadership| {
+        // Start no service for a term that has already ended.
         leadership.check()?;
 
         // This thread only starts and stops the job. Its signs of life come from the service's threads.
@@ -27,7 +28,7 @@ where
             Ok(service) => service,
             Err(error) => return error.into_work_result(&leadership),
         };
-        // The return of the start counts as one.
+        // A finished start is a sign of life, so the service's threads get a full heartbeat for their first one.
         leadership.with_heartbeat(|heartbeat| heartbeat.progress());
 
         leadership.wait_until_ended();
@@ -45,6 +46,7 @@ where
     note = "use a type that implements `std::error::Error + Send + Sync`, a `Box<dyn Error>`, an `anyhow::Error` or a string"
 )]
 pub trait ServiceError<Kind> {
+    /// Converts the error to the result of the leader work, where an `Err` can fail the term.
     fn into_work_result(self, leadership: &Leadership) -> WorkResult;
 }
 
@@ -60,9 +62,11 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> ServiceError<Sendable> for E {
     }
 }
 
-/// It cannot leave its thread, so only its text is reported.
+/// This error is not `Send`, so only its text can reach the driver.
 impl ServiceError<NotSendable> for Box<dyn StdError> {
     fn into_work_result(self, leadership: &Leadership) -> WorkResult {
+        // An error from `leadership.check()?` is no failure. Test for it now, since the text alone no longer shows its
+        // type.
         if leadership.only_says_term_ended(&*self) {
             return Ok(());
         }
@@ -76,6 +80,7 @@ impl ServiceError<NotSendable> for Box<dyn StdError> {
     note = "the service must have stopped when the function returns, so block on a future"
 )]
 pub trait StopResult<Kind> {
+    /// Converts the stop's result to that of the leader work, so that a failed stop is reported.
     fn into_work_result(self, leadership: &Leadership) -> WorkResult;
 }
 

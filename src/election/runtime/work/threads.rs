@@ -35,7 +35,7 @@ impl WorkThreads {
     }
 
     /// For each thread, a channel that disconnects when it has ended.
-    pub(crate) fn ended(&self) -> Vec<Receiver<()>> {
+    pub(crate) fn end_signals(&self) -> Vec<Receiver<()>> {
         locked(&self.threads).iter().map(|thread| thread.joinable.ended().clone()).collect()
     }
 

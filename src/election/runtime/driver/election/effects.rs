@@ -1,4 +1,10 @@
 //! After the machine has decided: its effects become operations for the store, changes of the term, events and callbacks.
+//!
+//! Carrying out an effect can reveal something that the machine must know, such as leader work that failed to start. A
+//! function here then returns an `Input`, which the machine gets next. `None` means that there is nothing to tell it.
+//!
+//! `is_guarded` always says whether a `ReleaseGuard` was delaying the release when the machine decided.
+//! `election/runtime.rs` defines job, clean-up and overrun.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +74,8 @@ impl Election {
 /// Operations for the store.
 impl Election {
     /// Notes that an acquire, renew, release or look begins, and returns the request that sends it.
+    ///
+    /// `op` is the number by which the machine recognizes the answer, and `until` is the deadline.
     fn begin_operation(&mut self, op: u64, action: Action, until: Instant) -> IoRequest {
         self.sent_at = Instant::now();
         let limit = until.saturating_duration_since(self.sent_at);
@@ -77,6 +85,7 @@ impl Election {
         match action {
             Action::Acquire { .. } => self.shared.update_status(|status| status.counters.attempts += 1),
             Action::Release { token } => {
+                // Another instance may win the lease before the answer arrives, so it counts as gone from now on.
                 self.note_lease_end(LeaseEnd::Released);
                 operation.reason = self.end_reason(token);
             }
@@ -90,7 +99,8 @@ impl Election {
         })
     }
 
-    /// Why the term with this token has ended. `None` for a lease that was won but never used.
+    /// Why the term with this token has ended, for the release to record in the store. `None` for a lease that was won
+    /// but never used. The error text is empty, because `record_failure` sends a job's error separately.
     fn end_reason(&self, token: u64) -> Option<EndReason> {
         let clean_up = self.term.clean_up().filter(|clean_up| clean_up.token == token)?;
         Some(EndReason { name: clean_up.reason.as_str(), error: String::new() })
@@ -107,6 +117,7 @@ impl Election {
         }
 
         let error = self.term.take_failure()?;
+        // The job has reported an error, but the term may have ended for another reason first, such as its deadline.
         if !reason.is_failure() {
             return None;
         }
@@ -139,6 +150,8 @@ impl Election {
 /// A term, from its promotion to its release.
 impl Election {
     /// Begins a term: `is_leader()` turns true, the event is sent, `on_promote` is queued, and the leader work starts.
+    ///
+    /// `sent_at` is when the winning attempt was sent. If there is leader work, returns `WorkStarted` or `JobFailed`.
     fn promote(&mut self, token: u64, sent_at: Instant, deadline: Instant) -> Option<Input> {
         // No term begins if `stop()` has given up waiting for the driver, and has returned.
         let leadership = self.shared.begin_term(token, sent_at, deadline)?;
@@ -151,7 +164,8 @@ impl Election {
             self.pending_callbacks = Some(calls.promote(&self.handle, &leadership, previous_end));
         }
 
-        // A `step_down()` during the winning attempt gets no release, since its pause is already over.
+        // A `step_down()` may have been waiting for the winning attempt. Its pause is over, or the machine would not have
+        // promoted. So no release will follow, and the caller must not wait for one.
         self.answer_release_waiters(&Ok(()));
         self.start_leader_work(leadership)
     }
@@ -184,7 +198,8 @@ impl Election {
         }
     }
 
-    /// Moves the term's deadline after a renewal, which found the lease with `left` to go.
+    /// Moves the term's deadline after a renewal. `left` is the time that the lease still had, for the metrics. Returns
+    /// `RenewedTooLate` if the term can no longer be extended.
     fn extend_term(&self, sent_at: Instant, deadline: Instant, left: Duration) -> Option<Input> {
         let is_in_time = self.shared.renew_term(sent_at, deadline);
         self.shared.measure(|measurements| measurements.renewed(left, self.timing.ttl));
@@ -195,7 +210,11 @@ impl Election {
     }
 
     /// Ends a term: `is_leader()` turns false, `lost()` disconnects, the event is sent, and `on_demote` is queued.
+    ///
+    /// The job's clean-up counts from `decided_at`. Returns a tick if the callbacks skip this term, so that the machine
+    /// stops waiting for them.
     fn demote(&mut self, token: u64, reason: Reason, decided_at: Instant, is_guarded: bool) -> Option<Input> {
+        // The user never heard of a term that was won after `stop()` had returned, so it gets no demotion either.
         if !self.term.is_promoted_with(token) {
             return None;
         }
@@ -203,6 +222,8 @@ impl Election {
         let awaits_work = self.is_work_running || is_guarded;
         self.term = AnnouncedTerm::Demoted { clean_up: Arc::clone(&clean_up), awaits_work };
 
+        // `end_term` comes last: it forgets the deadline and wakes the job, and `note_demotion` must see what the job was
+        // doing.
         let deadline = self.shared.deadline();
         self.shared.note_demotion(reason);
         let ended_at = self.shared.end_term();
@@ -211,6 +232,7 @@ impl Election {
         self.events.send(&Event::Demoted(demotion.clone()));
         self.log_demotion(token, reason);
 
+        // The store no longer has our lease, so a warning of a late clean-up must name that as the cause.
         if reason == Reason::Lost {
             clean_up.lease_ended_early(LeaseEnd::Vanished, demotion.deadline);
         }
@@ -266,6 +288,7 @@ impl Election {
             self.report_store_error(error.clone());
         }
         self.answer_release_waiters(&outcome);
+        // If this was the last release, `stop()` returns its outcome.
         self.release_outcome = outcome;
     }
 
@@ -300,7 +323,8 @@ impl Election {
         self.stage = ElectionStage::Stopped;
         self.events.send_stopped();
 
-        // `stop()` notices leftover leader work by its thread. A guard has no thread, so its overrun is added here.
+        // `stop()` must fail if the job may still run. It sees leftover leader work as a thread that has not ended. A
+        // leftover guard has no thread, so the guard's overrun is taken from the health check.
         let guard_outcome = if is_guarded { self.shared.check_health() } else { Ok(()) };
         self.shared.end_elector(self.release_outcome.clone().and(guard_outcome));
     }
@@ -308,7 +332,8 @@ impl Election {
 
 /// Problems that the machine has found.
 impl Election {
-    /// Reports a clean-up that has outlasted its grace period.
+    /// Reports a clean-up that has outlasted its grace period, and makes `health()` fail until it finishes. Returns
+    /// `CleanUpFailed` instead if it never will.
     fn report_overrun(&mut self, token: u64, ended_at: Instant, is_guarded: bool) -> Option<Input> {
         // A clean-up that has panicked will never finish, so the machine must stop waiting for it.
         if self.shared.has_failed_clean_up() {

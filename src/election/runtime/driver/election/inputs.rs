@@ -1,4 +1,11 @@
 //! Before the machine decides: commands become inputs, and inputs update the status and the metrics.
+//!
+//! A function that returns an `Input` only prepares the change: the machine makes it when it gets that input. `None`
+//! means that the machine has nothing to do. `Input::Tick` makes it look at the job again, and send a release that no
+//! longer has to wait.
+//!
+//! A command can arrive after its term has ended, so it names the term by its `token`. `election/runtime.rs` defines job,
+//! clean-up, guard and overrun.
 
 use std::time::Duration;
 
@@ -23,7 +30,7 @@ impl Election {
             Command::StepDown { pause, failure, done } => Some(self.step_down(pause, failure, done)),
             Command::SetCandidate { is_candidate, done } => Some(self.set_candidate(is_candidate, done)),
             Command::Rebalance { longest_start } => Some(self.rebalance(longest_start)),
-            Command::EndTerm { token } => Some(self.end_term(token)),
+            Command::EndTerm { token } => Some(self.step_down_or_tick(token)),
             Command::Fail { token, error, if_ended } => self.fail_term(token, error, if_ended),
             Command::StartWork { token, reply } => self.permit_work(token, &reply),
             Command::WorkReturned { token, failure, noted } => {
@@ -49,7 +56,8 @@ impl Election {
         }
     }
 
-    /// Answers `done` after the release. With a `failure`, the present term is recorded as failed.
+    /// Has the machine end the present term, and not contend for `pause`. `done` is answered after the release. With a
+    /// `failure`, the term is recorded as failed.
     fn step_down(
         &mut self,
         pause: Duration,
@@ -66,7 +74,8 @@ impl Election {
         }
     }
 
-    /// Answers `done` at once if this instance becomes a candidate, and otherwise after the release.
+    /// Has the machine switch contention on or off. Switching it off ends the present term, so `done` is then answered
+    /// only after the release. `done` is `None` if no caller waits.
     fn set_candidate(&mut self, is_candidate: bool, done: Option<Sender<Result<(), Error>>>) -> Input {
         if let Some(done) = done {
             if is_candidate {
@@ -79,7 +88,8 @@ impl Election {
         Input::SetCandidate(is_candidate)
     }
 
-    /// Gives a shard up. A service that is still starting keeps the lease until the term is `longest_start` old.
+    /// Gives a shard up, so that another instance can take it. A service cannot be stopped while it is starting, so its
+    /// grace period is postponed until the start returns, or the term is `longest_start` old.
     fn rebalance(&mut self, longest_start: Duration) -> Input {
         if let Some(leadership) = self.shared.leadership() {
             self.starting_until = Some(leadership.since() + longest_start);
@@ -87,12 +97,14 @@ impl Election {
         Input::SetCandidate(false)
     }
 
-    /// Steps down from this term. If it has already ended, lets the machine check whether the release can go ahead.
-    fn end_term(&self, token: u64) -> Input {
+    /// The input for `Command::EndTerm`, which has two uses. During the term, the job gives up, and this instance pauses
+    /// so that another can take over. After the term, the command only wakes the machine.
+    fn step_down_or_tick(&self, token: u64) -> Input {
         if self.term.is_promoted_with(token) {
             Input::StepDown { pause: self.timing.wait }
         } else {
-            // Its last guard may be gone, or its service's start may have returned.
+            // The release may have been waiting for the term's last guard to be dropped, or for its service's start to
+            // return.
             Input::Tick
         }
     }
@@ -108,6 +120,8 @@ impl Election {
     }
 
     /// Tells a caller of `Elector::run` whether it may run its work in this term.
+    ///
+    /// If it may, returns `WorkStarted`, so that the machine holds the release back until the work returns.
     fn permit_work(&mut self, token: u64, reply: &Sender<Result<(), Error>>) -> Option<Input> {
         if let Err(refusal) = self.check_work_may_start(token) {
             reply.try_send(Err(refusal)).ok();
@@ -122,7 +136,9 @@ impl Election {
         Some(Input::WorkStarted { token })
     }
 
+    /// Fails unless this term still lasts, and no other leader work is running.
     fn check_work_may_start(&self, token: u64) -> Result<(), Error> {
+        // `is_leader()` turns false at the deadline, which may be before the driver has announced the demotion.
         if !self.term.is_promoted_with(token) || !self.shared.is_leader() {
             return Err(Error::not_leading(token));
         }
@@ -136,7 +152,8 @@ impl Election {
     fn work_returned(&mut self, token: u64, failure: Option<Error>, noted: Option<Sender<()>>) -> Input {
         self.is_work_running = false;
         self.finish_clean_up_if_done(self.shared.is_guarded());
-        // Wakes a caller of `Elector::run`, which must no longer find an overrun.
+        // This wakes the caller of `Elector::run`. The line above must clear any overrun first, or the caller's wait for
+        // the next term would fail with it.
         drop(noted);
 
         let has_failed = failure.is_some();
@@ -156,14 +173,15 @@ impl Election {
         Some(Input::Tick)
     }
 
-    /// Gives up a term whose job cannot start because a callback is stuck. A job that has started keeps its lease, since
-    /// nothing could stop it.
+    /// Gives up a term whose job cannot start because a callback is stuck, so that another instance can run the job. A
+    /// job that has started keeps its lease, since the `on_demote` that stops it could not be called.
     pub(crate) fn yield_unstarted_term(&mut self) -> Option<Input> {
         if !self.job_waits_for_callbacks() || !self.term.is_promoted() {
             return None;
         }
         let message = "the job could not start, because an earlier callback has not returned";
         self.term.set_failure(Error::new(ErrorKind::Failed, message));
+        // No pause is needed: `Input::SetBlocked` keeps the instance from contending while the callback is stuck.
         Some(Input::StepDownFailed { pause: Duration::ZERO })
     }
 
@@ -189,7 +207,8 @@ impl Election {
         }
     }
 
-    /// Counts each release of another instance once, though its successor gets two notifications.
+    /// Counts the releases of other instances for the status. An instance that is named as the successor gets both
+    /// `NamedSuccessor` and `ReleaseNotified` for one release, and must count only one of them.
     fn count_notification(&mut self, input: &Input) {
         let is_new = match *input {
             Input::NamedSuccessor { token } => {
@@ -197,6 +216,7 @@ impl Election {
                 previous != Some(token)
             }
             Input::ReleaseNotified { token } => {
+                // An outdated notification is for this instance's own release, or for an earlier one.
                 self.successor_of != Some(token) && !self.machine.is_outdated(token)
             }
             _ => false,
@@ -209,6 +229,7 @@ impl Election {
     /// Remembers whose lease this instance waits for, so that a promotion can log that the lease had to expire.
     fn track_awaited_lease(&mut self, input: &Input) {
         match input {
+            // A parked lease is withheld by strict mode or reserved for a standby, so it has no holder to name.
             Input::Answer { result: Ok(Answer::Held(lease)), .. } if !lease.is_parked() => {
                 self.awaited_lease = match lease.remaining {
                     Some(remaining) if lease.holder != self.id => {
@@ -217,6 +238,8 @@ impl Election {
                     _ => None,
                 };
             }
+            // After a release, or a time without contending, the expiry no longer explains when this instance is
+            // promoted.
             Input::ReleaseNotified { .. } | Input::NamedSuccessor { .. } | Input::SetCandidate(_) => {
                 self.awaited_lease = None;
             }
@@ -236,7 +259,8 @@ impl Election {
                 self.shared.update_status(|status| status.renewed_at = Some(self.sent_at));
                 self.shared.set_lease_until(Some(protected_until));
             }
-            // After any other answer, the latest term has no lease. A release was noted when it was sent.
+            // Any other answer means that the latest term's lease is gone. If this instance has released it,
+            // `begin_operation` has already noted `Released`, and that first note stays.
             _ => self.note_lease_end(LeaseEnd::Vanished),
         }
 
@@ -249,7 +273,8 @@ impl Election {
         let now = Instant::now();
         self.shared.measure(|measurements| measurements.failed(error.class()));
 
-        // The machine does not report a renewal that it retries. The log and the status do, since the term is at risk.
+        // During a term, the failed operation is a renewal. If the machine retries it, no error reaches `on_error`. The
+        // term is at risk all the same, so show the error in the log and the status.
         let mut renewal_error = None;
         if self.term.is_promoted() && self.timing.renew_error == RenewErrorPolicy::Retry {
             let error = Error::store(Operation::Renew, self.group().name(), error.clone());
