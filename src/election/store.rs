@@ -70,10 +70,12 @@ pub enum Backend<'a> {
     Memory(&'a MemoryStore),
 }
 
+/// A session for a one-off call. It reuses an idle session if the store keeps any, which saves connecting.
 pub(crate) fn lend_session(store: &impl LeaseStore) -> Result<LentSession<'_, dyn Session>, Error> {
     LentSession::new(store.kept(), || store.open())
 }
 
+/// Like [`lend_session`], for the membership records of sharded groups.
 pub(crate) fn lend_membership(
     store: &impl LeaseStore,
 ) -> Result<LentSession<'_, dyn membership::MembershipSession>, Error> {
@@ -96,7 +98,8 @@ pub trait Session: Send {
     /// Wakes this session's thread when a deadline is shortened.
     fn waker(&self) -> Waker;
 
-    /// The name look-ups that run for this session and its listener.
+    /// The DNS look-ups that run for this session and its listener. They have their own threads, which a stop waits
+    /// for.
     fn lookups(&self) -> Lookups {
         Lookups::default()
     }

@@ -3,6 +3,10 @@
 //! Each member computes the assignment for itself, while others are already carrying it out. So it must not change when
 //! some of its moves have been made. That is why it first fixes how many shards each member gets, and only then deals
 //! the shards out in order of their names.
+//!
+//! A *class* is a set of shards that the same members may hold. A member's *load* is how many shards it gets. A
+//! *settled* member has been healthy for long enough to take shards from others; any other member gets only free
+//! shards.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +32,8 @@ struct ShardClass<'a> {
     shards: Vec<&'a mut Placement>,
 }
 
-/// Places every shard that any member knows. If several claim a shard, the claim of `caller` is the most recent.
+/// Places every shard that any member knows. `caller` is this instance's index in `members`. If several members claim
+/// to hold a shard, its claim wins, because its entry is the most recent.
 pub(super) fn assign<'a>(members: &[Member<'a>], caller: usize) -> BTreeMap<&'a str, Placement> {
     let mut placements = read_claims(members, caller);
     let classes = classify(placements.values_mut());
@@ -66,7 +71,8 @@ fn read_claims<'a>(members: &[Member<'a>], caller: usize) -> BTreeMap<&'a str, P
     placements
 }
 
-/// Groups shards by the members that may hold them. The classes with the fewest choices come first.
+/// Groups shards by the members that may hold them, and moves each shard's `eligible` list into its class. The classes
+/// with the fewest choices come first, before other shards fill their members up.
 fn classify<'a>(shards: impl Iterator<Item = &'a mut Placement>) -> Vec<ShardClass<'a>> {
     let mut by_members = BTreeMap::<_, Vec<_>>::new();
     for shard in shards {
@@ -125,7 +131,8 @@ impl<'a> Shares<'a> {
         Self { members, loads: vec![0; members.len()], classes: classes.iter().map(zero_counts).collect() }
     }
 
-    /// Counts each shard for its holder, if that may keep it. Returns the class of each remaining shard.
+    /// Counts each shard towards its present holder, if the holder may keep it, so that few shards move. Returns one
+    /// class index for each shard that still needs a member.
     fn keep_held(&mut self, classes: &[ShardClass<'_>]) -> Vec<usize> {
         let mut free = Vec::new();
         for (class, ShardClass { shards, .. }) in classes.iter().enumerate() {
@@ -163,7 +170,8 @@ impl<'a> Shares<'a> {
     fn place_free(&mut self, class: usize) {
         let mut taker = self.best_taker(class);
         if taker.is_none() {
-            // All eligible members are full, but one may be able to pass another shard on.
+            // All eligible members are full. One of them may make room by passing another shard on, however loaded the
+            // receiver is. The member that has made room takes the free shard.
             let eligible = self.classes[class].keys().copied().collect();
             taker = self.move_one(eligible, u32::MAX);
         }
@@ -172,7 +180,10 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// The least loaded member with room for a shard of this class. Settled members that are owed a shard come first.
+    /// The least loaded member with room for a shard of this class. `None` if all are full.
+    ///
+    /// Members that are *owed* a shard come first: they are settled, and at least two shards behind another settled
+    /// member.
     fn best_taker(&self, class: usize) -> Option<usize> {
         let eligible = self.classes[class].keys().copied();
         let settled = eligible.clone().filter(|&member| self.members[member].is_settled);
@@ -180,7 +191,7 @@ impl<'a> Shares<'a> {
 
         eligible.filter(|&member| self.has_room(member)).min_by_key(|&member| {
             let load = self.loads[member];
-            // A shard that was released for a settled member must not go to a new one, or another would have to move.
+            // If an unsettled member took the shard that was released for this one, a second shard would have to move.
             let is_owed = self.members[member].is_settled && load + 1 < highest_load;
             (Reverse(is_owed), load)
         })
@@ -191,20 +202,22 @@ impl<'a> Shares<'a> {
         let mut givers: Vec<_> = (0..self.members.len()).collect();
         while let Some(giver) = givers.iter().copied().max_by_key(|&member| self.loads[member]) {
             // A move helps only if the taker has at least two shards fewer.
-            let below = self.loads[giver].saturating_sub(1);
-            let has_moved = self.move_one(vec![giver], below).is_some();
+            let load_limit = self.loads[giver].saturating_sub(1);
+            let has_moved = self.move_one(vec![giver], load_limit).is_some();
             if !has_moved {
                 givers.retain(|&member| member != giver);
             }
         }
     }
 
-    /// Moves one shard from one of `givers` to the least loaded settled member, if its load is less than `below`.
-    /// Returns the giver. If the two have no class in common, members in between each take one shard and pass on another.
-    fn move_one(&mut self, givers: Vec<usize>, below: u32) -> Option<usize> {
+    /// Moves one shard from one of `givers` to the least loaded settled member that has room and a load below
+    /// `load_limit`. If the two have no class in common, members in between each take one shard and pass on another.
+    ///
+    /// Returns the giver, which now has one shard fewer. `None` if no move is possible.
+    fn move_one(&mut self, givers: Vec<usize>, load_limit: u32) -> Option<usize> {
         let Reachable { members, sources } = self.reachable_from(givers);
         let takers =
-            members.into_iter().filter(|&member| self.has_room(member) && self.loads[member] < below);
+            members.into_iter().filter(|&member| self.has_room(member) && self.loads[member] < load_limit);
         let mut member = takers.min_by_key(|&member| self.loads[member])?;
 
         // Walk back from the taker to the giver.
@@ -216,7 +229,8 @@ impl<'a> Shares<'a> {
         Some(member)
     }
 
-    /// A breadth-first search, in which a member leads to every settled member that may hold one of its shards.
+    /// Finds the members to which `givers` can pass a shard, directly or through others. A member can pass one to every
+    /// settled member that may hold it. The search is breadth-first, so that each chain moves the fewest shards.
     fn reachable_from(&self, givers: Vec<usize>) -> Reachable {
         let mut is_reached = vec![false; self.members.len()];
         for &giver in &givers {
@@ -229,7 +243,8 @@ impl<'a> Shares<'a> {
         while let Some(&source) = reachable.members.get(next) {
             next += 1;
             for (class, counts) in self.classes.iter().enumerate() {
-                if is_class_searched[class] || counts.get(&source).is_none_or(|count| *count == 0) {
+                let has_shard_to_pass = counts.get(&source).is_some_and(|count| *count > 0);
+                if is_class_searched[class] || !has_shard_to_pass {
                     continue;
                 }
                 is_class_searched[class] = true;

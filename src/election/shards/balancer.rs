@@ -2,6 +2,14 @@
 //!
 //! It works in rounds. [`Balancer::request`] publishes this instance's state, and [`Balancer::answered`] derives the
 //! assignment from everybody's. A round starts with each heartbeat, and soon after any change here or elsewhere.
+//!
+//! - The *record* is the group's membership record. Each member's entry refers to two *texts* by their digests: its
+//!   shard names and its state. `me` is this instance's index among the members.
+//! - An instance *avoids* a shard that it cannot hold at the moment, usually after a failure, or holds only as a last
+//!   resort.
+//! - A free shard is reserved for its assignee at first. If it stays free, it becomes *open* to all members.
+//! - Members hand shards over only to a *settled* instance: one that has been a member for a ttl, is not on probation
+//!   (`probation.rs`), and avoids no shard. The last condition is waived if it has *starved* the instance of its share.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
@@ -59,7 +67,8 @@ struct LocalShard {
 }
 
 impl LocalShard {
-    /// Whether it counts towards `max_per_instance`.
+    /// Whether this instance contends for the shard, or still has its lease or work. Such a shard counts towards
+    /// `max_per_instance`.
     fn is_active(&self) -> bool {
         self.is_candidate
             || !matches!(
@@ -73,7 +82,8 @@ impl LocalShard {
         self.is_impaired() || self.is_last_resort
     }
 
-    /// Whether this instance cannot hold it at the moment.
+    /// Whether this instance cannot hold the shard at the moment: it pauses after an error or a step-down, or the last
+    /// term's work still runs.
     fn is_impaired(&self) -> bool {
         matches!(
             self.activity,
@@ -81,7 +91,8 @@ impl LocalShard {
         )
     }
 
-    /// Notes who holds it according to the record. `me` is this instance's index among the members.
+    /// Tracks since when the shard has been free, and whether it last ran well on another member. Only in that case
+    /// does a failure here count against this instance.
     fn note_holder(&mut self, placement: &Placement, me: usize, now: Instant) {
         if let Some(holder) = placement.holder {
             self.free_since = None;
@@ -90,16 +101,17 @@ impl LocalShard {
             }
         } else {
             self.free_since.get_or_insert(now);
-            // It has probably failed on its last holder.
+            // A free shard that some member avoids has probably failed on that member.
             if placement.is_avoided {
                 self.has_run_elsewhere = false;
             }
         }
     }
 
-    /// Decides whether to contend for it. A shard that is not assigned here uses up one of `spare`.
+    /// Returns whether to contend for the shard. This instance never does while another member holds it.
     ///
-    /// `is_open` means that it has been free for so long that any member may take it.
+    /// Besides its assigned shards, it takes open ones, and last resorts that no member was assigned. Each of those
+    /// uses up one of `spare`, the capacity that the assignment has left over.
     fn claim(&self, placement: &Placement, me: usize, is_open: bool, spare: &mut usize) -> bool {
         let is_available = placement.holder.is_none_or(|holder| holder == me);
         if placement.assignee == Some(me) {
@@ -145,7 +157,7 @@ pub(crate) struct Balancer {
     is_established: bool,
     /// Since when its share has been smaller than failing shards can explain.
     starved_since: Option<Instant>,
-    /// Whether that has outlasted a pause by a ttl, which a single burst of failures cannot cause.
+    /// Whether its share has been too small for `wait` plus a ttl, which a single burst of failures cannot cause.
     is_starved: bool,
     /// Whether something has changed here since the last request.
     has_changed: bool,
@@ -153,9 +165,12 @@ pub(crate) struct Balancer {
     is_notified: bool,
     /// When to compute the assignment even if the record is the same.
     reassign_at: Instant,
+    /// When the last request was made.
     sent_at: Instant,
+    /// The earliest time for the next round.
     next_round_from: Instant,
-    failures: u32,
+    /// How many rounds in a row have had no reply.
+    failed_rounds: u32,
 }
 
 impl Balancer {
@@ -183,7 +198,7 @@ impl Balancer {
             reassign_at: now,
             sent_at: now,
             next_round_from: now,
-            failures: 0,
+            failed_rounds: 0,
         }
     }
 
@@ -239,6 +254,7 @@ impl Balancer {
 
         shard.activity = activity;
         self.has_changed = true;
+        // Any earlier term is over. If a new one has begun, the next request records its start.
         shard.held_since = None;
         shard.has_failed_only_here = activity == ElectionActivity::Failed && shard.has_run_elsewhere;
         if activity == ElectionActivity::Holding {
@@ -247,7 +263,8 @@ impl Balancer {
         }
     }
 
-    /// Says which shards' services are starting.
+    /// Notes which shards' services are still starting. Those shards are not rebalanced, because a start cannot be
+    /// stopped yet.
     pub(crate) fn set_starting(&mut self, is_starting: impl Fn(&str) -> bool) {
         for (name, shard) in &mut self.shards {
             let was_starting = shard.is_starting;
@@ -264,7 +281,8 @@ impl Balancer {
         self.is_notified = true;
     }
 
-    /// The caller must carry these out, and [`observe`](Self::observe) their effects, before the next request.
+    /// Takes the pending orders. The caller must carry them out and [`observe`](Self::observe) their effects before the
+    /// next request, or that request would publish an outdated state.
     pub(crate) fn take_orders(&mut self) -> Vec<(Arc<str>, ShardOrder)> {
         mem::take(&mut self.orders)
     }
@@ -276,7 +294,8 @@ impl Balancer {
 
     /// Whether this instance is a member, and has acquired all free shards that are assigned to it.
     pub(crate) fn is_ready(&self) -> bool {
-        let is_current = self.failures == 0 && !self.has_changed && !self.is_notified;
+        // The assignment counts only if the last round has succeeded, and nothing has changed since.
+        let is_current = self.failed_rounds == 0 && !self.has_changed && !self.is_notified;
         let mut wanted = self.shards.values().filter(|shard| shard.is_candidate);
         is_current && wanted.all(|shard| shard.activity == ElectionActivity::Holding)
     }
@@ -301,13 +320,17 @@ impl Balancer {
 
     /// When the next round is due: as soon as allowed after a change or a failure, and at the latest with the next heartbeat.
     pub(crate) fn next_round(&self) -> Instant {
-        if self.has_changed || self.is_notified || self.failures > 0 {
+        if self.has_changed || self.is_notified || self.failed_rounds > 0 {
             return self.next_round_from;
         }
-        (self.sent_at + self.heartbeat_interval()).min(self.reassign_at).max(self.next_round_from)
+        let next_heartbeat = self.sent_at + self.heartbeat_interval();
+        next_heartbeat.min(self.reassign_at).max(self.next_round_from)
     }
 
-    /// Starts a round. Nothing else may change the balancer until [`answered`](Self::answered) is called.
+    /// Starts a round, and returns the request that refreshes this instance's entry and reads the record.
+    ///
+    /// Nothing else may change the balancer until [`answered`](Self::answered) is called, because the assignment is
+    /// computed from the state that this request publishes.
     pub(crate) fn request(&mut self, now: Instant) -> MembershipRequest {
         self.update_standing(now);
         if self.has_changed {
@@ -319,7 +342,7 @@ impl Balancer {
         self.sent_at = now;
         self.is_notified = false;
 
-        // Neither side sends a text that the other has.
+        // To keep heartbeats small, send only the texts that the store lacks, and list those that its reply can omit.
         let mut texts = self.own_texts.clone();
         texts.retain(|digest, _| !self.texts.contains_key(digest));
         let known = self.texts.keys().chain(texts.keys()).cloned().collect();
@@ -332,11 +355,12 @@ impl Balancer {
         MembershipRequest { entry: Some((self.entry.clone(), Duration::ZERO)), texts: Texts::new(), known }
     }
 
-    /// Ends a round. Without a reply, the last assignment stays in force.
+    /// Ends a round: plans the next one, and computes the assignment again if needed. `reply` is `None` if the round
+    /// has failed, and the last assignment then stays in force.
     pub(crate) fn answered(&mut self, now: Instant, reply: Option<MembershipReply>) {
-        self.failures = if reply.is_some() { 0 } else { self.failures.saturating_add(1) };
-        // The pause doubles with each failure.
-        let pause = ROUND_PAUSE.saturating_mul(1 << self.failures.min(30));
+        self.failed_rounds = if reply.is_some() { 0 } else { self.failed_rounds.saturating_add(1) };
+        // The pause doubles with each failure. The limit of 30 only keeps the shift from overflowing.
+        let pause = ROUND_PAUSE.saturating_mul(1 << self.failed_rounds.min(30));
         self.next_round_from = now + pause.min(self.heartbeat_interval()).min(self.timing.wait);
 
         match reply {
@@ -359,7 +383,8 @@ impl Balancer {
         }
     }
 
-    /// Keeps these entries, and exactly the texts that they refer to.
+    /// Keeps these entries, and exactly the texts that they refer to. A reply omits the texts that this instance has,
+    /// so they come from the cache and from its own entry.
     fn cache_record(&mut self, entries: Vec<MemberEntry>, new_texts: Texts) {
         self.texts.extend(new_texts);
         self.texts.extend(self.own_texts.clone());
@@ -380,6 +405,7 @@ impl Balancer {
     /// Updates `is_established` and `is_starved`, which decide whether other members hand shards over to this instance.
     fn update_standing(&mut self, now: Instant) {
         let Timing { ttl, wait, .. } = self.timing;
+        // If heartbeats have failed until the entry expired, this instance counts as a new member again.
         let has_expired = self.membership.is_some_and(|it| now >= it.latest + self.lifetime());
         if has_expired {
             self.membership = None;
@@ -398,7 +424,11 @@ impl Balancer {
         }
     }
 
-    /// Returns whether this instance is on probation because its work fails on more shards than it holds.
+    /// Records the start of new terms, and updates the probation for failing work. Returns whether this instance is on
+    /// it.
+    ///
+    /// A probation begins if more shards have failed only here than this instance holds, which points to the instance
+    /// rather than to the shards.
     fn update_work_probation(&mut self, now: Instant) -> bool {
         let mut held = 0;
         for shard in self.shards.values_mut() {
@@ -418,10 +448,11 @@ impl Balancer {
         is_on_probation
     }
 
-    /// Whether this instance is still trying to win a shard that is reserved for it.
+    /// Whether this instance is still trying to win a shard that is reserved for it. If that lasts, it probably cannot
+    /// acquire leases, and goes on probation.
     fn awaits_own_lease(&self, now: Instant) -> bool {
         self.shards.values().any(|shard| {
-            // A shard that is open to all and still free says nothing about this instance.
+            // If an open shard is still free, the others cannot win it either, so this instance is not at fault.
             let is_open = shard.free_since.is_some_and(|since| now >= since + self.open_after());
             shard.is_candidate && shard.activity == ElectionActivity::Contending && !is_open
         })
@@ -436,11 +467,13 @@ impl Balancer {
         self.timing.ttl - self.heartbeat_interval()
     }
 
-    /// How long a free shard is reserved for its assignee, who is not at fault if strict mode parks the lease.
+    /// How long a free shard is reserved for its assignee. Strict mode adds the longest ttl, for which it may keep
+    /// everybody from winning the lease.
     fn open_after(&self) -> Duration {
         self.timing.ttl + self.timing.strict.map_or(Duration::ZERO, |strict| strict.longest)
     }
 
+    /// How many shards this instance may hold. Zero while it is drained or stopping.
     fn capacity(&self) -> u32 {
         if self.is_candidate { self.max } else { 0 }
     }
@@ -470,7 +503,8 @@ impl Balancer {
         Member {
             id: &self.entry.id,
             capacity: self.capacity().saturating_sub(taken),
-            // An instance whose work fails must not be handed one healthy shard after another.
+            // An instance whose work fails must not be handed one healthy shard after another. A starved one is exempt,
+            // or a few shards that fail everywhere would stop all rebalancing.
             is_settled: self.is_established
                 && (self.is_starved || !self.shards.values().any(LocalShard::is_avoided)),
             is_failing: self.is_failing(),
@@ -481,6 +515,7 @@ impl Balancer {
 
     /// Computes the assignment from the record, and acts on this instance's part of it.
     fn reassign(&mut self, now: Instant) {
+        // `follow_assignment` sets a new time if a free shard is yet to open.
         self.reassign_at = Instant::NEVER;
         // Cloned, because the members borrow from them while `self` changes. The clone shares the texts.
         let entries = self.entries.clone();
@@ -490,7 +525,8 @@ impl Balancer {
 
         let placements = assign(&members, me);
         self.holders = Arc::new(holders(&members, me, &placements));
-        if !members.iter().any(|member| member.id != self.entry.id && member.is_working()) {
+        let works_elsewhere = members.iter().any(|member| member.id != self.entry.id && member.is_working());
+        if !works_elsewhere {
             self.excuse_failures();
         }
         if self.is_share_too_small(&members, me, &placements) {
@@ -512,10 +548,11 @@ impl Balancer {
         }
     }
 
-    /// Whether this instance avoids some shard, but would have less than its share even if it held every failing one.
+    /// Whether this instance avoids some shard, and has fewer shards than the failing ones can explain. If that lasts,
+    /// it counts as starved, and is handed shards again.
     ///
-    /// A few shards that fail everywhere must not stop rebalancing. Counting them all towards `me` still holds back an
-    /// instance on which a whole share fails, and keeps healthy shards in place while the failing ones move around.
+    /// Every shard that any member avoids is counted as this instance's. So an instance on which its whole share fails
+    /// is not starved, and healthy shards stay in place while the failing ones move around.
     fn is_share_too_small(&self, members: &[Member<'_>], me: usize, placements: &Placements<'_>) -> bool {
         if !self.shards.values().any(LocalShard::is_avoided) {
             return false;
@@ -529,7 +566,10 @@ impl Balancer {
                 loads[holder] += 1;
             }
         }
-        loads[me] < members[me].capacity && loads.iter().any(|load| loads[me] + 1 < *load)
+        let has_room = loads[me] < members[me].capacity;
+        // Even shares can differ by one.
+        let is_behind = loads.iter().any(|load| loads[me] + 1 < *load);
+        has_room && is_behind
     }
 
     /// Orders each shard's election to start or stop contending, as the assignment requires.
@@ -551,7 +591,9 @@ impl Balancer {
             }
 
             let is_wanted = shard.claim(placement, me, is_open, &mut spare);
-            let order = if is_wanted && !shard.is_candidate && (shard.is_active() || starts_left > 0) {
+            // An active shard already counts towards the maximum, so it uses up no start.
+            let may_contend = shard.is_active() || starts_left > 0;
+            let order = if is_wanted && !shard.is_candidate && may_contend {
                 ShardOrder::SetCandidate(true)
             } else if !is_wanted && shard.is_candidate && !shard.is_starting {
                 ShardOrder::Rebalance
@@ -576,7 +618,8 @@ impl Balancer {
     }
 }
 
-/// The shards that members other than `me` hold, each with its holder.
+/// The shards that other members hold, each with its holder, for `Shards::holder`. This instance's own are left out,
+/// because its elections know them more exactly than the record does.
 fn holders(members: &[Member<'_>], me: usize, placements: &Placements<'_>) -> Holders {
     let leaders: Vec<_> = members
         .iter()

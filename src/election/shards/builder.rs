@@ -233,7 +233,8 @@ impl ShardsBuilder {
         self
     }
 
-    /// Does not log a guard that outlasts its lease.
+    /// Does not log leader work that outlasts its lease. The command line uses this, because it stops its child
+    /// processes in time by other means.
     #[cfg(feature = "cli")]
     pub(crate) fn ignore_late_work(mut self) -> Self {
         self.settings.ignores_late_work = true;
@@ -283,12 +284,12 @@ impl ShardsBuilder {
 
         let (commands, received) = unbounded();
         let stops = commands.clone();
-        // This fails if the coordinator has ended already.
+        // A stop goes through the coordinator. Sending fails only if the coordinator has ended already.
         stopper.on_stop = Some(Box::new(move |by| _ = stops.send(ShardsCommand::Stop(by))));
         stopper.lookups.push(coordinator.session.lookups());
         let coordinator_ended = stopper.spawn(ThreadRole::Engine, "tr-shards", move || {
             coordinator.run(&received);
-            // The coordinator can report errors until here.
+            // Held until here, so that the thread that calls `on_error` outlasts the coordinator.
             drop(reports_open);
         })?;
         Ok(Shards { stopper, runtime, names: Mutex::new(self.names), state, commands, coordinator_ended })

@@ -1,6 +1,9 @@
 //! The thread that runs the balancer's rounds and passes its orders to the driver.
 //!
 //! It has its own connection, so neither a heartbeat nor computing an assignment delays a renewal.
+//!
+//! In a *round*, the instance writes its entry to the membership record, reads the others, and decides which shards to
+//! contend for. That write is its *heartbeat*. The *driver* is the thread that runs all shards' elections.
 
 use std::mem;
 use std::sync::Arc;
@@ -58,7 +61,9 @@ pub(super) struct Coordinator {
     pub(super) draining: Vec<Sender<()>>,
     /// The callers of `wait_until_ready`, and until when they wait.
     pub(super) waiting: Vec<(Instant, Sender<Result<(), Error>>)>,
+    /// `Instant::NEVER` until a stop begins.
     pub(super) stop_began_at: Instant,
+    /// The deadline of the stop, after which nothing is sent to the store. `Instant::NEVER` until a stop begins.
     pub(super) stop_by: Instant,
 }
 
@@ -66,10 +71,12 @@ impl Coordinator {
     /// The body of the thread: takes part in the group until the driver ends.
     pub(super) fn run(mut self, commands: &Receiver<ShardsCommand>) {
         self.watch_membership();
+        // Starts the elections of the shards that the builder has added.
         self.carry_out_orders();
         self.run_rounds(commands.clone());
 
-        // The driver can end before this thread has read the stop.
+        // The driver can end before this thread has read the stop. Without the stop, leaving would ignore its deadline,
+        // and the end of this thread would count as a crash.
         for command in commands.try_iter() {
             if matches!(command, ShardsCommand::Stop(_)) {
                 self.execute(command);
@@ -99,16 +106,18 @@ impl Coordinator {
             select! {
                 recv(driver_ended) -> _ => return,
                 recv(reports) -> report => if let Ok(report) = report {
-                    self.note(report);
+                    self.handle_report(report);
                 },
                 recv(commands) -> command => match command {
                     Ok(command) => self.execute(command),
+                    // A disconnected channel is always ready, so this loop would spin.
                     Err(_) => commands = crossbeam_channel::never(),
                 },
                 default(due.time_left()) => {}
             }
 
             if Instant::now() >= due {
+                // One round then covers a whole burst of commands.
                 for command in already_queued(&commands) {
                     self.execute(command);
                 }
@@ -117,7 +126,7 @@ impl Coordinator {
         }
     }
 
-    /// Removes this instance from the membership record.
+    /// Removes this instance from the membership record, so that the others need not wait for its entry to expire.
     fn leave_group(&mut self) {
         if self.is_stopping() {
             // If the work has ended early, a slow store must not use up the rest of the grace period.
@@ -137,6 +146,8 @@ impl Coordinator {
         self.stop_by != Instant::NEVER
     }
 
+    /// Applies a command of the user. During a stop it drops the command, which disconnects any caller that waits for
+    /// an answer.
     fn execute(&mut self, command: ShardsCommand) {
         if self.is_stopping() {
             return;
@@ -154,6 +165,7 @@ impl Coordinator {
                 // Forget the callers that have timed out.
                 self.waiting.retain(|(until, _)| Instant::now() < *until);
                 self.waiting.push((until, done));
+                // Ask for a round, so that the answer rests on a fresh reply of the store.
                 self.balancer.notify();
             }
             ShardsCommand::SetCandidate(is_candidate, done) => {
@@ -178,28 +190,30 @@ impl Coordinator {
         self.carry_out_orders();
     }
 
-    fn note(&mut self, report: ShardReport) {
+    /// Acts on a report of the driver.
+    fn handle_report(&mut self, report: ShardReport) {
         match report {
             ShardReport::ElectionActivity(name, activity) => self.balancer.observe(&name, activity),
-            ShardReport::Refused => self.answer_waiting(None),
+            // `wait_until_ready` must fail at once. The error is read from the shard's election.
+            ShardReport::Refused => self.answer_readiness(None),
             ShardReport::Notification(Ok(())) => self.balancer.notify(),
             ShardReport::Notification(Err(error)) => {
-                self.report(Error::store(Operation::Subscribe, self.runtime.group.name(), error));
+                self.report_error(Error::store(Operation::Subscribe, self.runtime.group.name(), error));
             }
         }
     }
 
     /// Sends this instance's state to the store, reads everybody's, and acts on the new assignment.
     fn round(&mut self) {
-        // After the ping, the reports cover all earlier orders. A driver that hangs renews no lease, so its instance
-        // must drop out of the record, too.
+        // Once the driver answers the ping, it has reported the effects of all earlier orders. A driver that hangs
+        // renews no lease, so the round then fails without a heartbeat, and this instance drops out of the record.
         if !self.runtime.driver.ping(self.runtime.timing.call_limit) {
             self.balancer.answered(Instant::now(), None);
             return;
         }
         let (_, reports) = self.reports.clone();
         for report in already_queued(&reports) {
-            self.note(report);
+            self.handle_report(report);
         }
         if self.has_service {
             self.note_starting_services();
@@ -207,12 +221,13 @@ impl Coordinator {
 
         let request = self.balancer.request(Instant::now());
         let reply = self.exchange(&request);
-        let refusal = reply.as_ref().err().filter(|error| error.kind() == ErrorKind::Permanent).cloned();
+        let heartbeat_refusal =
+            reply.as_ref().err().filter(|error| error.kind() == ErrorKind::Permanent).cloned();
         self.balancer.answered(Instant::now(), reply.ok());
 
         self.carry_out_orders();
         self.publish();
-        self.answer_waiting(refusal);
+        self.answer_readiness(heartbeat_refusal);
         if !self.draining.is_empty() && self.balancer.is_idle() {
             self.answer_draining();
         }
@@ -226,7 +241,8 @@ impl Coordinator {
         });
     }
 
-    /// Shows the result of a round to the user's threads.
+    /// Shows the result of a round to the user's threads. Reports an error once when this instance begins to count as
+    /// failing.
     fn publish(&self) {
         let mut state = self.state.lock();
         state.members = self.balancer.members();
@@ -235,16 +251,20 @@ impl Coordinator {
         let was_failing = mem::replace(&mut state.is_failing, self.balancer.is_failing());
         drop(state);
         if self.balancer.is_failing() && !was_failing {
-            self.report(Error::keeps_failing(self.runtime.group.name()));
+            self.report_error(Error::keeps_failing(self.runtime.group.name()));
         }
     }
 
-    /// Answers the callers of `wait_until_ready`, if this instance is ready or the store refuses it.
-    fn answer_waiting(&mut self, refusal: Option<Error>) {
+    /// Answers the callers of `wait_until_ready` if this instance is ready, or has an error that waiting will not fix.
+    /// Otherwise they keep waiting.
+    ///
+    /// Such an error is either `heartbeat_refusal`, the permanent error of this round's heartbeat, or a shard's
+    /// *obstacle*: the error that keeps its election from leading.
+    fn answer_readiness(&mut self, heartbeat_refusal: Option<Error>) {
         if self.waiting.is_empty() {
             return;
         }
-        let outcome = if let Some(error) = refusal {
+        let outcome = if let Some(error) = heartbeat_refusal {
             Err(error)
         } else if self.balancer.is_ready() {
             Ok(())
@@ -277,7 +297,7 @@ impl Coordinator {
                 drop(state);
 
                 let error = Error::store(Operation::Register, self.runtime.group.name(), error);
-                self.report(error.clone());
+                self.report_error(error.clone());
                 Err(error)
             }
         }
@@ -291,6 +311,7 @@ impl Coordinator {
         }
     }
 
+    /// Passes the balancer's pending orders on to the shards' elections.
     fn carry_out_orders(&mut self) {
         let orders = self.balancer.take_orders();
         // During a stop, the driver ends all elections itself.
@@ -304,6 +325,7 @@ impl Coordinator {
                     self.send(&name, Command::SetCandidate { is_candidate, done: None });
                 }
                 ShardOrder::Rebalance => {
+                    // A service that is still starting cannot be stopped, so it keeps its lease for up to this long.
                     let longest_start = if self.has_service { LONGEST_START } else { Duration::ZERO };
                     self.send(&name, Command::Rebalance { longest_start });
                 }
@@ -322,6 +344,8 @@ impl Coordinator {
         }
     }
 
+    /// Sends a command to a shard's election, if that still exists. Blocks until the driver has room, because the
+    /// balancer does not repeat an order.
     fn send(&self, shard: &str, command: Command) {
         // Cloned, so that the elections are not locked while sending.
         let commands = self.runtime.elections().get(shard).map(|it| it.commands.clone());
@@ -354,7 +378,8 @@ impl Coordinator {
         });
     }
 
-    fn report(&self, error: Error) {
+    /// Passes an error of the whole group to the status, the log and `on_error`.
+    fn report_error(&self, error: Error) {
         self.state.lock().totals.status.last_error = Some((error.clone(), Instant::now()));
         self.runtime.warnings.log(&error);
         self.runtime.reports.error(None, error);
@@ -370,6 +395,7 @@ impl Drop for Coordinator {
     /// Ends the other threads, also if this one has panicked or could not be started.
     fn drop(&mut self) {
         self.runtime.driver.stop(Duration::MAX);
+        // This thread should end only through a stop. After any other end, calls of the user must return `Crashed`.
         if !self.is_stopping() || std::thread::panicking() {
             self.runtime.set_crashed();
         }

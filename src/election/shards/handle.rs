@@ -145,6 +145,7 @@ impl Shards {
             recv(self.coordinator_ended) -> _ => {}
             default(timeout) => {}
         }
+        // No answer came: either this instance has ended, or the time is up.
         self.check_running()?;
 
         // An error explains the timeout only if it is from this wait, or from an outage that still lasts.
@@ -233,6 +234,7 @@ impl Shards {
         if is_candidate {
             return Ok(());
         }
+        // The coordinator answers at the end of a round, which adds one call to the time for the releases.
         let limit = self.runtime.timing.release_limit() + self.runtime.timing.call_limit;
         if self.runtime.wait_for_release(&answer, limit).is_ok() {
             return Ok(());
@@ -256,6 +258,8 @@ impl Shards {
     /// [`Failed`](ErrorKind::Failed) while the work keeps failing here on shards that run on other instances.
     pub fn health(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
+        // A driver that has crashed or stopped does not respond either, so those cases are ruled out before reporting a
+        // hang.
         let responds = self.runtime.driver.ping(PING_LIMIT);
         self.runtime.check_health()?;
         if self.stopper.is_stopping() {
@@ -325,6 +329,7 @@ impl Shards {
         self.send(ShardsCommand::SetLastResort(shard.to_owned(), is_last_resort)).ok();
     }
 
+    /// Fails if no coordinator will act on a command: after a stop or a crash, or in the child of a fork.
     fn check_running(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         if self.stopper.is_stopping() { Err(Error::stopped()) } else { self.runtime.check_crashed() }
@@ -345,6 +350,7 @@ impl fmt::Debug for Shards {
     }
 }
 
+/// Rejects an invalid shard name, and logs a warning for one that seems to have stray characters.
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
     if name.is_empty() || name.len() > LONGEST_NAME || name.chars().any(char::is_control) {
         let shown: String = name.chars().take(40).collect();

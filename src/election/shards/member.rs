@@ -34,15 +34,16 @@ pub(super) struct KnownShard<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// Whether it holds shards, and at least as many as it avoids.
+    /// Whether this member shows that the work can run: it holds shards, and at least as many as it avoids, as it does
+    /// after a failure. An instance blames itself for failures only while another member is working.
     pub(super) fn is_working(&self) -> bool {
         let held = self.shards.iter().filter(|shard| shard.is_held).count();
         let avoided = self.shards.iter().filter(|shard| !shard.is_held && !shard.is_eligible).count();
         held > 0 && held >= avoided
     }
 
-    /// The names, one per line, and the state: `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`, with one flag
-    /// per name.
+    /// The two texts of this member's entry. The first has the shard names, one per line. The second is the state:
+    /// `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`, with one flag per name.
     pub(super) fn encode(&self) -> [String; 2] {
         let names: Vec<_> = self.shards.iter().map(|shard| shard.name).collect();
         let mut state = format!("{} {} ", self.capacity, u8::from(self.is_settled));
@@ -62,7 +63,8 @@ impl<'a> Member<'a> {
         [names.join("\n") + "\n", state]
     }
 
-    /// `None` if a text is missing or malformed. Unknown words in the state are ignored, so that it can be extended.
+    /// Reads a member from the texts that [`encode`](Self::encode) wrote. `None` if a text is missing or malformed.
+    /// Unknown words in the state are ignored, so that it can be extended.
     pub(super) fn decode(entry: &'a MemberEntry, texts: &'a Texts) -> Option<Self> {
         let [names, state] = &entry.digests;
         let mut words = texts.get(state)?.split(' ');

@@ -1,6 +1,7 @@
 //! Keeps surplus away from an instance that cannot run it, such as a misconfigured canary.
 //!
-//! Otherwise the others would take its shards over only to release them for it again.
+//! *Surplus* is the shards that members hold beyond an even share. An instance on *probation* is handed none. Otherwise
+//! the others would take its shards over only to release them for it again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -22,9 +23,10 @@ pub(super) struct LeaseProbation {
 }
 
 impl LeaseProbation {
-    /// Returns whether the instance is on probation.
+    /// Begins or extends a probation if the instance has contended for half a ttl without a win. Returns whether the
+    /// instance is on probation.
     ///
-    /// A probation begins after half a ttl of contending in vain, which is before its shards open to the others.
+    /// Half a ttl, so that the probation begins before the others may take its free shards, which is after one ttl.
     pub(super) fn update(&mut self, now: Instant, is_contending: bool, ttl: Duration) -> bool {
         let is_on_probation = self.until.is_some_and(|until| now < until);
         if !is_contending {
@@ -55,10 +57,13 @@ pub(super) struct WorkProbation {
     count: u32,
     /// How many of the probations came since a term last ran here for a ttl.
     count_since_recovery: u32,
+    /// Whether the instance counts as failing in its health, its metrics and the membership record.
     is_reported: bool,
 }
 
 impl WorkProbation {
+    /// Ends a probation if the work has recovered, and begins one if the work `has_failed` and none is running.
+    ///
     /// Returns whether the instance is on probation. `term_starts` has the start of each term that it has now.
     pub(super) fn update(
         &mut self,
@@ -98,7 +103,7 @@ impl WorkProbation {
     fn begin(&mut self, now: Instant, timing: &Timing) {
         self.count = MOST_DOUBLINGS.min(self.count + 1);
         self.count_since_recovery = self.count_since_recovery.saturating_add(1);
-        // The instance avoids the failed shards for one `wait` anyway.
+        // The instance avoids the failed shards for one `wait` anyway, so the penalty comes on top of that time.
         let end = now + timing.wait + timing.ttl * 2_u32.pow(self.count);
         self.last = Some(now..end);
     }
@@ -109,7 +114,8 @@ impl WorkProbation {
         self.count_since_recovery >= 2 || self.count >= 4
     }
 
-    /// After a probation has ended, first withdraws the report, and later resets the counts.
+    /// After a probation has ended, first stops reporting the instance as failing. Later it resets the counts, so that
+    /// an unrelated failure starts with the shortest probation again.
     fn forget_over_time(&mut self, ended_at: Instant, now: Instant, ttl: Duration) {
         // The report lasts while the instance tries its next shards, so that it does not flap.
         if now >= ended_at + 2 * ttl {

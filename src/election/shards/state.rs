@@ -67,6 +67,7 @@ impl Totals {
 }
 
 impl ShardsState {
+    /// The status for the user. `known` is how many shard names this instance has.
     pub(super) fn status(&self, runtime: &Runtime, known: usize) -> ShardsStatus {
         let Status { last_error, failing_since, .. } = self.sum(runtime).status;
         let held = held(runtime);
@@ -80,6 +81,7 @@ impl ShardsState {
         }
     }
 
+    /// The metrics in the Prometheus text format: the sums over all shards, and the group's gauges.
     pub(super) fn metrics(&self, runtime: &Runtime) -> String {
         let totals = self.sum(runtime);
         let held = held(runtime);
@@ -111,12 +113,14 @@ impl ShardsState {
         )
     }
 
-    /// Without the store's answer, only this instance's own shards are known to be held.
+    /// How many of the `known` shards have no known holder. The last round's count applies only while heartbeats
+    /// succeed. Otherwise this instance can vouch only for the shards that it leads, which are `held`.
     fn unheld(&self, known: usize, held: usize) -> usize {
         let is_current = self.members > 0 && self.totals.status.failing_since.is_none();
         if is_current { self.unheld } else { known.saturating_sub(held) }
     }
 
+    /// Adds the running elections to the totals of the heartbeats and the removed shards.
     fn sum(&self, runtime: &Runtime) -> Totals {
         let mut totals = self.totals.clone();
         for election in runtime.elections().values() {

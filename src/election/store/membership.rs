@@ -21,7 +21,7 @@ pub trait MembershipSession: Send {
         until: Instant,
     ) -> Result<MembershipReply, CallError>;
 
-    /// The name look-ups that run for this session.
+    /// The DNS look-ups that run for this session. They have their own threads, which a stop waits for.
     fn lookups(&self) -> Lookups {
         Lookups::default()
     }
@@ -65,11 +65,13 @@ pub(crate) struct MembershipRecord {
 }
 
 impl MembershipRecord {
+    /// Whether the group still has a member whose entry has not expired.
     pub(crate) fn is_live(&self, now: Duration) -> bool {
         self.entries.values().any(|(_, expires)| *expires > now)
     }
 
-    /// Applies the request and reads the record. Also returns whether the entries have changed.
+    /// Applies the request and reads the record. Also returns whether the entries have changed, in which case the
+    /// caller must notify the members.
     pub(crate) fn exchange(&mut self, request: &MembershipRequest, now: Duration) -> (MembershipReply, bool) {
         let mut has_changed = false;
         if let Some((entry, lifetime)) = &request.entry {
@@ -85,7 +87,10 @@ impl MembershipRecord {
         (self.read(&request.known, now), has_changed)
     }
 
-    /// Stores an entry, and drops expired entries and unused texts. Returns whether more than an expiry has changed.
+    /// Stores an entry, and drops expired entries and unused texts. An entry with a lifetime of zero is dropped at
+    /// once.
+    ///
+    /// Returns whether a member has joined, left or changed. A heartbeat that only extends its entry is no change.
     fn write(&mut self, entry: &MemberEntry, lifetime: Duration, now: Duration) -> bool {
         let before: Vec<_> = self.entries.values().map(|(entry, _)| entry.clone()).collect();
         self.entries.insert(entry.id.clone(), (entry.clone(), now.saturating_add(lifetime)));

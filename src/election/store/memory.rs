@@ -1,4 +1,7 @@
 //! The embedded store: leases in this process's memory.
+//!
+//! It has two kinds of time. Leases expire by its *clock*, which a test can control. Records and timed jobs use the
+//! *date*.
 
 mod keys;
 mod record;
@@ -113,17 +116,18 @@ impl MemoryStore {
         self.lock().manual_clock.is_some()
     }
 
-    /// Lets a manual clock move this group's date.
+    /// From now on, advancing a manual clock also moves this group's date, so that a test can skip to a timed job's
+    /// next run.
     pub(crate) fn shift_date_of(&self, lease: &str) {
         self.lock().shifted_leases.insert(lease.to_owned());
     }
 
-    /// See [`MemoryState::date`].
+    /// The date and time of a group's record, which a manual clock may have moved ahead.
     pub(crate) fn date(&self, lease: &str) -> SystemTime {
         self.lock().date(lease)
     }
 
-    /// A text that is equal for stores that share their leases.
+    /// The address of the shared state, as text. It tells whether two electors of this process use the same leases.
     pub(crate) fn location(&self) -> String {
         format!("{:p}", self.state)
     }
@@ -255,7 +259,8 @@ impl MemoryState {
         SystemTime::now() + self.date_shift(lease)
     }
 
-    /// How far a group's date is ahead of the real one.
+    /// How far a manual clock has moved a group's date ahead. Zero unless [`MemoryStore::shift_date_of`] was called for
+    /// it.
     pub(crate) fn date_shift(&self, lease: &str) -> Duration {
         match self.manual_clock {
             Some(advanced) if self.shifted_leases.contains(lease) => advanced.min(LONGEST_DATE_SHIFT),
@@ -263,7 +268,7 @@ impl MemoryState {
         }
     }
 
-    /// Wakes the listeners that use this connection, because it has changed.
+    /// Wakes the listeners that use this connection, so that they notice that it was cut or restored.
     fn wake_listeners(&self, connection: &Arc<MemoryConnection>) {
         for listener in &self.listeners {
             if Arc::ptr_eq(&listener.connection, connection) {
@@ -281,6 +286,7 @@ impl MemoryState {
 
         match (operation.action, &reply.answer) {
             (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
+                // A successor gets no head start here. All followers are notified at once, which completes a handover.
                 publish(&self.listeners, lease, token, None);
                 Ok(Answer::Released.into())
             }
@@ -298,11 +304,13 @@ impl MemoryState {
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();
         keys.expire(|end| end <= now);
+        // The choice of a successor depends on whether the group records runs, which this store keeps apart from the
+        // keys.
         keys.standbys.terms.has_runs = self.records.has_runs(lease);
 
         let wake = |successor: &InstanceId, token| {
             publish(&self.listeners, lease, token, Some(successor));
-            // We can assume that it listens, because all followers are notified right after it.
+            // Report the successor as listening. If it is not, no harm is done: all followers are notified next.
             true
         };
         let server = ServerState {
@@ -365,7 +373,7 @@ impl MembershipSession for MemoryMembership {
         let record = state.memberships.entry(group.name().to_owned()).or_default();
         let (reply, has_changed) = record.exchange(request, now);
         if has_changed {
-            // The members ignore the token.
+            // A change is announced like a release. It has no token, and the members ignore the 0.
             publish(&state.listeners, group.membership_changes().lease(), 0, None);
         }
         Ok(reply)
@@ -380,7 +388,8 @@ struct MemoryListener {
 }
 
 impl MemoryListener {
-    /// Fails if the system has no file descriptor left.
+    /// Registers a listener for the store's notifications. Fails if the system has no file descriptor left for its
+    /// waker.
     fn new(store: &MemoryStore) -> io::Result<Self> {
         let connection = Arc::clone(&store.connection);
         let queue = ReleaseQueue { releases: Arc::default(), waker: Waker::new()?, connection };
@@ -388,8 +397,11 @@ impl MemoryListener {
         Ok(Self { store: store.clone(), queue, cuts_at_start: None })
     }
 
-    /// Fails once after each cut, and returns [`ListenerEvent::Listening`] once the connection works.
-    fn check_connection(&mut self) -> Result<Option<ListenerEvent>, CallError> {
+    /// Imitates a subscription on Redis: fails once after each cut, and returns [`ListenerEvent::Listening`] when it
+    /// starts or resumes. Both drop the queued notifications, since a new subscription gets no earlier ones.
+    ///
+    /// `None` if nothing has changed.
+    fn update_subscription(&mut self) -> Result<Option<ListenerEvent>, CallError> {
         // The connection cannot change while this lock is held.
         let _state = self.store.lock();
         let connection = &self.store.connection;
@@ -413,7 +425,7 @@ impl MemoryListener {
 impl Listener for MemoryListener {
     fn next(&mut self, group: &Group, deadline: &Deadline) -> Result<ListenerEvent, CallError> {
         loop {
-            if let Some(event) = self.check_connection()? {
+            if let Some(event) = self.update_subscription()? {
                 return Ok(event);
             }
             let Some(left) = deadline.remaining() else { return Ok(ListenerEvent::Nothing) };
@@ -433,6 +445,7 @@ impl Listener for MemoryListener {
     }
 
     fn reset(&mut self) {
+        // The next call of `next` starts to listen again, as on a new connection.
         self.cuts_at_start = None;
     }
 
@@ -454,7 +467,8 @@ struct ReleaseMessage {
     successor: Option<InstanceId>,
 }
 
-/// Sends a release notification to every listener.
+/// Queues a release notification for every listener, each of which picks out its own. With a `successor` it is meant
+/// for that instance alone, and otherwise for the whole group.
 fn publish(listeners: &[ReleaseQueue], lease: &str, token: u64, successor: Option<&InstanceId>) {
     for listener in listeners {
         listener.push(ReleaseMessage { lease: lease.to_owned(), token, successor: successor.cloned() });
@@ -473,6 +487,7 @@ impl ReleaseQueue {
     /// A listener that falls further behind misses the oldest releases.
     const MOST_RELEASES: usize = 64;
 
+    /// Queues a notification and wakes the listener. As in Redis, a listener that is cut off never gets it.
     fn push(&self, message: ReleaseMessage) {
         if self.connection.is_cut() {
             return;

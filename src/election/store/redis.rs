@@ -226,7 +226,8 @@ impl RedisStore {
         Self { endpoint, kept: None }
     }
 
-    /// The same store, but one-off calls leave their connections open for the next.
+    /// The same store, but one-off calls leave their connections open, so that a monitor need not reconnect for each
+    /// call.
     #[cfg(feature = "runner")]
     pub(crate) fn keeping_sessions(self) -> Self {
         Self { kept: Some(Arc::default()), ..self }

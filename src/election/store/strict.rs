@@ -49,7 +49,7 @@ pub(crate) struct ReplicaWait {
 }
 
 impl ReplicaWait {
-    /// This wait, for at least the quorum of the replicas that a script has counted.
+    /// Raises this wait to half of the replicas that the reply counts, since more may be attached than are configured.
     pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
         let quorum = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
         Self { replicas: self.replicas.max(quorum), ..self }
@@ -64,7 +64,7 @@ impl ReplicaWait {
         })
     }
 
-    /// Only a strict acquire or renewal waits for replicas.
+    /// The wait that one operation needs. `None` unless it is a strict acquire or renewal, and replicas are configured.
     fn for_operation(operation: &LeaseOperation) -> Option<Self> {
         let replicas = operation.strict?.quorum();
         if replicas == 0 || !matches!(operation.action, Action::Acquire { .. } | Action::Renew { .. }) {
@@ -100,7 +100,8 @@ pub(crate) struct Evaluation {
 }
 
 impl StrictState {
-    /// The operation to send. A renewal names its data set once that has acknowledged the term for the longest ttl.
+    /// The operation to send. Once a term's renewals have been acknowledged in one data set for the longest ttl, a
+    /// renewal asks the script to record that data set. The next leader then need not park the lease.
     pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
         // When the first of these renewals reached the data set, another instance may have held a lease in an earlier one.
         // That lease has expired after the longest ttl. Only then may the data set be recorded.
@@ -131,7 +132,10 @@ impl StrictState {
         }
     }
 
-    /// What the reply means, if this number of replicas has acknowledged the request.
+    /// Decides an operation's result and follow-up from its reply, and tracks the renewals for
+    /// [`prepare`](Self::prepare).
+    ///
+    /// `acknowledged` is how many replicas have acknowledged the request, or why `WAIT` has failed.
     pub(crate) fn evaluate(
         &mut self,
         operation: &LeaseOperation,
@@ -139,6 +143,7 @@ impl StrictState {
         acknowledged: &Result<u32, CallError>,
         now: Instant,
     ) -> Evaluation {
+        // A look only reads, so it needs no quorum and does not interrupt the sequence of renewals.
         let is_successful_look = operation.action == Action::Look && reply.is_ok();
         let strict = match operation.strict {
             Some(strict) if !is_successful_look => strict,
@@ -162,7 +167,8 @@ impl StrictState {
         Evaluation::with_quorum(operation, reply)
     }
 
-    /// Notes an acknowledged renewal. It continues the earlier ones if its term and data set are the same.
+    /// Remembers since when this term's renewals have been acknowledged in this data set, for
+    /// [`prepare`](Self::prepare). Another term or data set restarts that time.
     fn note_renewal(
         &mut self,
         operation: &LeaseOperation,
@@ -180,6 +186,7 @@ impl StrictState {
 }
 
 impl Evaluation {
+    /// A result that needs no follow-up.
     fn done(result: Result<Answer, CallError>) -> Self {
         Self { result, follow_up: None }
     }
@@ -231,9 +238,11 @@ pub(crate) fn after_follow_up(
         (Ok(Answer::Held(_)), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
         // The lease stays parked until it can be confirmed. The user must know why nobody leads.
         (Ok(Answer::Held(_)), Err(error)) => Err(error.with_outcome(Outcome::Refused)),
-        // If a missing replica is still counted, the next renewal tries again.
+        // The answer stands whatever became of the follow-up. If forgetting a replica has failed, the next renewal
+        // tries again.
         (Ok(answer), _) => Ok(answer),
-        // The win was released, or the lease was gone already. So this instance surely holds nothing.
+        // A win without a quorum was withdrawn, or its lease was gone already. So the outcome is no longer unknown:
+        // this instance holds nothing.
         (Err(error), Ok(_)) => Err(error.with_outcome(Outcome::Refused)),
         (Err(error), Err(_)) => Err(error),
     }
@@ -248,7 +257,10 @@ pub(crate) fn recount_advice(group: &Group) -> String {
     )
 }
 
-/// The error if too few replicas have acknowledged an operation.
+/// The error if too few replicas have acknowledged an operation, or `None` if it has its quorum.
+///
+/// `strict` includes any extra replicas that the group has counted, while `operation.strict` has only the configured
+/// ones.
 fn too_few_replicas(
     operation: &LeaseOperation,
     strict: Strictness,
@@ -259,6 +271,7 @@ fn too_few_replicas(
         Ok(count) if *count >= quorum => return None,
         Ok(count) => (ErrorClass::Transient, format!("only {count} did in time")),
         Err(error) if quorum > 0 => (error.class(), error.to_string()),
+        // This operation needs no replica, so the failure of its batch's `WAIT` does not matter.
         Err(_) => return None,
     };
     let replicas = strict.replicas;

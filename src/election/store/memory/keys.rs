@@ -1,5 +1,11 @@
 //! The scripts as functions, for the embedded store and the simulation. Tests compare them with the scripts on a
 //! server.
+//!
+//! `store/strict.rs` has the rules of strict mode, which uses these words:
+//!
+//! - A *data set* is the server's data between two restarts, failovers or full syncs. A new one may have lost a lease.
+//! - A *parked* lease has no leader. It keeps everybody out until the holder of a lost lease must have stopped leading.
+//! - The *counted* replicas are their recorded number, if more were attached than configured. They raise the quorum.
 
 use std::time::Duration;
 
@@ -71,20 +77,21 @@ struct AcquireRequest {
     ttl: Duration,
     strict: Option<Strictness>,
     attempt: u64,
+    /// The highest token that the caller has seen.
     floor: u64,
     after_outage: bool,
 }
 
 /// Whether strict mode lets an attempt win.
 enum Parking {
-    /// It may win. The reply must name these replicas.
+    /// The attempt may win. Its reply must include these counted replicas.
     NotNeeded(Option<CountedReplicas>),
     /// The lease is parked, and this is the script's reply.
     Parked(ScriptReply),
 }
 
 impl GroupKeys {
-    /// Deletes the lease if its expiry is past.
+    /// Deletes the lease if it has expired. The caller owns the clock, and says whether a time of expiry is past.
     pub(crate) fn expire(&mut self, is_past: impl Fn(Duration) -> bool) {
         self.lease.take_if(|lease| lease.expires.is_some_and(is_past));
     }
@@ -120,13 +127,14 @@ impl GroupKeys {
         }
     }
 
-    /// Tries to win the lease, by the steps of `attempt.lua`.
+    /// Tries to win the lease, by the steps of `attempt.lua`. The caller can also win a lease that it holds already,
+    /// which happens if the reply to an earlier win was lost.
     fn acquire(
         &mut self,
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        self.shorten(server.now);
+        self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
         }
@@ -137,7 +145,7 @@ impl GroupKeys {
         let token = next_token(last.token, server.time_us, request.floor)
             .ok_or_else(|| no_token_left(last.token, request.floor))?;
 
-        let counted = match self.park(request, server)? {
+        let counted = match self.park_if_needed(request, server)? {
             Parking::Parked(reply) => return Ok(reply),
             Parking::NotNeeded(counted) => counted,
         };
@@ -174,7 +182,8 @@ impl GroupKeys {
         self.term = Some(term);
     }
 
-    /// Records a caller that has not won. Its entry lasts until one ttl after its next attempt is due.
+    /// Records a caller that has not won. Its next attempt is due when the lease ends or after `wait`, whichever is
+    /// first. Its entry lasts one ttl longer, which covers its jitter and its call limit.
     fn record_standby(&mut self, request: AcquireRequest, lease: &HeldLease, wait: Duration) {
         let next_attempt_in = lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
         let standby = StoredStandby { lifetime: next_attempt_in + request.ttl, ..request.caller };
@@ -193,12 +202,12 @@ impl GroupKeys {
             return Ok(self.look(server.now).into());
         }
         if let Some(strict) = strict {
-            server.check_replicas(strict.replicas)?;
+            server.refuse_excess_replicas(strict.replicas)?;
         }
 
         let resign = self.resign == Some(token);
         let (lease, term) = self.lease_and_term();
-        // If somebody removed the expiry, the lease gets one again.
+        // If somebody has removed the expiry, there is no time left to report, so the full ttl stands in.
         let left = remaining(lease, server.now).unwrap_or(ttl);
         lease.expires = Some(server.now.saturating_add(ttl));
         let answer = Answer::Renewed { left, resign };
@@ -206,15 +215,18 @@ impl GroupKeys {
 
         // Strict mode also records the expiry, the data set and the replicas.
         term.until = lease.expires;
+        // The caller names a data set only once its renewals there have outlasted any lease that may have been lost.
         if operation.data_set.as_ref() == Some(server.data_set) {
             term.data_set = Some(server.data_set.clone());
         }
         let longest = term.strict.map_or(ttl, |recorded| recorded.longest);
-        let counted = term.count_replicas(Strictness { longest, ..strict }, server);
+        let counted = term.update_replica_count(Strictness { longest, ..strict }, server);
         Ok(ScriptReply { answer, data_set: Some(server.data_set.clone()), counted })
     }
 
     /// Deletes the lease if the caller holds it with this token, and wakes the successor.
+    ///
+    /// Answers `HandedOver` if it has woken a successor, and `Held` if the lease belongs to another term.
     fn release(&mut self, operation: &LeaseOperation, token: u64, server: ServerState<'_>) -> Answer {
         let id = &operation.id;
         if self.lease.is_some() && !self.is_held(id, token) {
@@ -242,9 +254,11 @@ impl GroupKeys {
         Answer::Released
     }
 
-    /// Asks the leader to step down with its next renewal. An empty `successor` names nobody.
+    /// Asks the leader to step down with its next renewal, and says who holds the lease. An empty `successor` names
+    /// nobody.
     fn ask_to_resign(&mut self, successor: &InstanceId, now: Duration) -> Answer {
         let answer = self.look(now);
+        // A lease without a token is parked or belongs to a Go instance, so nobody would read the request.
         if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
             self.resign = Some(*token);
             let successor = if successor.as_str().is_empty() { None } else { Some(successor.clone()) };
@@ -264,8 +278,9 @@ impl GroupKeys {
 
     /// Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked.
     ///
-    /// More time is left only if the server's clock was set back, or somebody removed the expiry.
-    fn shorten(&mut self, now: Duration) {
+    /// More time is left only if the server's clock was set back, or somebody removed the expiry. If the holder then
+    /// crashed, nobody could lead in all that time.
+    fn cap_expiry(&mut self, now: Duration) {
         let (Some(lease), Some(term)) = (&mut self.lease, &mut self.term) else { return };
         // A Go instance records no term, so its ttl is unknown.
         if term.holder != lease.holder {
@@ -282,6 +297,8 @@ impl GroupKeys {
         }
     }
 
+    /// Whether the lease keeps the caller out. A lease that a strict caller has parked itself does not, because that
+    /// caller may still have to confirm it.
     fn is_held_by_another(&self, request: &AcquireRequest) -> bool {
         let id = &request.caller.id;
         let is_parked_by_caller = request.strict.is_some() && self.is_parked_by(id);
@@ -293,6 +310,8 @@ impl GroupKeys {
         self.term.as_mut().filter(|term| term.token == token && term.holder == *id)
     }
 
+    /// Whether this instance holds the lease with this token. The token keeps a late request from affecting a later
+    /// term of the same instance.
     fn is_held(&self, id: &InstanceId, token: u64) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.holder == *id)
             && self.term.as_ref().is_some_and(|term| term.token == token)
@@ -303,7 +322,7 @@ impl GroupKeys {
         value.and_then(|value| value.strip_prefix(PARKED_PREFIX)) == Some(id.as_str())
     }
 
-    /// Both keys, if there is a lease. Creates the term key if it is missing.
+    /// Both keys, for a caller that has checked that the lease exists. Creates the term key if it is missing.
     fn lease_and_term(&mut self) -> (&mut Lease, &mut StoredTerm) {
         let lease = self.lease.as_mut().expect("the lease is held or parked");
         (lease, self.term.get_or_insert_default())
@@ -330,12 +349,18 @@ impl GroupKeys {
 
 /// Strict mode. `store/strict.rs` has its rules.
 impl GroupKeys {
-    /// Parks the lease if the caller is strict and another instance may still lead.
-    fn park(&mut self, request: &AcquireRequest, server: ServerState<'_>) -> Result<Parking, CallError> {
+    /// Decides whether strict mode lets this attempt win. If the server may have lost a lease whose holder still leads,
+    /// it parks the lease instead. It also updates the count of replicas, and fails if too many are attached.
+    fn park_if_needed(
+        &mut self,
+        request: &AcquireRequest,
+        server: ServerState<'_>,
+    ) -> Result<Parking, CallError> {
         let Some(strict) = request.strict else { return Ok(Parking::NotNeeded(None)) };
-        server.check_replicas(strict.replicas)?;
+        server.refuse_excess_replicas(strict.replicas)?;
         let id = &request.caller.id;
         let is_known_data_set = self.has_recorded(server.data_set);
+        // The caller has parked the lease earlier, and has nothing left to confirm. It only has to wait for the expiry.
         if self.is_parked_by(id) && is_known_data_set {
             return Ok(Parking::Parked(self.look(server.now).into()));
         }
@@ -343,7 +368,7 @@ impl GroupKeys {
         let term = self.term.get_or_insert_default();
         // The last holder may have known of a longer ttl than this instance does.
         let strict = Strictness { longest: term.longest_ttl(strict), ..strict };
-        let counted = term.count_replicas(strict, server);
+        let counted = term.update_replica_count(strict, server);
         let duration = self.time_to_park(id, strict.longest, server);
         if duration.is_zero() {
             return Ok(Parking::NotNeeded(counted));
@@ -359,7 +384,8 @@ impl GroupKeys {
         Ok(Parking::Parked(reply))
     }
 
-    /// How long the lease must stay parked before this instance can win it.
+    /// How long the lease must stay parked before this instance can win it. Zero if no other instance can still be
+    /// leading.
     fn time_to_park(&self, id: &InstanceId, longest_ttl: Duration, server: ServerState<'_>) -> Duration {
         if self.is_parked_by(id) {
             // Too few replicas acknowledged the parked lease in time. It is written again for the rest of its time.
@@ -379,10 +405,13 @@ impl GroupKeys {
         }
     }
 
+    /// Whether the group's last acknowledged lease was in this data set, so that no restart or failover can have lost
+    /// one since.
     fn has_recorded(&self, data_set: &DataSetId) -> bool {
         self.term.as_ref().is_some_and(|term| term.data_set.as_ref() == Some(data_set))
     }
 
+    /// Parks the lease in the caller's name until `expires`. The token stays as it is, because no term begins.
     fn write_parked_lease(&mut self, request: &AcquireRequest, strict: Strictness, expires: Duration) {
         let holder = parked_by(&request.caller.id);
         self.lease = Some(Lease { holder: holder.clone(), expires: Some(expires) });
@@ -394,7 +423,11 @@ impl GroupKeys {
         term.strict = Some(strict);
     }
 
-    /// Records the data set in which replicas have acknowledged the caller's parked lease, and parks it for the longest ttl.
+    /// Records the data set in which replicas have acknowledged the caller's parked lease, and says who holds the
+    /// lease. Changes nothing if the lease or the data set has changed meanwhile.
+    ///
+    /// The lease is parked for the longest ttl from now on: until now, replicas could still acknowledge a lease in an
+    /// earlier data set.
     fn confirm_parked(
         &mut self,
         operation: &LeaseOperation,
@@ -402,7 +435,7 @@ impl GroupKeys {
     ) -> Result<Answer, CallError> {
         if self.is_parked_by(&operation.id) && operation.data_set.as_ref() == Some(server.data_set) {
             let strict = operation.strict.expect("only strict mode parks a lease");
-            server.check_replicas(strict.replicas)?;
+            server.refuse_excess_replicas(strict.replicas)?;
 
             let (lease, term) = self.lease_and_term();
             lease.expires = Some(server.now.saturating_add(term.longest_ttl(strict)));
@@ -418,7 +451,9 @@ impl GroupKeys {
             return self.look(now);
         }
         if let Some(term) = self.term_of(id, token) {
+            // Other instances need not wait for this lease's expiry.
             term.update_expiry(Duration::ZERO);
+            // Readers treat a holder with the parked prefix as one that has had no term.
             term.holder = parked_by(id);
             self.standbys.terms.withdraw();
         }
@@ -426,7 +461,8 @@ impl GroupKeys {
         if deleted.is_some() { Answer::Released } else { Answer::Vacant }
     }
 
-    /// Counts one replica fewer, if one has been missing since this time.
+    /// Counts one replica fewer, if one has been missing since this time. A replica that was removed then no longer
+    /// raises the quorum.
     fn forget_replica(&mut self, missing_since: Duration, strict: Option<Strictness>) -> Answer {
         let Some(term) = &mut self.term else { return Answer::Outdated };
         let Some(counted) = term.counted else { return Answer::Outdated };
@@ -457,12 +493,13 @@ impl ServerState<'_> {
         Duration::from_micros(self.time_us)
     }
 
-    /// False for a shard.
+    /// Whether the group records standbys. A shard does not, because the balancer chooses its next holder.
     fn has_standbys(self) -> bool {
         self.wake.is_some()
     }
 
-    fn check_replicas(self, configured: u32) -> Result<(), CallError> {
+    /// Fails if so many replicas are attached that two primaries could each reach their quorum.
+    fn refuse_excess_replicas(self, configured: u32) -> Result<(), CallError> {
         if self.replicas > most_replicas(configured) {
             return Err(CallError::new(
                 Outcome::Refused,
@@ -475,7 +512,8 @@ impl ServerState<'_> {
 }
 
 impl StoredTerm {
-    /// Changes the recorded expiry of the lease. Only a strict term has one.
+    /// Changes the recorded expiry, until which strict instances wait if the lease vanishes. Only a strict term records
+    /// one.
     fn update_expiry(&mut self, expires: Duration) {
         if self.until.is_some() {
             self.until = Some(expires);
@@ -484,8 +522,13 @@ impl StoredTerm {
 
     /// Raises the recorded count to the attached replicas, and records since when one is missing.
     ///
-    /// Returns the count for the reply, which reports a replica as missing only after the longest ttl.
-    fn count_replicas(&mut self, strict: Strictness, server: ServerState<'_>) -> Option<CountedReplicas> {
+    /// Returns the count for the reply, or `None` if the configured number applies. The result has `missing_since` only
+    /// after the longest ttl, because that field makes the caller stop counting the replica.
+    fn update_replica_count(
+        &mut self,
+        strict: Strictness,
+        server: ServerState<'_>,
+    ) -> Option<CountedReplicas> {
         let attached = server.replicas;
         if attached > strict.with_counted(self.counted).replicas {
             self.counted = Some(CountedReplicas { replicas: attached, missing_since: None });
@@ -501,13 +544,14 @@ impl StoredTerm {
                 return Some(*counted);
             }
         } else {
-            // It has just gone missing, or the clock was set back.
+            // A replica has just gone missing, or the clock was set back.
             counted.missing_since = Some(server.now);
         }
         Some(CountedReplicas { missing_since: None, ..*counted })
     }
 
-    /// The longest ttl that this term or these settings know of.
+    /// The longer of the recorded longest ttl and the caller's. Instances can have different settings, and a parked
+    /// lease must outlast the leases of them all.
     fn longest_ttl(&self, strict: Strictness) -> Duration {
         self.strict.map_or(strict.longest, |known| known.longest.max(strict.longest))
     }

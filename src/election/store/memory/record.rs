@@ -1,4 +1,6 @@
 //! Records in the embedded store, in the same format as on a server.
+//!
+//! A record is a group's history of terms and runs. `store/record.rs` describes its fields.
 
 use std::collections::HashMap;
 
@@ -12,11 +14,13 @@ type RecordFields = HashMap<String, String>;
 pub(crate) struct MemoryRecords(pub(crate) HashMap<String, RecordFields>);
 
 impl MemoryRecords {
+    /// Whether the group has recorded any run of a job.
     pub(super) fn has_runs(&self, lease: &str) -> bool {
         self.0.get(lease).is_some_and(|fields| fields.contains_key("runs"))
     }
 
-    /// Does what `term_began.lua`, `term_ended.lua` and `record_failure.lua` do, except for shards.
+    /// Updates the group's record after an operation, as `term_began.lua`, `term_ended.lua` and `record_failure.lua`
+    /// do. Shards keep no history.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
         let LeaseOperation { group, id, action, .. } = operation;
         let is_attempt = matches!(action, Action::Acquire { .. });
@@ -26,6 +30,8 @@ impl MemoryRecords {
         }
 
         let fields = self.0.entry(group.lease().to_owned()).or_default();
+        // Even an attempt that does not win names the group, because readers cannot derive the name from the hashed
+        // key.
         fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
         fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
         match (*action, answer) {
@@ -56,7 +62,8 @@ fn begin_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64,
     }
 }
 
-/// Records why the latest term has ended, and when it was released if it has been.
+/// Records why the latest term has ended. `released_us` is `None` for a failure, which is recorded ahead of the
+/// release.
 fn end_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64, released_us: Option<u64>) {
     let since = fields.get("since").map_or("", String::as_str);
     let ended = released_us.map_or("-".to_owned(), |time| time.to_string());

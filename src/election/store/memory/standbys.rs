@@ -1,4 +1,8 @@
 //! What `standbys.lua`, `reserve.lua` and `successors.lua` do, for the embedded store and the simulation. Times are Unix times.
+//!
+//! A *standby* is a candidate that does not lead. The standby with the best rank should lead next, unless another was
+//! *requested* by name. `after_outage` means that the caller's calls were failing a moment ago, so better instances may
+//! not be back yet. `rules/succession.rs` has the rules.
 
 use std::cmp::Reverse;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -20,7 +24,7 @@ pub(crate) struct StoredStandbys {
     /// When an attempt first gave way after the latest term.
     reserved_at: Option<Duration>,
     pub(crate) terms: PastTerms,
-    /// Whether any instance has had a rank other than the default, or was asked for.
+    /// Whether any instance has had a rank other than the default, or was requested. Until then all standbys are equal.
     is_ranked: bool,
 }
 
@@ -28,12 +32,14 @@ pub(crate) struct StoredStandbys {
 pub(crate) struct StoredStandby {
     pub(crate) id: InstanceId,
     pub(super) rank: Rank,
+    /// The time of its last attempt. For the caller of an attempt, this is the present time.
     pub(super) seen: Duration,
     pub(super) lifetime: Duration,
 }
 
 impl StoredStandbys {
-    /// Adds or refreshes a standby's entry. In a full list it replaces the last standby, if that ranks lower.
+    /// Adds or refreshes a standby's entry, and clears out expired ones. In a full list it replaces the worst standby
+    /// if that ranks lower, and is otherwise left out.
     pub(super) fn register(&mut self, standby: StoredStandby, after_outage: bool) {
         let now = standby.seen;
         self.is_ranked |= standby.rank != Rank::DEFAULT;
@@ -42,7 +48,8 @@ impl StoredStandbys {
 
         // After an outage, an expired entry is no sign that a better standby has gone.
         let awaits_expired = self.is_ranked && after_outage;
-        // Among equals, expired entries do no harm until a slot is needed.
+        // If all standbys are equal, nobody waits for an expired entry, so it can stay until a new standby needs a
+        // slot.
         let ignores_expired = !self.is_ranked && had_entry;
         if !awaits_expired && !ignores_expired {
             self.entries.retain(|entry| entry.is_alive(now));
@@ -70,6 +77,7 @@ impl StoredStandbys {
 
     /// Sets or clears the standby that should lead next, whatever its rank.
     pub(super) fn name_successor(&mut self, id: Option<InstanceId>) {
+        // Naming a successor counts as a turn, so it restarts the count of terms until the next turn.
         if id.is_some() {
             self.is_ranked = true;
             self.terms.since_named = Some(0);
@@ -94,9 +102,11 @@ impl StoredStandbys {
         self.name_successor(Some(chosen.id.clone()));
     }
 
-    /// Wakes the best standby that is listening. Returns whether there was one.
+    /// Wakes the best live standby that is listening. Returns whether there was one. An unstable group has no successor
+    /// unless one was requested.
     pub(super) fn wake_successor(&self, token: u64, now: Duration, wake: WakeFunction<'_>) -> bool {
-        for standby in self.ranked(now, false).unwrap_or_default() {
+        let with_expired = false;
+        for standby in self.ranked(now, with_expired).unwrap_or_default() {
             let is_listening = wake(&standby.id, token);
             if is_listening {
                 return true;
@@ -105,7 +115,10 @@ impl StoredStandbys {
         false
     }
 
-    /// Reserves the free lease for better instances than the caller, and wakes them once. Returns whether there are any.
+    /// Returns whether the caller must leave the free lease to a better instance for now.
+    ///
+    /// The first such attempt starts the reservation, and wakes the better instances with `token`, which is the last
+    /// term's.
     pub(super) fn reserve_for_better(
         &mut self,
         caller: &StoredStandby,
@@ -131,11 +144,15 @@ impl StoredStandbys {
     }
 
     /// The instances that come before the caller, and still have time to take the free lease.
+    ///
+    /// Their time is limited, so that a dead standby cannot leave the group without a leader.
     fn awaited_instances(&self, caller: &StoredStandby, after_outage: bool) -> Vec<InstanceId> {
         let now = caller.seen;
         let Some(standbys) = self.ranked(now, after_outage) else { return Vec::new() };
         let reserved_at = self.reserved_at.unwrap_or(now);
+        // The difference counts in both directions, because the clock may have been set back.
         let waited = now.abs_diff(reserved_at);
+        // Instances reconnect at random times after an outage, so a higher priority then gets longer.
         let limit_for = |rank: Rank| {
             let may_be_cut_off = after_outage && rank.priority > caller.rank.priority;
             if may_be_cut_off { OUTAGE_RESERVATION } else { RESERVATION }
@@ -166,7 +183,8 @@ impl StoredStandbys {
         awaited
     }
 
-    /// The names and values of the fields in which a server would store these standbys.
+    /// The names and values of the fields in which a server would store these standbys, so that readers treat both
+    /// stores alike. `date_shift` is how far a manual clock has moved the group's date.
     pub(crate) fn fields(&self, date_shift: Duration) -> impl Iterator<Item = (String, String)> {
         let mut fields = Vec::new();
         for ([entry_field, rank_field], standby) in slot_fields().zip(&self.entries) {
@@ -184,9 +202,14 @@ impl StoredStandbys {
         self.requested.as_ref() == Some(&standby.id)
     }
 
-    /// The standbys, the best first. `None` if the group is unstable, unless a successor was asked for.
+    /// The standbys in the order in which they should lead: the requested one, then by rank, then by chance. Pass
+    /// `with_expired` after an outage, during which live standbys could not refresh their entries.
+    ///
+    /// `None` if no standby should be preferred: none was requested, and terms keep failing or ending early. The best
+    /// rank may then belong to a broken instance.
     fn ranked(&self, now: Duration, with_expired: bool) -> Option<Vec<StoredStandby>> {
-        // Among equals, chance decides anyway, so short terms need not cost the group its quick handover.
+        // If all ranks are equal, the order is random anyway. Giving it up because of short terms would only slow the
+        // handover, so only failed terms count.
         let only_failures = !self.is_ranked;
         if self.requested.is_none() && self.terms.is_unstable(now, only_failures) {
             return None;
@@ -204,7 +227,8 @@ impl StoredStandbys {
 }
 
 impl StoredStandby {
-    /// The lifetime counts in both directions, because the clock may have been set back.
+    /// Whether the entry has not expired. Its lifetime counts in both directions, so that a clock that was set far back
+    /// keeps no dead standby.
     fn is_alive(&self, now: Duration) -> bool {
         now.abs_diff(self.seen) < self.lifetime
     }

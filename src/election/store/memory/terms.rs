@@ -1,4 +1,10 @@
 //! What `terms.lua` and `turn.lua` do, for the embedded store and the simulation. Times are Unix times.
+//!
+//! The history of terms decides two exceptions to the ranking of standbys. `rules/succession.rs` has the rules.
+//!
+//! - A group is *unstable* if its terms keep failing or ending early. Ranks are then ignored, so that a broken instance
+//!   with a high priority does not win every time.
+//! - If leaders keep stepping down, a standby with a lower priority gets a *turn* as leader, in case they cannot work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +17,9 @@ use crate::election::store::record::KEPT;
 pub(crate) struct PastTerms {
     /// The newest first. Shared, because the simulation copies a group's keys at every step.
     terms: Arc<Vec<PastTerm>>,
+    /// Whether the group records the runs of a job.
     pub(crate) has_runs: bool,
-    /// How many terms have begun since a successor was last named.
+    /// How many terms have begun since a successor was last named. `None` if a turn is allowed again.
     pub(super) since_named: Option<usize>,
 }
 
@@ -21,9 +28,10 @@ pub(super) struct PastTerm {
     pub(super) leader: InstanceId,
     pub(super) rank: Rank,
     since: Duration,
-    /// How many there were when it began.
+    /// How many standbys the group had when the term began.
     standbys: usize,
     released_at: Option<Duration>,
+    /// The name of the reason why the term ended, or `open` if none was recorded.
     ending: &'static str,
 }
 
@@ -38,7 +46,8 @@ impl PastTerms {
         self.since_named = self.since_named.map(|count| count + 1).filter(|count| *count < TERMS_PER_TURN);
     }
 
-    /// Records why the latest term has ended, unless it was released already.
+    /// Records why the latest term has ended, unless it was released already. `released_at` is `None` for a failure,
+    /// which is recorded ahead of the release.
     pub(super) fn end(&mut self, ending: &'static str, released_at: Option<Duration>) {
         if let Some(term) = Arc::make_mut(&mut self.terms).first_mut().filter(|it| it.released_at.is_none()) {
             term.ending = ending;
@@ -46,18 +55,20 @@ impl PastTerms {
         }
     }
 
-    /// Removes the latest term, in which nobody has led.
+    /// Removes the latest term, because strict mode has taken its win back. Nobody has led, so the term must neither
+    /// look like a crash nor count towards the next turn.
     pub(super) fn withdraw(&mut self) {
         self.terms = Arc::new(self.terms.iter().skip(1).cloned().collect());
         self.since_named = self.since_named.map(|count| count.saturating_sub(1));
     }
 
-    /// The latest term, if an outage may have ended it.
+    /// The latest term, if an outage may have ended it. Its leader may then be about to return.
     pub(super) fn cut_off(&self) -> Option<&PastTerm> {
         self.terms.first().filter(|term| matches!(term.ending, "open" | "expired" | "lost" | "renew_error"))
     }
 
-    /// If a turn is due, the priority that a standby must be below to get it.
+    /// If a turn is due, returns the lowest priority among the leaders of the recent short or failed terms. Only a
+    /// standby below that priority can get the turn.
     pub(super) fn turn_below(&self, now: Duration) -> Option<i64> {
         let has_stepped_down = self.terms.first()?.ending == "stepped_down";
         let had_recent_turn = self.since_named.is_some();
@@ -71,7 +82,10 @@ impl PastTerms {
         streak.iter().map(|term| term.rank.priority).min()
     }
 
-    /// Whether the latest terms have all failed or ended early, and no deploy explains that.
+    /// Whether the latest [`UNSTABLE_TERMS`] or more terms have each failed or been short. If all have failed, the
+    /// group is unstable. If some were only short, it is unstable unless a rolling deploy explains them.
+    ///
+    /// A short term does not count if its leader has left voluntarily, or with `only_failures`.
     pub(super) fn is_unstable(&self, now: Duration, only_failures: bool) -> bool {
         // A group with runs records whether they succeed, so the length of its terms says nothing.
         let counts_short_terms = !only_failures && !self.has_runs;
@@ -84,6 +98,8 @@ impl PastTerms {
     }
 
     /// Yields the latest [`UNSTABLE_TERMS`] terms, then one more each time, for as long as all are recent and unhealthy.
+    ///
+    /// Callers try each length, because a deploy may explain a short streak but not a longer one.
     fn streaks(
         &self,
         now: Duration,
@@ -112,15 +128,18 @@ impl PastTerm {
 /// Whether a rolling deploy explains these short terms, which are sorted newest first.
 fn may_be_deploy(terms: &[PastTerm]) -> bool {
     let newest = &terms[0];
+    // A deploy that raises the priority ends with a leader that outranks all those before it.
     let has_raised_rank = terms[1..].iter().all(|earlier| earlier.rank < newest.rank);
     has_raised_rank || !outnumber_instances(terms)
 }
 
-/// Whether there are more terms than instances: the standbys, the leader, and one that is restarting.
+/// Whether there are more terms than instances. A deploy cannot cause that many, because it stops each instance once.
 fn outnumber_instances(terms: &[PastTerm]) -> bool {
+    // The instances are the standbys, the leader, and one that is restarting.
     terms.iter().all(|term| terms.len() > term.standbys + 2)
 }
 
+/// Whether an instance has led in more than one of these terms, which a deploy does not explain.
 fn has_repeated_leader(terms: &[PastTerm]) -> bool {
     (1..terms.len()).any(|at| terms[..at].iter().any(|later| later.leader == terms[at].leader))
 }

@@ -1,4 +1,6 @@
 //! Turns an operation into a script's command, and the script's reply into an answer. No I/O.
+//!
+//! `store/strict.rs` explains parked leases, data sets and counted replicas.
 
 use std::time::Duration;
 
@@ -18,10 +20,9 @@ thread_local! {
     pub(crate) static PLANTED_BUG: std::cell::RefCell<String> = const { std::cell::RefCell::new(String::new()) };
 }
 
-/// The script for an operation. With `reads_policy`, an acquire also reads the server's eviction policy.
-fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
+/// The script for an operation.
+fn script_of(operation: &LeaseOperation) -> &'static str {
     match (operation.action, operation.strict) {
-        (Action::Acquire { .. }, None) if reads_policy => script!("first_acquire.lua"),
         (Action::Acquire { .. }, None) => script!("acquire.lua"),
         (Action::Renew { .. }, None) => script!("renew.lua"),
         (Action::Release { .. }, _) => script!("release.lua"),
@@ -30,7 +31,6 @@ fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
         (Action::Resign, _) => script!("resign.lua"),
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
 
-        (Action::Acquire { .. }, Some(_)) if reads_policy => script!("first_acquire_strict.lua"),
         (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
         (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
         (Action::Withdraw { .. }, _) => script!("withdraw.lua"),
@@ -40,8 +40,21 @@ fn script_of(operation: &LeaseOperation, reads_policy: bool) -> &'static str {
 }
 
 /// The command that calls an operation's script.
-pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
-    let script = script_of(operation, reads_policy);
+pub(crate) fn command(operation: &LeaseOperation) -> Cmd {
+    script_call(script_of(operation), operation)
+}
+
+/// The command for a session's first acquire, whose script also reads the server's eviction policy.
+pub(super) fn first_acquire_command(acquire: &LeaseOperation) -> Cmd {
+    let script = match acquire.strict {
+        None => script!("first_acquire.lua"),
+        Some(_) => script!("first_acquire_strict.lua"),
+    };
+    script_call(script, acquire)
+}
+
+/// The `EVAL` of a script, with the operation's keys and arguments in the order that the script's first comment gives.
+fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
     #[cfg(test)]
     let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
     let LeaseOperation { group, strict, .. } = operation;
@@ -56,7 +69,8 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
     command.arg(script).arg(2).arg(group.lease()).arg(group.term());
     match operation.action {
         Action::Acquire { attempt, floor, wait, rank, after_outage } => {
-            // `follow.lua` describes these arguments. The `=` distinguishes empty metadata from none.
+            // `follow.lua` describes these arguments. The `=` distinguishes empty metadata from none, and a `!` after
+            // the rank carries `after_outage`.
             let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
             command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(rank).arg(millis(wait)).arg(metadata);
@@ -79,7 +93,8 @@ pub(crate) fn command(operation: &LeaseOperation, reads_policy: bool) -> Cmd {
     command
 }
 
-/// Reads the reply to an operation. `None` if its script never replies that.
+/// Parses the reply to an operation, or adds advice to the server's error. `None` if the reply is invalid for the
+/// operation's script.
 pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Result<ScriptReply, CallError>> {
     match reply {
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
@@ -102,7 +117,8 @@ pub(super) fn explain_wrong_type(error: CallError, advice: String) -> CallError 
     CallError::new(error.outcome(), error.class(), advice).with_source(error)
 }
 
-/// Parses the reply to a script call. `None` if the script never replies that.
+/// Parses a script's reply: a word for the outcome, and then its details. `None` if the reply is invalid for this
+/// operation.
 pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<ScriptReply> {
     let Value::Array(items) = reply else { return None };
     let (word, rest) = items.split_first()?;
@@ -112,8 +128,9 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
             with_data_set(parse_win(token, time, floor)?, data_set, is_strict)
         }
         (Action::Acquire { .. }, "parked", [holder, left, data_set @ ..]) if is_strict => {
-            // It names a data set only if that must be confirmed.
-            with_data_set(parse_parked(operation, holder, left)?, data_set, !data_set.is_empty())
+            // The reply names a data set only if the caller must still confirm the parked lease in it.
+            let needs_confirmation = !data_set.is_empty();
+            with_data_set(parse_parked(operation, holder, left)?, data_set, needs_confirmation)
         }
         (
             Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. },
@@ -121,7 +138,7 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
             [],
         ) => Some(Answer::Outdated.into()),
         (Action::Renew { .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
-            // If somebody removed the expiry, the lease has got one again.
+            // If somebody had removed the expiry, there is no time left to report, so the full ttl stands in.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
             with_data_set(Answer::Renewed { left, resign: word == "resign" }, data_set, is_strict)
         }
@@ -134,6 +151,7 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
         (Action::RecordFailure { .. } | Action::ForgetReplica { .. }, "recorded", []) => {
             Some(Answer::Recorded.into())
         }
+        // An acquire wins, parks or reserves a free lease, so it never reports one.
         (Action::Acquire { .. }, "vacant", []) => None,
         (_, "vacant", []) => Some(Answer::Vacant.into()),
         (_, "held", details) => Some(parse_held(operation, details)?.into()),
@@ -141,11 +159,12 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
     }
 }
 
-/// Parses the token of a win, and the server's time in microseconds.
+/// Parses the token of a win, and the server's time in microseconds. `floor` is the highest token that this instance
+/// has seen.
 fn parse_win(token: &Value, time: &Value, floor: u64) -> Option<Answer> {
     let token = parse_token(text(token)?)?;
     let time_us = parse_token(text(time)?)?;
-    // Even if the server has lost its data, the script returns a larger token than this instance has seen.
+    // The script exceeds the floor even if the server has lost its data, so this reply is invalid.
     if token <= floor {
         return None;
     }
@@ -159,7 +178,8 @@ fn parse_parked(operation: &LeaseOperation, holder: &Value, left: &Value) -> Opt
     is_own.then_some(Answer::Held(lease))
 }
 
-/// Parses the rest of a `held` reply, which `held.lua` describes.
+/// Parses the details of a `held` reply: the holder, the time left and the token. The holder's three strict settings
+/// may follow, and last its metadata in a list.
 fn parse_held(operation: &LeaseOperation, details: &[Value]) -> Option<Answer> {
     let [holder, left, token, optional @ ..] = details else { return None };
     let (settings, metadata) = match optional {
@@ -193,7 +213,8 @@ fn warn_of_failed_publish(group: &str, error: &str) {
 fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<HeldLease> {
     let Value::BulkString(holder) = holder else { return None };
     let own_id = operation.id.as_str().as_bytes();
-    // Any value is possible here, and a long one is shortened. Only the own id must stay complete.
+    // Any program can write the key, so a long value is shortened. This instance's id must stay complete, or the
+    // instance would not recognize a lease that it holds or has parked.
     let holder = if holder == own_id {
         operation.id.clone()
     } else if holder.strip_prefix(PARKED_PREFIX.as_bytes()) == Some(own_id) {
@@ -211,7 +232,9 @@ fn parse_strict_holder(replicas: &Value, longest: &Value, ttl: &Value) -> Option
     Some(StrictHolder { settings, ttl: duration(ttl)? })
 }
 
-/// Completes an answer with the `rest` of its reply, where strict mode names the data set. `None` if that is invalid.
+/// Completes an answer with the `rest` of its reply, where strict mode names the data set and any counted replicas.
+///
+/// `None` if `rest` is invalid: it must name a data set if one is expected, and be empty otherwise.
 fn with_data_set(answer: Answer, rest: &[Value], expects_data_set: bool) -> Option<ScriptReply> {
     if !expects_data_set {
         return rest.is_empty().then(|| answer.into());
@@ -228,7 +251,8 @@ fn with_data_set(answer: Answer, rest: &[Value], expects_data_set: bool) -> Opti
     Some(ScriptReply { answer, data_set: Some(DataSetId::from(text(id)?)), counted })
 }
 
-/// Parses the number of replicas. If one is missing, the time since then follows.
+/// Parses how many replicas the group counts. If one has been missing for the longest ttl, the time at which it went
+/// missing follows.
 fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
     let [Value::Int(replicas), rest @ ..] = items else { return None };
     let missing_since = match rest {

@@ -5,8 +5,9 @@ use redis::{FromRedisValue, Value};
 use crate::base::log::{self, WarnOnce};
 use crate::redis::shortened;
 
-/// If the server evicts keys, `eviction.lua` wraps an acquire's reply with the policy. Unwraps it, and warns once per server.
-pub(super) fn take_policy(group: &str, reply: &mut Value) {
+/// If the server evicts keys, `eviction.lua` wraps an acquire's reply with the policy. Replaces such a `reply` with the
+/// acquire's own, and warns once per server. Any other reply stays as it is.
+pub(super) fn unwrap_and_warn_of_eviction(group: &str, reply: &mut Value) {
     static REPORTED: WarnOnce = WarnOnce::new();
     let wrapper = <(String, String, String, Value)>::from_redis_value_ref(reply);
     let Ok((tag, policy, server_id, inner_reply)) = wrapper else { return };

@@ -7,7 +7,7 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome, PubSubEvent, Subscr
 #[derive(Debug)]
 pub(super) struct RedisListener {
     subscription: Subscription,
-    /// The release channel, and then the candidate's own.
+    /// The release channel, and then the candidate's own. Empty before the first call, and after an error.
     channels: Vec<String>,
 }
 
@@ -20,6 +20,7 @@ impl RedisListener {
 impl Listener for RedisListener {
     fn next(&mut self, group: &Group, deadline: &Deadline) -> Result<ListenerEvent, CallError> {
         if self.channels.is_empty() {
+            // In a cluster, listen at the node that has the lease, so that we notice when that node restarts.
             self.subscription.stay_with(group.lease());
             self.channels = [release_channel(group)].into_iter().chain(own_channel(group)).collect();
         }
@@ -32,8 +33,9 @@ impl Listener for RedisListener {
                         return Ok(event);
                     }
                 }
-                // An ACL may allow only the release channel, which is enough.
-                Err(error) if is_refused_for_good(&error) && self.channels.len() > 1 => {
+                // An ACL may allow only the release channel. Retry without the candidate's own channel, which only
+                // gives a successor a head start.
+                Err(error) if is_refused_permanently(&error) && self.channels.len() > 1 => {
                     self.channels.truncate(1);
                 }
                 Err(error) => {
@@ -54,7 +56,7 @@ impl Listener for RedisListener {
     }
 }
 
-fn is_refused_for_good(error: &CallError) -> bool {
+fn is_refused_permanently(error: &CallError) -> bool {
     error.outcome() == Outcome::Refused && error.class() == ErrorClass::Permanent
 }
 

@@ -30,6 +30,7 @@ impl MembershipSession for RedisMembership {
             .map_err(|error| explain_wrong_type(error, format!("the key {key} must be a hash; delete it")))?;
 
         let Some(reply) = parse_reply(&reply) else {
+            // After an invalid reply, later replies on this connection might not match their commands.
             self.0.disconnect();
             return Err(self.0.unexpected_reply());
         };
@@ -51,6 +52,7 @@ fn command(key: &str, group: &Group, request: &MembershipRequest) -> Cmd {
     };
 
     let channel = format!("{}:wake", group.membership_changes().lease());
+    // A write also updates the roster, which keeps the group's shard names after its last member has left.
     command.arg(SCRIPT).arg(2).arg(key).arg(Group::roster_of(group.lease()));
     command.arg(known_digests).arg(group.name()).arg(channel);
     command.arg(&entry.id).arg(lifetime.as_millis().to_string()).arg(&entry.digests[..]);

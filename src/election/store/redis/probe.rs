@@ -38,7 +38,8 @@ impl Probe {
         self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)
     }
 
-    /// The configured and the counted replicas in the term key. `None` for a field that is missing or cannot be read.
+    /// How many replicas strict mode is configured for, and how many it has counted if it has seen more, according to
+    /// the term key. `None` for a field that is missing or cannot be read.
     pub(crate) fn replica_counts(
         &mut self,
         group: &Group,
@@ -53,6 +54,7 @@ impl Probe {
     pub(crate) fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
         let (replicas,): (Option<String>,) =
             self.call(lease, cmd("HMGET").arg(Group::term_of(lease)).arg("replicas"), deadline).ok()?;
+        // A strict win writes this field, and any other win deletes it.
         Some(replicas.is_some())
     }
 
@@ -63,7 +65,8 @@ impl Probe {
         group: &Group,
         deadline: &Deadline,
     ) -> Result<(Vec<(String, String)>, String), CallError> {
-        // Its keys begin like those of the group, for the same rights, and are in the same slot of a cluster.
+        // The script uses scratch keys. They begin like the lease key and the term key, so that the same ACL rules
+        // apply, and are in the same slot of a cluster.
         let lease = group.lease();
         let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
         self.call(group.lease(), cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
@@ -89,6 +92,7 @@ impl Probe {
         end: crate::base::Instant,
     ) -> Result<Vec<(String, CallError)>, CallError> {
         let deadline = Deadline::new(end, &self.0.waker());
+        // In a cluster a request goes to one node, so each slot gets its own. Elsewhere one request takes all keys.
         let slot = |key: &String| if is_cluster { crate::redis::slot(key.as_bytes()) } else { 0 };
         keys.sort_by_key(slot);
 
@@ -109,10 +113,12 @@ impl Probe {
             let deleted = &replies[0];
             let time_left = &replies[1];
             match (deleted, time_left) {
+                // The key is gone, or has never existed.
                 (Ok(_), _) | (_, Ok(Value::Int(NO_SUCH_KEY))) => {}
-                // This user cannot have created it.
+                // A user without access to the key cannot have created it, so it is no leftover of ours.
                 (Err(error), _) if error.code() == Some(ErrorCode::NoKeyPermission) => {}
                 (Err(error), Ok(_)) => left.push((key, error.clone())),
+                // Whether the key exists is unknown.
                 (Err(error), Err(_)) => return Err(error.clone()),
             }
         }

@@ -4,8 +4,8 @@ mod strict;
 
 use redis::Cmd;
 
-use super::codec::{command, read_reply};
-use super::eviction::take_policy;
+use super::codec::{command, first_acquire_command, read_reply};
+use super::eviction::unwrap_and_warn_of_eviction;
 use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
@@ -24,20 +24,18 @@ pub(super) struct RedisSession {
 impl Session for RedisSession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
         let mut results = if batch.iter().all(|operation| operation.strict.is_none()) {
-            let (replies, _) = self.exchange(batch, None, deadline);
+            let replica_wait = None;
+            let (replies, _) = self.exchange(batch, replica_wait, deadline);
             replies.into_iter().map(|reply| Ok(reply?.answer)).collect()
         } else {
             self.exchange_with_quorum(batch, deadline)
         };
 
-        // A batch has at most one handover, because shards name no successor.
-        for (operation, result) in batch.iter().zip(&mut results) {
-            if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
-                self.announce(&operation.followed_by(Action::Announce { token }), deadline);
-                *result = Ok(Answer::Released);
-            }
-        }
-        if batch.iter().zip(&results).any(|(operation, result)| is_doubtful(operation, result)) {
+        self.finish_handover(batch, &mut results, deadline);
+
+        // The next call then reconnects, which checks whether the server is still the primary.
+        if batch.iter().zip(&results).any(|(operation, result)| suggests_replaced_primary(operation, result))
+        {
             self.connection.disconnect();
         }
         results
@@ -57,29 +55,34 @@ impl RedisSession {
         Self { connection, has_read_policy: false, strict: strict::StrictMode::default() }
     }
 
-    /// Calls the scripts in one round trip. A `WAIT` can follow them, whose reply is the second result.
+    /// Calls the scripts in one round trip. Strict mode passes a `WAIT` to send after them, whose reply is the second
+    /// result.
     fn exchange(
         &mut self,
         batch: &[LeaseOperation],
-        wait: Option<&Cmd>,
+        replica_wait: Option<&Cmd>,
         deadline: &Deadline,
     ) -> (Replies, Option<Reply>) {
         let Some(first) = batch.first() else { return (Vec::new(), None) };
         let is_acquire = |operation: &LeaseOperation| matches!(operation.action, Action::Acquire { .. });
         // The session's first acquire also reads the eviction policy.
-        let policy_position = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
+        let first_acquire = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
 
         let mut request = Request::about(first.group.lease()).in_any_order();
         for (position, operation) in batch.iter().enumerate() {
-            request.add(&command(operation, policy_position == Some(position)));
+            if first_acquire == Some(position) {
+                request.add(&first_acquire_command(operation));
+            } else {
+                request.add(&command(operation));
+            }
         }
-        let (mut replies, wait_reply) = self.connection.call_and_wait(&request, wait, deadline);
+        let (mut replies, wait_reply) = self.connection.call_and_wait(&request, replica_wait, deadline);
 
-        if let Some(position) = policy_position
+        if let Some(position) = first_acquire
             && let Ok(reply) = &mut replies[position]
         {
             self.has_read_policy = true;
-            take_policy(first.group.name(), reply);
+            unwrap_and_warn_of_eviction(first.group.name(), reply);
         }
         (self.read_replies(batch, replies), wait_reply)
     }
@@ -96,18 +99,34 @@ impl RedisSession {
         read
     }
 
-    /// Notifies all followers of a release, after the successor's head start. If this fails, their next attempt tells them.
-    fn announce(&mut self, announcement: &LeaseOperation, deadline: &Deadline) {
+    /// If a release has woken only its successor, notifies the other followers, and changes the answer to `Released`.
+    fn finish_handover(
+        &mut self,
+        batch: &[LeaseOperation],
+        results: &mut [Result<Answer, CallError>],
+        deadline: &Deadline,
+    ) {
+        // This sleeps at most once: only shards release several leases in a batch, and they name no successor.
+        for (operation, result) in batch.iter().zip(results) {
+            if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
+                self.announce_after_head_start(&operation.followed_by(Action::Announce { token }), deadline);
+                *result = Ok(Answer::Released);
+            }
+        }
+    }
+
+    /// Sleeps for the successor's head start, and then notifies all followers of a release.
+    ///
+    /// Errors are ignored: the lease is released anyway, and the followers notice that with their next attempt.
+    fn announce_after_head_start(&mut self, announcement: &LeaseOperation, deadline: &Deadline) {
         deadline.pause(HEAD_START).ok();
-        let request = Request::one(announcement.group.lease(), &command(announcement, false));
+        let request = Request::one(announcement.group.lease(), &command(announcement));
         self.connection.call_again(&request, deadline);
     }
 }
 
-/// Whether to reconnect after this result: its outcome is unknown, or a renewal has found its lease gone.
-///
-/// A primary that was replaced can cause either. A new connection checks whether the server is still the primary.
-fn is_doubtful(operation: &LeaseOperation, result: &Result<Answer, CallError>) -> bool {
+/// Whether a failover could explain this result: its outcome is unknown, or a renewal has found its lease gone.
+fn suggests_replaced_primary(operation: &LeaseOperation, result: &Result<Answer, CallError>) -> bool {
     match result {
         Ok(Answer::Held(_) | Answer::Vacant) => matches!(operation.action, Action::Renew { .. }),
         Ok(_) => false,

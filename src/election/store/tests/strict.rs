@@ -246,7 +246,7 @@ pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_se
     let confirm = |data_set: &str| {
         let confirm =
             LeaseOperation { data_set: Some(data_set.into()), ..a.operation(Action::ConfirmParked) };
-        let packed = command(&confirm, false).get_packed_command();
+        let packed = command(&confirm).get_packed_command();
         let Ok(redis::Value::Array(words)) = redis::parse_redis_value(&packed) else { panic!("a command") };
         let words = words.iter().map(|word| match word {
             redis::Value::BulkString(word) => String::from_utf8(word.clone()).expect("text"),

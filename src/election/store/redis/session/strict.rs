@@ -1,4 +1,8 @@
 //! Strict mode wraps a session's exchange: it waits for replicas, and sends the follow-ups. `store/strict.rs` has the rules.
+//!
+//! A *follow-up* is a second operation that a reply makes necessary. A *data set* is the server's data between two
+//! restarts, failovers or full syncs. In a new data set the lease is *parked*: nobody can win it until any lost lease
+//! has expired.
 
 use redis::{Cmd, Value, cmd};
 
@@ -17,7 +21,8 @@ pub(super) struct StrictMode {
 }
 
 impl RedisSession {
-    /// Executes a batch that has at least one strict operation.
+    /// Executes a batch that has at least one strict operation. A strict win or renewal fails unless enough replicas
+    /// acknowledge it.
     pub(super) fn exchange_with_quorum(
         &mut self,
         batch: &[LeaseOperation],
@@ -28,6 +33,7 @@ impl RedisSession {
             batch.iter().map(|operation| self.strict.state.prepare(operation, now)).collect();
         let configured = ReplicaWait::for_batch(batch);
         let (replies, wait_reply) = self.exchange(&prepared, configured.map(wait_command).as_ref(), deadline);
+        // How many replicas have acknowledged the batch, or why `WAIT` has failed.
         let mut acknowledged = wait_reply.map_or(Ok(0), replica_count);
 
         let mut has_quorum = true;
@@ -61,26 +67,27 @@ impl RedisSession {
         acknowledged: &Result<u32, CallError>,
         deadline: &Deadline,
     ) -> Vec<Evaluation> {
-        // For a win, the acknowledgements count only if the server confirms them.
-        let mut confirmed = acknowledged.clone();
+        // Wins need one more check, in `confirm_wins`. If it fails, its error replaces their count of acknowledgements.
+        let mut acknowledged_for_wins = acknowledged.clone();
         if let Ok(count) = acknowledged
             && let Err(error) = self.confirm_wins(batch, &replies, *count, deadline)
         {
-            confirmed = Err(error);
+            acknowledged_for_wins = Err(error);
         }
 
         let now = Instant::now();
         let mut evaluations = Vec::new();
         for (operation, reply) in batch.iter().zip(replies) {
-            let count = if reply.as_ref().is_ok_and(is_win) { &confirmed } else { acknowledged };
+            let count = if reply.as_ref().is_ok_and(is_win) { &acknowledged_for_wins } else { acknowledged };
             evaluations.push(self.strict.state.evaluate(operation, reply, count, now));
         }
         evaluations
     }
 
-    /// Makes the wins that have their quorum visible to readers.
+    /// Clears the `unconfirmed` mark of each win that has its quorum, so that readers show its holder as the leader.
     ///
-    /// Fails if a replica may have begun a full sync meanwhile, because it could have acknowledged another primary's lease before.
+    /// Fails if a replica may have begun a full sync since the win. That replica could have acknowledged another
+    /// primary's lease before, so its acknowledgement must not count.
     fn confirm_wins(
         &mut self,
         batch: &[LeaseOperation],
@@ -99,6 +106,7 @@ impl RedisSession {
                 first_data_set.get_or_insert(data_set);
             }
         }
+        // One data set stands for all wins, because `ask_again` answers only if one connection has carried the batch.
         let Some(data_set) = first_data_set else { return Ok(()) };
 
         let confirm =
@@ -140,7 +148,7 @@ impl RedisSession {
     fn call_on_same_connection(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Option<Replies> {
         let mut request = Request::about(batch.first()?.group.lease()).in_any_order();
         for operation in batch {
-            request.add(&command(operation, false));
+            request.add(&command(operation));
         }
         let replies = self.connection.call_again(&request, deadline)?;
         Some(self.read_replies(batch, replies))

@@ -23,7 +23,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
         rank: Rank::DEFAULT,
         after_outage: false,
     });
-    let bytes = command(&acquire, false).get_packed_command();
+    let bytes = command(&acquire).get_packed_command();
     let send = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).expect("the server listens");
         stream.set_read_timeout(Some(CAP)).expect("a timeout");
@@ -44,7 +44,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let token = admin.command(&["HGET", term, "token"]).text().parse().expect("a token is a number");
     // A renewal that is cut does not change the expiry.
     assert_eq!(admin.command(&["PEXPIRE", lease, "7200000"]), Reply::Int(1));
-    let bytes = command(&operation(Action::Renew { token }), false).get_packed_command();
+    let bytes = command(&operation(Action::Renew { token })).get_packed_command();
     for length in cuts(&bytes) {
         send(&bytes[..length]);
     }

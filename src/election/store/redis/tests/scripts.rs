@@ -50,7 +50,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (strict(Action::Withdraw { token: 42 }), script!("withdraw.lua"), &["me", "42"]),
         (in_data_set(Action::ConfirmParked), script!("confirm_parked.lua"), &["me", "abc", "7000", "3"]),
     ] {
-        let packed = command(&operation, false).get_packed_command();
+        let packed = command(&operation).get_packed_command();
         let keys = [operation.group.lease(), operation.group.term()];
         let expected = [&["EVAL", script, "2"][..], &keys, arguments].concat();
         let value = redis::parse_redis_value(&packed).expect("a packed command");
@@ -259,7 +259,8 @@ fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
 #[test]
 fn whole_commands_stay_small() {
     for (action, limit) in [(ACQUIRES, 15_800), (RENEWS, 1400), (RELEASES, 8200), (Action::Look, 1150)] {
-        let bytes = command(&operation(action), true).get_packed_command().len();
+        let build = if matches!(action, Action::Acquire { .. }) { first_acquire_command } else { command };
+        let bytes = build(&operation(action)).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }
 }
