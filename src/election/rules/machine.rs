@@ -95,6 +95,7 @@ impl Machine {
 
     /// Takes one input, and appends the effects that follow from it. Nothing else changes the machine.
     pub(crate) fn handle(&mut self, now: Moment, job: JobState, input: Input, effects: &mut Vec<Effect>) {
+        // `Stopped` is only a placeholder, so that the phase can be passed by value.
         let mut phase = mem::replace(&mut self.phase, Phase::Stopped);
         let step = &mut Step::new(self, now, job, effects);
 
@@ -135,7 +136,8 @@ impl Machine {
         }
     }
 
-    /// Whether the user's code may be running under a lease that this instance still renews.
+    /// Whether the user's code may be running under a lease that this instance still renews. If so, the driver treats an
+    /// outage as urgent: the store may return without the lease.
     pub(crate) fn relies_on_lease(&self) -> bool {
         match &self.phase {
             Phase::Leading(_) => true,
@@ -144,7 +146,8 @@ impl Machine {
         }
     }
 
-    /// Whether this instance neither holds a lease nor has a request in flight that may win one.
+    /// Whether this instance neither holds a lease nor has a request in flight that may win one. A step-down is complete
+    /// only then.
     pub(crate) fn holds_no_lease(&self) -> bool {
         matches!(self.phase, Phase::Following(_) | Phase::Stopped) && !self.requests.is_acquiring()
     }
@@ -207,6 +210,7 @@ impl Phase {
     /// Passes the answer to the request in flight on to the present phase. Any other answer is ignored.
     fn answered(self, op: u64, result: Result<Answer, CallError>, step: &mut Step<'_>) -> Self {
         let Some(request) = step.requests.finish(op, &result) else { return self };
+        // Track outages, because an instance that returns from one waits for standbys with a higher priority.
         match result {
             Ok(_) => step.ranking.last_outage.call_succeeded(step.now),
             Err(_) => step.ranking.last_outage.call_failed(request.sent_at, step.timing),
@@ -220,9 +224,11 @@ impl Phase {
         }
     }
 
-    /// The term with this token has released the lease. That is old news if this instance has led since.
+    /// Handles the notification that the term with this token has released the lease: a follower tries to win it.
     fn release_notified(mut self, token: u64, step: &mut Step<'_>) -> Self {
         step.leader.note_release(token);
+        // Ignore this instance's own release and older ones. They would end its cooldown, which is there to let another
+        // instance lead first.
         if !step.requests.has_won_since(token) {
             step.candidacy.end_cooldown(step.now);
             self.ask_again(step.short_jitter(), step);
@@ -230,7 +236,11 @@ impl Phase {
         self
     }
 
-    /// A successor tries without jitter. It does so even if the token looks old, because a Go leader has none of its own.
+    /// Handles the notification that the lease is free, and that the store has chosen this instance to lead next. It
+    /// tries without jitter, to get ahead of the other followers.
+    ///
+    /// An old token does not make this notification outdated: the last leader may have run the Go version, whose terms
+    /// have no token of their own.
     fn named_successor(mut self, token: u64, step: &mut Step<'_>) -> Self {
         step.leader.note_release(token);
         step.candidacy.end_cooldown(step.now);
@@ -238,7 +248,7 @@ impl Phase {
         self
     }
 
-    /// Makes a follower ask the store soon, because it may now be able to win.
+    /// Brings a follower's next request forward, because it may now be able to win. Does nothing in other phases.
     fn ask_again(&mut self, jitter: Duration, step: &Step<'_>) {
         if let Self::Following(following) = self {
             following.ask_again(jitter, step);

@@ -76,6 +76,7 @@ impl Ranking {
         Rank::new(failures, self.priority)
     }
 
+    /// Restores the full rank: a term that has ended in good order shows that the job works here.
     pub(crate) fn term_succeeded(&mut self) {
         self.failures = None;
     }
@@ -103,7 +104,8 @@ impl LastOutage {
         self.recent_until.is_some_and(|until| now < until)
     }
 
-    /// The outage counts as recent for at most ttl plus `wait`, because somebody must lead that soon after a recovery.
+    /// Notes an outage. It counts as recent for at most ttl plus `wait` from this call: the group must have a leader that
+    /// soon after the store is back, so this instance cannot wait longer for better ones.
     pub(crate) fn call_failed(&mut self, sent_at: Instant, timing: &Timing) {
         self.recent_until = Some(sent_at + timing.ttl + timing.wait);
     }

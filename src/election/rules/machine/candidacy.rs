@@ -50,12 +50,14 @@ impl Candidacy {
         if self.is_blocked { Instant::NEVER } else { self.cooldown_until.max(self.paused_until) }
     }
 
-    /// Whether this instance would keep a lease that it has just won.
+    /// Whether this instance would keep a lease that it has just won. The user may have stepped down or stopped while the
+    /// attempt was in flight. A cooldown only delays attempts, so it plays no part here.
     pub(super) fn wants_lease(&self, now: Instant) -> bool {
         self.is_candidate && !self.is_blocked && !self.is_stopping() && now >= self.paused_until
     }
 
-    /// The activity of a follower that has no attempt in flight.
+    /// What a follower without an attempt in flight reports to the shards' balancer. The pause after a failed job is told
+    /// apart from other pauses, so it is checked first.
     pub(super) fn activity(&self, now: Instant) -> ElectionActivity {
         if now < self.failed_until {
             ElectionActivity::Failed
@@ -68,10 +70,12 @@ impl Candidacy {
         }
     }
 
+    /// Leaves the lease to other instances until `end`, since their connections to the store may be better.
     pub(super) fn cool_down_until(&mut self, end: Instant) {
         self.cooldown_until = end;
     }
 
+    /// Ends the cooldown early, because another instance has had its chance and the lease is free again.
     pub(super) fn end_cooldown(&mut self, now: Instant) {
         self.cooldown_until = now;
     }
@@ -87,8 +91,10 @@ impl Candidacy {
         self.failed_until = self.paused_until;
     }
 
-    /// Counts a failed attempt, and returns the backoff after it. The caller caps that.
-    pub(super) fn next_backoff(&mut self) -> Duration {
+    /// Counts a failed attempt, and returns how long to wait before the next one. The wait doubles with each call, so the
+    /// caller must cap it.
+    pub(super) fn grow_backoff(&mut self) -> Duration {
+        // The limit of 30 only keeps the shift from overflowing.
         let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failed_attempts.min(30));
         self.failed_attempts = self.failed_attempts.saturating_add(1);
         backoff

@@ -10,6 +10,8 @@ impl Phase {
     pub(super) fn step_down(self, pause: Duration, step: &mut Step<'_>) -> Self {
         let mut phase = self.end_term(Reason::SteppedDown, step);
         step.candidacy.pause_until(step.now + pause);
+        // If the job has yet to clean up, the pause starts again after that. Otherwise it could be over before the lease
+        // is released, and this instance could win it straight back.
         if let Self::Releasing(releasing) = &mut phase {
             releasing.pause_after_clean_up(pause);
         }
@@ -17,15 +19,16 @@ impl Phase {
         phase
     }
 
-    /// As [`step_down`](Self::step_down), but the term counts as failed.
+    /// As [`step_down`](Self::step_down), but the term counts as failed, which lowers this instance's rank as a standby.
     pub(super) fn step_down_failed(mut self, pause: Duration, step: &mut Step<'_>) -> Self {
         if let Self::Leading(leading) = self {
             self = Self::Releasing(leading.demote(Reason::WorkFailed, pause, step));
         }
+        // No term is left to end, so this only applies the pause and shortens the request in flight.
         self.step_down(pause, step)
     }
 
-    /// A new candidate contends soon. An instance that is no longer one steps down.
+    /// Switches contention on or off. Switching it on prompts an attempt, and switching it off ends the present term.
     pub(super) fn set_candidate(self, is_candidate: bool, step: &mut Step<'_>) -> Self {
         if step.candidacy.is_candidate == is_candidate {
             return self;
@@ -34,7 +37,8 @@ impl Phase {
         if is_candidate { self.resume(step) } else { self.step_down(Duration::ZERO, step) }
     }
 
-    /// While a callback is stuck, an instance does not contend, but keeps a term that it has.
+    /// Notes that a callback is stuck, or has returned. Meanwhile this instance does not contend, because a new term's
+    /// `on_promote` would have to wait. It keeps a term that it already has.
     pub(super) fn set_blocked(self, is_blocked: bool, step: &mut Step<'_>) -> Self {
         let was_blocked = step.candidacy.is_blocked;
         step.candidacy.is_blocked = is_blocked;
@@ -56,7 +60,7 @@ impl Phase {
         phase
     }
 
-    /// Contends again soon, whatever became of earlier attempts.
+    /// Plans an early attempt for an instance that may contend again, without the backoff from its earlier failures.
     fn resume(mut self, step: &mut Step<'_>) -> Self {
         step.candidacy.reset_backoff();
         self.ask_again(step.short_jitter(), step);

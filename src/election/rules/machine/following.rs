@@ -1,5 +1,8 @@
 //! A follower tries to **acquire** the lease. If another instance holds it, the next attempt comes when that lease expires
 //! or is released. While a follower may not contend, it only *looks* who leads.
+//!
+//! A follower may not contend if it is not a candidate, or during a *pause* or a *cooldown*: the waits after its own term
+//! that give the other instances a chance. See [`Candidacy`](super::Candidacy).
 
 use std::mem;
 use std::time::Duration;
@@ -28,7 +31,8 @@ pub(super) struct Following {
     meanwhile: Meanwhile,
 }
 
-/// What has happened since the request in flight was sent.
+/// What has happened since the request in flight was sent. The store may have answered before that, so the answer may be
+/// out of date when it arrives.
 #[derive(Clone, Copy, Debug, Default)]
 struct Meanwhile {
     /// The lease was released, or this instance was allowed to contend again.
@@ -49,6 +53,7 @@ impl Following {
 
     /// Sends the next request if it is due, or completes a stop.
     pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
+        // A stop waits, up to its deadline, while an attempt may have won a lease that must be released.
         let may_hold_lease = self.may_have_won || step.requests.is_acquiring();
         let can_stop = step.candidacy.is_stopping() && !may_hold_lease;
         if can_stop || step.candidacy.is_stop_overdue(step.now) {
@@ -72,6 +77,7 @@ impl Following {
         Phase::Following(self)
     }
 
+    /// Sends an attempt to win the lease. [`Action::Acquire`] explains the fields.
     fn acquire(step: &mut Step<'_>) {
         let action = Action::Acquire {
             attempt: step.requests.next_attempt(),
@@ -83,7 +89,7 @@ impl Following {
         step.send(action, step.now + step.timing.call_limit);
     }
 
-    /// Takes the answer to an attempt or a look.
+    /// Handles the answer to an attempt or a look. Unless the lease was won, this plans the next request.
     pub(super) fn answered(
         mut self,
         request: &SentRequest,
@@ -95,6 +101,7 @@ impl Following {
         match result {
             _ if request.action == Action::Look => self.look_answered(sent_at, result, meanwhile, step),
             Ok(Answer::Won { token, ahead }) => {
+                // Tokens follow the store's clock, so this shows that a clock was once wrong. It is only logged.
                 if ahead > FAR_AHEAD {
                     step.emit(Effect::TokenFarAhead { token, by: ahead });
                 }
@@ -118,21 +125,24 @@ impl Following {
         }
 
         let mut leading = Leading::begin(token, sent_at, step);
-        // The win may have come from a primary that has been replaced since.
+        // A reconnect can mean a failover, and the new primary may lack this win. An early renewal finds out.
         if meanwhile.has_reconnected {
             leading.verify_after(sent_at, step.timing);
         }
         Phase::Leading(leading)
     }
 
-    /// Somebody else holds the lease. Plans the next attempt for its expiry.
+    /// Handles an attempt that found the lease held. Plans the next one for the lease's expiry, or sooner if the lease
+    /// may be free before that.
     fn found_held(&mut self, sent_at: Instant, lease: HeldLease, meanwhile: Meanwhile, step: &mut Step<'_>) {
+        // Had an earlier, unanswered attempt won the lease, this attempt would have taken it over.
         self.may_have_won = false;
 
         let mut retry_at =
             if meanwhile.outdates_answer(step) { step.now } else { retry_time(&lease, sent_at, step) };
         if must_poll(step) {
-            retry_at = retry_at.min(step.now + next_backoff(step));
+            // No notification will announce the release, so ask at growing intervals.
+            retry_at = retry_at.min(step.now + grow_backoff(step));
         } else {
             step.candidacy.reset_backoff();
         }
@@ -140,7 +150,9 @@ impl Following {
         step.note_holder(Operation::Acquire, Answer::Held(lease));
     }
 
+    /// Reports a failed attempt, and plans the next one.
     fn attempt_failed(&mut self, error: CallError, step: &mut Step<'_>) {
+        // The store may have run the attempt, with only its reply lost.
         if error.outcome() == Outcome::Unknown {
             self.may_have_won = true;
         }
@@ -148,9 +160,10 @@ impl Following {
         step.report(Operation::Acquire, error);
     }
 
-    /// Plans the next request after a failed one.
+    /// Plans the next request after a failed one. A permanent error needs a person to fix it, so an early retry would be
+    /// pointless.
     fn back_off(&mut self, error: &CallError, step: &mut Step<'_>) {
-        let backoff = next_backoff(step);
+        let backoff = grow_backoff(step);
         let delay = match error.class() {
             ErrorClass::Permanent => step.timing.wait,
             ErrorClass::Transient | ErrorClass::WrongNode => step.random_up_to(backoff),
@@ -160,38 +173,47 @@ impl Following {
 
     /// Plans the next request for `at`, or for the end of a pause or cooldown if that comes first.
     fn plan_request(&mut self, at: Instant, step: &Step<'_>) {
-        let contends_from = step.candidacy.contends_from();
-        self.ask_at = if step.now < contends_from { at.min(contends_from + step.jitter()) } else { at };
+        self.ask_at = cap_at_end_of_pause(at, step);
     }
 }
 
 /// Reacting to a release.
 impl Following {
-    /// Follows again after this instance's own release. If another instance has the lease, `retry_at` is in the future.
+    /// Follows again after this instance's own release, and plans the first request.
+    ///
+    /// If the lease was lost to another instance, `retry_at` is when to ask about that instance's lease. Otherwise
+    /// `retry_at` has passed, and the lease is taken to be free.
     pub(super) fn after_release(retry_at: Instant, step: &Step<'_>) -> Self {
-        let ask_at = if retry_at > step.now {
+        let is_held_by_another = retry_at > step.now;
+        let ask_at = if is_held_by_another {
             retry_at + step.jitter()
         } else {
             earliest_request(step) + step.short_jitter()
         };
-        let mut following = Self::new(ask_at);
-        following.plan_request(ask_at, step);
-        following
+        Self::new(cap_at_end_of_pause(ask_at, step))
     }
 
-    /// Brings the next request forward. The answer to one that is in flight will not postpone it again.
+    /// Brings the next request forward, because the lease was released or this instance may contend again.
     pub(super) fn ask_again(&mut self, jitter: Duration, step: &Step<'_>) {
         self.ask_at = self.ask_at.min(earliest_request(step) + jitter);
-        self.meanwhile.has_new_chance = !step.requests.is_idle();
+        // A request in flight may still answer "held", which must not put the next one off until that lease's expiry.
+        if !step.requests.is_idle() {
+            self.meanwhile.has_new_chance = true;
+        }
     }
 
-    /// Once notifications are restored, a follower asks the store, since it may have missed a release.
+    /// Once notifications are restored, a follower asks the store, since it may have missed a release. No other input
+    /// that gets here concerns a follower.
     pub(super) fn handle(mut self, input: &Input, step: &Step<'_>) -> Phase {
         if matches!(input, Input::NotificationsRestored) {
+            // Asking early is pointless while a person has to fix something, such as a missing permission.
             if !step.requests.needs_intervention() {
                 self.ask_at = self.ask_at.min(earliest_request(step) + step.short_jitter());
             }
-            self.meanwhile.has_reconnected = !step.requests.is_idle();
+            // The answer to a request in flight may be older than the missed release.
+            if !step.requests.is_idle() {
+                self.meanwhile.has_reconnected = true;
+            }
         }
         Phase::Following(self)
     }
@@ -203,7 +225,8 @@ impl Following {
     fn look_or_wait(&mut self, step: &mut Step<'_>) {
         let contends_from = step.candidacy.contends_from();
         if step.is_shard {
-            // A shard never looks. It still needs a tick at the end of its pause, to report its new activity.
+            // A shard never looks. It still needs a tick at the end of its pause, to tell the balancer that the pause is
+            // over.
             let resumes_at = step.candidacy.resumes_at();
             self.ask_at = if step.now < resumes_at { resumes_at } else { Instant::NEVER };
         } else if step.now + TIME_TO_WIN >= contends_from {
@@ -244,6 +267,7 @@ impl Following {
 
     /// How long to wait after a look has found that nobody leads.
     fn delay_after_vacant_look(step: &mut Step<'_>) -> Duration {
+        // A candidate looks only while it has to wait. The caller caps the delay at the end of that wait.
         if step.candidacy.is_candidate {
             let has_pause_ended = step.now >= step.candidacy.contends_from();
             return if has_pause_ended { Duration::ZERO } else { step.timing.wait };
@@ -257,7 +281,8 @@ impl Following {
 }
 
 impl Meanwhile {
-    /// Whether asking again at once may get a better answer than the one that has just come.
+    /// Whether asking again at once may get a better answer than the one that has just come. A reconnect alone does not
+    /// help with a problem that a person has to fix.
     fn outdates_answer(self, step: &Step<'_>) -> bool {
         self.has_new_chance || (self.has_reconnected && !step.requests.needs_intervention())
     }
@@ -273,24 +298,33 @@ pub(super) fn retry_time(lease: &HeldLease, sent_at: Instant, step: &Step<'_>) -
     retry_at.max(step.now)
 }
 
+/// Returns `ask_at`, or the end of a running pause or cooldown if that is earlier, so that an instance contends as soon
+/// as it may.
+fn cap_at_end_of_pause(ask_at: Instant, step: &Step<'_>) -> Instant {
+    let contends_from = step.candidacy.contends_from();
+    if step.now < contends_from { ask_at.min(contends_from + step.jitter()) } else { ask_at }
+}
+
 /// When to ask about a free lease: now if this instance may contend, and otherwise once another has had time to win.
 fn earliest_request(step: &Step<'_>) -> Instant {
     if step.now >= step.candidacy.contends_from() { step.now } else { step.now + TIME_TO_WIN }
 }
 
-/// Counts a failed attempt, and returns the backoff after it.
-fn next_backoff(step: &mut Step<'_>) -> Duration {
-    step.candidacy.next_backoff().min(longest_delay(step))
+/// Counts an unsuccessful request, and returns how long to wait before the next one. The wait doubles with each call, up
+/// to the longest time between two attempts.
+fn grow_backoff(step: &mut Step<'_>) -> Duration {
+    step.candidacy.grow_backoff().min(longest_delay(step))
 }
 
-/// The longest time between two attempts.
+/// The longest time between two attempts: the user's `wait`, or less for a shard that polls for a release.
 fn longest_delay(step: &Step<'_>) -> Duration {
     let timing = step.timing;
     if must_poll(step) { timing.wait.min(timing.ttl / SHARD_ATTEMPTS_PER_TTL) } else { timing.wait }
 }
 
-/// Whether to ask often, instead of waiting for the lease to expire. A shard must, because its last holder usually gives it
-/// up within moments, and no notification says so.
+/// Whether to ask often, instead of waiting for the lease to expire. A shard must, because its last holder usually gives
+/// it up within moments, and no notification says so. Polling stops while a person has to fix something, such as a
+/// missing permission.
 fn must_poll(step: &Step<'_>) -> bool {
     step.is_shard && !step.requests.needs_intervention()
 }

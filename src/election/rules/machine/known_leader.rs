@@ -13,6 +13,8 @@ pub(super) struct KnownLeader {
 }
 
 impl KnownLeader {
+    /// Remembers that this term's release was announced, so that the next change of leader does not look like a missed
+    /// notification.
     pub(super) fn note_release(&mut self, token: u64) {
         self.last_released_token = token;
     }
@@ -25,13 +27,15 @@ impl Step<'_> {
         if lease.remaining.is_none() {
             self.emit(Effect::LeaseWithoutExpiry { operation, holder: lease.holder.clone() });
         }
-        // Nobody leads under a lease that strict mode has parked, or one that an earlier term of this instance has left.
+        // Nobody leads under a parked lease, which only keeps everybody out, or under one that an earlier term of this
+        // instance has left.
         if lease.is_parked() || lease.holder == *self.id {
             return self.set_leader(None);
         }
 
         let leader = lease.leader();
         let is_new = self.leader.current.as_ref() != Some(&leader);
+        // Report unsafe settings once for each leader. They do not matter to an instance that does not contend.
         if is_new && self.candidacy.is_candidate && has_strict_mismatch(self.timing, &lease) {
             let strict = lease.strict.map(|theirs| theirs.settings);
             self.emit(Effect::StrictMismatch { operation, holder: lease.holder, strict });
@@ -39,7 +43,8 @@ impl Step<'_> {
         self.set_leader(Some(leader));
     }
 
-    /// Others forward requests to the leader. An instance that still named itself after its term would make them loop.
+    /// Forgets the known leader if it is this instance, whose term has ended. Users forward requests to the known leader,
+    /// so this instance would otherwise forward them to itself in a loop.
     pub(super) fn stop_naming_self_as_leader(&mut self) {
         if self.leader.current.as_ref().is_some_and(|leader| leader.id == self.id.as_str()) {
             self.set_leader(None);
@@ -51,7 +56,8 @@ impl Step<'_> {
         if self.leader.current == leader {
             return;
         }
-        // Either the last leader has crashed, or the connection for notifications is dead.
+        // The last leader is gone without a release notification. Either it has crashed, or our connection for
+        // notifications is dead. We cannot tell which, so we replace the connection.
         if self.expects_release_notification() {
             self.emit(Effect::Resubscribe);
         }
@@ -63,13 +69,16 @@ impl Step<'_> {
 
     /// Whether the known leader is another instance whose release should be announced to this one, and has not been.
     fn expects_release_notification(&self) -> bool {
-        // A Go instance has no token, and announces nothing.
+        // An instance of the Go version has no token, and announces nothing.
         let Some(Leader { id, token: Some(token), .. }) = &self.leader.current else { return false };
-        !self.is_shard && id != self.id.as_str() && *token > self.leader.last_released_token
+        let gets_notifications = !self.is_shard;
+        let was_release_announced = *token <= self.leader.last_released_token;
+        gets_notifications && id != self.id.as_str() && !was_release_announced
     }
 }
 
-/// Whether the holder's strict settings are unsafe beside this instance's.
+/// Whether the holder's strict settings are unsafe beside this instance's. Strict mode prevents a second leader only if
+/// every instance of the group follows its rules.
 fn has_strict_mismatch(own: &Timing, lease: &HeldLease) -> bool {
     // A Go instance records neither a token nor its settings.
     if lease.token.is_none() {

@@ -61,6 +61,7 @@ impl Leading {
         }
     }
 
+    /// When the next renewal is due, or the term's deadline or the job's heartbeat must be checked.
     pub(super) fn wake_at(&self, requests: &Requests) -> Instant {
         let send_at = requests.if_idle(self.renew_at.min(self.verify_at));
         send_at.min(self.deadline).min(self.silent_at)
@@ -86,8 +87,11 @@ impl Leading {
         Phase::Leading(self)
     }
 
+    /// Sends a renewal: the regular one, or an early one that verifies the lease.
     fn renew(&mut self, step: &mut Step<'_>) {
+        // The store may extend the lease even if its answer never arrives.
         self.expires_at = step.now + step.timing.ttl;
+        // Any renewal verifies the lease, so no early one is needed after it.
         self.verify_at = Instant::NEVER;
         let is_early = step.now < self.renew_at;
         if is_early {
@@ -104,6 +108,8 @@ impl Leading {
         step.send(Action::Renew { token: self.token }, until);
     }
 
+    /// Extends the term if the store has renewed the lease, and ends it if the lease is lost. A successful renewal also
+    /// delivers an operator's request to resign.
     pub(super) fn renewal_answered(
         mut self,
         sent_at: Instant,
@@ -169,6 +175,8 @@ impl Leading {
         step.emit(Effect::Demoted { token: self.token, reason });
         Self::update_candidacy(reason, pause, step);
 
+        // Tell the user why the term has expired. If no renewal has failed yet, the one in flight may still fail, and the
+        // releasing phase reports that.
         let mut is_unexplained = false;
         if reason == Reason::Expired {
             match self.error {
@@ -189,8 +197,11 @@ impl Leading {
         Releasing::after_term(&term, step)
     }
 
-    /// Gives the other instances a chance after a term that ended badly. Trouble with the store says nothing about the job,
-    /// so it does not change this instance's rank.
+    /// Gives the other instances a chance after a term that ended badly.
+    ///
+    /// After a failed job, this instance does not contend for `pause`, and ranks lower among the standbys. Trouble with
+    /// the store says nothing about the job, so it leaves the rank alone, and only delays the next attempt by a
+    /// *cooldown*.
     fn update_candidacy(reason: Reason, pause: Duration, step: &mut Step<'_>) {
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => step.ranking.term_succeeded(),
@@ -198,7 +209,7 @@ impl Leading {
                 step.ranking.term_failed(step.now);
                 step.candidacy.pause_after_failure(step.now + pause);
             }
-            // This policy has a shorter cooldown, which begins after the release.
+            // Under this policy, `Releasing::finish` begins a shorter cooldown after the release.
             Reason::Expired if step.timing.renew_error == RenewErrorPolicy::Retry => {}
             Reason::Expired | Reason::RenewError => {
                 step.candidacy.cool_down_until(step.now + step.timing.wait);
@@ -210,6 +221,8 @@ impl Leading {
 
 /// News of the job, and doubts about the lease.
 impl Leading {
+    /// Tracks the leader work, ends the term if its job has failed, and plans an early renewal if the lease is in doubt.
+    /// Late news of an earlier term has another token, and is ignored.
     pub(super) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
         match *input {
             Input::WorkStarted { token } if token == self.token => self.has_work = true,
@@ -222,11 +235,13 @@ impl Leading {
             Input::RenewedTooLate => return self.end(Reason::Expired, step),
 
             Input::RenewNow => self.verify_by(step.now),
-            // The primary may have moved, and the new one may lack even the latest renewal.
+            // A lost connection can mean a failover, and the new primary may lack even the latest renewal. So verify at
+            // once, unless an early renewal has just been sent.
             Input::NotificationsLost => match self.verified_at {
                 Some(verified_at) => self.verify_after(verified_at, step.timing),
                 None => self.verify_by(step.now),
             },
+            // The store is back, perhaps without its data.
             Input::NotificationsRestored => self.verify_after(self.renewed_at, step.timing),
             _ => {}
         }

@@ -143,10 +143,12 @@ pub(crate) enum ElectionActivity {
 }
 
 impl Participant {
+    /// Whether the election contends from its start. A shard waits until the balancer assigns it to this instance.
     pub(super) fn starts_as_candidate(self) -> bool {
         matches!(self, Self::Elector { is_candidate: true, .. })
     }
 
+    /// The priority in the choice of the next leader. Shards are assigned by the balancer, so they all have the default.
     pub(super) fn priority(self) -> i64 {
         match self {
             Self::Elector { priority, .. } => priority,

@@ -67,6 +67,7 @@ pub(super) struct TermSummary {
 
 /// Releasing the lease.
 impl Releasing {
+    /// Begins the release after a term. It first waits for whatever user code still runs.
     pub(super) fn after_term(term: &TermSummary, step: &Step<'_>) -> Self {
         Self {
             reason: Some(term.reason),
@@ -92,6 +93,7 @@ impl Releasing {
         }
     }
 
+    /// When the clean-up next needs a tick. After the clean-up: when the release is due, or the lease has expired anyway.
     pub(super) fn wake_at(&self, requests: &Requests) -> Instant {
         let release_or_expiry = requests.if_idle(self.send_at.min(self.expires_at));
         self.clean_up_wake_at(requests).unwrap_or(release_or_expiry)
@@ -104,6 +106,7 @@ impl Releasing {
             return self.finish(step);
         }
 
+        // An expired lease needs no release. But a request in flight gets to say first what has become of the lease.
         let has_expired = step.requests.is_idle() && step.now >= self.expires_at;
         if has_expired && self.lease == OwnLease::MayBeHeld {
             self.lease = OwnLease::Gone;
@@ -118,7 +121,7 @@ impl Releasing {
         match self.lease {
             OwnLease::MayBeHeld if step.now >= self.send_at => self.release(step),
             OwnLease::MayBeHeld => {}
-            // One release tells the others. It is not repeated.
+            // There is nothing to delete, but a release ends the other instances' wait. It is sent only once.
             OwnLease::Vanished => {
                 self.release(step);
                 self.lease = OwnLease::Gone;
@@ -129,6 +132,7 @@ impl Releasing {
         Phase::Releasing(self)
     }
 
+    /// Sends the release, with a timeout that does not outlast a stop.
     fn release(&self, step: &mut Step<'_>) {
         let until = step.candidacy.cap_at_stop(step.now + step.timing.call_limit);
         step.send(Action::Release { token: self.token }, until);
@@ -150,7 +154,8 @@ impl Releasing {
         }
     }
 
-    /// Finishes, unless the answer shows another lease of this instance, which is released next.
+    /// Finishes the release. If the answer shows that an unanswered attempt has won the lease under another token, the
+    /// release is repeated with that token instead.
     fn release_answered(mut self, answer: Answer, step: &mut Step<'_>) -> Phase {
         if let Some(token) = self.unnoticed_win(&answer, step) {
             self.token = token;
@@ -170,6 +175,7 @@ impl Releasing {
             return self.finish(step);
         }
 
+        // The delay grows with the outage: a short one ends with a prompt release, and a long one causes few requests.
         let delay = step.now.saturating_duration_since(self.ended_at) / RETRY_DELAY_DIVISOR;
         self.send_at = step.now + delay.max(SHORTEST_RETRY_DELAY);
         Phase::Releasing(self)
@@ -185,7 +191,7 @@ impl Releasing {
 
         let timing = step.timing;
         match self.reason {
-            // The pause counts from here, however long the work took to end: another instance must get the lease.
+            // An operator wants another leader. So the pause counts from the release, however long the clean-up took.
             Some(Reason::Resigned) => step.candidacy.pause_until(step.now + timing.wait),
             // The others get the first try, since their connections may be better.
             Some(Reason::Expired) if timing.renew_error == RenewErrorPolicy::Retry => {
@@ -210,6 +216,7 @@ impl Releasing {
         })
     }
 
+    /// What to tell the shards' balancer. Once the lease is gone, it is the user's code that this phase waits for.
     pub(super) fn activity(&self) -> ElectionActivity {
         if self.token == UNKNOWN_TOKEN {
             // No attempt is known to have won.
@@ -224,8 +231,10 @@ impl Releasing {
 
 /// A lease that was lost, or that was won without this instance's knowledge.
 impl Releasing {
-    /// Takes the refusal of a renewal, which has just ended the term.
+    /// Handles the refused renewal that has just ended the term. Its answer says whether a release is still of use, and
+    /// when to contend again.
     pub(super) fn lease_was_lost(&mut self, sent_at: Instant, answer: Answer, step: &mut Step<'_>) {
+        // In strict mode, the other instances wait out a lease that has vanished, unless we send a release.
         let is_strict = step.timing.strict.is_some();
         self.lease = if is_strict && answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
 
@@ -238,17 +247,20 @@ impl Releasing {
         step.note_holder(Operation::Renew, answer);
     }
 
-    /// Releases whatever an unanswered attempt may have won.
+    /// Releases whatever an unanswered attempt may have won. Its token is unknown, so the first release only finds that
+    /// out, and a second one deletes the lease.
     pub(super) fn after_unanswered_attempt(step: &Step<'_>) -> Self {
         Self::without_term(UNKNOWN_TOKEN, step.now, step.now + step.timing.ttl)
     }
 
-    /// The token of a lease that an unanswered attempt has won, if the answer to a release shows one that must go too.
+    /// The token to release next, if a refused release shows that this instance holds the lease under another token. An
+    /// attempt whose answer was lost has won that lease, and it would keep the others out until it expires.
     fn unnoticed_win(&self, answer: &Answer, step: &Step<'_>) -> Option<u64> {
-        // An instance that is going to contend takes such a lease over with its next attempt.
-        let is_leaving = step.candidacy.is_stopping() || self.token == UNKNOWN_TOKEN;
+        let was_asking_for_token = self.token == UNKNOWN_TOKEN;
+        // In any other case, this instance takes such a lease over with its next attempt.
+        let must_release = step.candidacy.is_stopping() || was_asking_for_token;
         match answer {
-            Answer::Held(lease) if is_leaving && lease.holder == *step.id => {
+            Answer::Held(lease) if must_release && lease.holder == *step.id => {
                 lease.token.filter(|token| *token != self.token)
             }
             _ => None,

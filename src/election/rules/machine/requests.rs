@@ -8,10 +8,14 @@ use crate::redis::{CallError, ErrorClass};
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     in_flight: Option<SentRequest>,
+    /// The number of the latest request, which its answer repeats.
     pub(super) last_op: u64,
+    /// The number of the latest acquire.
     last_attempt: u64,
-    /// The highest token that any answer had.
+    /// The highest token that any answer had. Each acquire asks for a higher one, so tokens grow even if the store loses
+    /// its data.
     pub(super) highest_token: u64,
+    /// Tells which release notifications are outdated. 0 before the first win.
     pub(super) last_won_token: u64,
     needs_intervention: bool,
 }
@@ -59,7 +63,8 @@ impl Requests {
         self.in_flight = None;
     }
 
-    /// Numbers an acquire, so that the store can refuse one that a later one has overtaken.
+    /// Takes the next number for an acquire. The store refuses a delayed acquire once it has seen a higher number, since
+    /// nobody would learn of that win.
     pub(super) fn next_attempt(&mut self) -> u64 {
         self.last_attempt += 1;
         self.last_attempt

@@ -12,6 +12,7 @@ use crate::redis::{CallError, Outcome};
 /// One call of [`Machine::handle`]: its arguments, and all of the machine except its phase.
 pub(super) struct Step<'a> {
     pub(super) now: Instant,
+    /// This input's random number, uniform in 0..1. The driver draws it, so that the machine stays deterministic.
     dice: f64,
     pub(super) job: JobState,
     effects: &'a mut Vec<Effect>,
@@ -63,7 +64,8 @@ impl<'a> Step<'a> {
         self.emit(Effect::Failed { operation, error });
     }
 
-    /// Ends the election, without waiting for a request in flight.
+    /// Ends the election, without waiting for a request in flight. `unreleased` is a lease that is left to expire, which
+    /// `stop()` returns as its error.
     pub(super) fn finish_stop(&mut self, unreleased: Option<UnreleasedLease>) -> Phase {
         self.requests.abandon();
         self.emit(Effect::ReleaseFinished { unreleased });
@@ -75,6 +77,7 @@ impl<'a> Step<'a> {
         longest.mul_f64(self.dice)
     }
 
+    /// A random delay, so that instances do not all send at the same time.
     pub(super) fn jitter(&self) -> Duration {
         self.random_up_to(self.timing.jitter)
     }

@@ -4,6 +4,8 @@
 //!   so no other instance begins to work beside it. A job that takes longer is an *overrun*: it is reported, and the lease is
 //!   left to expire.
 //! - Callbacks without a guard get the safety margin, for which the lease needs no renewal. Then the release goes ahead.
+//!
+//! A *guard* is a `ReleaseGuard`, with which any user code can hold the release back.
 
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ pub(super) struct CleanUpWait {
 }
 
 impl CleanUpWait {
+    /// Notes which user code still runs at the end of a term, and until when the release waits for it.
     pub(super) fn begin(term: &TermSummary, step: &Step<'_>) -> Self {
         // A service cannot be stopped while it is starting, so a step-down postpones its grace period.
         let grace_from = match step.job.starting_until {
@@ -42,6 +45,7 @@ impl CleanUpWait {
             has_work: term.has_work,
             overrun_at: job_runs.then_some(grace_from + step.timing.grace_period),
             callbacks_until: step.job.has_callbacks.then_some(step.now + step.timing.callback_limit()),
+            // A job that has missed its heartbeat hangs, and renewals would only delay the takeover.
             lets_expire: term.reason == Reason::Silent,
             needs_verifying: term.needs_verifying,
             pause: term.pause,
@@ -54,6 +58,14 @@ impl CleanUpWait {
 
     fn awaits_callbacks(&self) -> bool {
         self.callbacks_until.is_some()
+    }
+
+    fn stop_awaiting_job(&mut self) {
+        self.overrun_at = None;
+    }
+
+    fn stop_awaiting_callbacks(&mut self) {
+        self.callbacks_until = None;
     }
 
     /// Whether the job still runs after a missed heartbeat, or after its grace period.
@@ -90,6 +102,7 @@ impl Releasing {
 
     /// When the clean-up next needs a tick. `None` if it is over.
     pub(super) fn clean_up_wake_at(&self, requests: &Requests) -> Option<Instant> {
+        // Without a job, nothing is renewed, and only the callbacks' time can run out.
         let Some(overrun_at) = self.clean_up.overrun_at else { return self.clean_up.callbacks_until };
         let renewal_or_expiry = match self.lease {
             OwnLease::MayBeHeld if self.clean_up.lets_expire => self.expires_at,
@@ -99,16 +112,21 @@ impl Releasing {
         Some(overrun_at.min(requests.if_idle(renewal_or_expiry)))
     }
 
-    /// Stops waiting for a job that has ended, and for callbacks that have returned or had their time.
+    /// Stops waiting for a job that has ended, and for callbacks that have returned or had their time. When nothing is
+    /// left to wait for, the release becomes due.
     pub(super) fn update_clean_up(&mut self, step: &mut Step<'_>) {
+        // A clean-up must end only once, or each input would start the pause again.
         if !self.is_cleaning_up() {
             return;
         }
-        if !self.clean_up.has_work && !step.job.is_guarded {
-            self.clean_up.overrun_at = None;
+
+        let job_runs = self.clean_up.has_work || step.job.is_guarded;
+        if !job_runs {
+            self.clean_up.stop_awaiting_job();
         }
-        if !step.job.has_callbacks || self.clean_up.callbacks_until.is_some_and(|until| step.now >= until) {
-            self.clean_up.callbacks_until = None;
+        let are_callbacks_overdue = self.clean_up.callbacks_until.is_some_and(|until| step.now >= until);
+        if !step.job.has_callbacks || are_callbacks_overdue {
+            self.clean_up.stop_awaiting_callbacks();
         }
 
         if !self.is_cleaning_up() {
@@ -116,7 +134,7 @@ impl Releasing {
         }
     }
 
-    /// Makes the release due, and starts the pause.
+    /// Makes the release due, and starts the pause in which this instance leaves the lease to others.
     fn clean_up_ended(&mut self, step: &mut Step<'_>) {
         self.send_at = step.now;
 
@@ -125,7 +143,7 @@ impl Releasing {
             step.candidacy.stop_by = Some(stop_by.min(step.now + step.timing.release_limit()));
         }
 
-        // A pause that had passed during the clean-up would give no other instance a chance.
+        // The pause counts from now, because no other instance could win the lease during the clean-up.
         let pause_end = step.now + self.clean_up.pause;
         if self.has_term_failed() {
             step.candidacy.pause_after_failure(pause_end);
@@ -146,21 +164,24 @@ impl Releasing {
         Phase::Releasing(self)
     }
 
-    /// A grace period that waits for a service's start begins when that returns, the instance stops, or the lease is gone.
+    /// Starts a grace period that was postponed because a service cannot be stopped while it is starting. The
+    /// postponement ends when the service's start returns, the instance stops, or the lease is gone.
     fn begin_postponed_grace(&mut self, step: &Step<'_>) {
         let still_waits = step.job.starting_until.is_some()
             && !step.candidacy.is_stopping()
             && self.lease == OwnLease::MayBeHeld;
+        // A stuck job has no postponed grace period. Its `overrun_at` is its next report, which must not move.
         if still_waits || self.clean_up.is_job_stuck() {
             return;
         }
-        // This leaves a grace period alone that has already begun.
+        // A grace period that has already begun ends earlier, so `min` leaves it alone.
         if let Some(overrun_at) = self.clean_up.overrun_at {
             self.clean_up.overrun_at = Some(overrun_at.min(step.now + step.timing.grace_period));
         }
     }
 
-    /// Reports that the job still runs, and will do so again after `wait`. A stop waits no longer.
+    /// Reports that the job has outlived its grace period, and stops renewing the lease for it. The report is repeated
+    /// every `wait`. If the elector is stopping, it gives up on the job and ends now.
     fn overrun(mut self, step: &mut Step<'_>) -> Phase {
         self.clean_up.lets_expire = true;
         self.clean_up.overrun_at = Some(step.now + step.timing.wait);
@@ -168,7 +189,9 @@ impl Releasing {
         if step.candidacy.is_stopping() { self.finish(step) } else { Phase::Releasing(self) }
     }
 
+    /// Sends a renewal, so that no other instance leads while the job cleans up. Its timeout leaves time for a retry.
     fn renew(&mut self, step: &mut Step<'_>) {
+        // The store may extend the lease even if its answer never arrives.
         self.expires_at = step.now + step.timing.ttl;
         self.clean_up.needs_verifying = false;
         let until = step.candidacy.cap_at_stop(step.now + step.timing.retry_limit());
@@ -186,6 +209,7 @@ impl Releasing {
         let job_runs = self.clean_up.awaits_job();
         match result {
             Ok(Answer::Renewed { .. }) => {
+                // A doubt about the lease that arose after this renewal was sent needs another renewal at once.
                 let can_wait = job_runs && !self.clean_up.needs_verifying;
                 self.send_at = if can_wait { leading::next_renewal(sent_at, step) } else { step.now };
             }
@@ -204,7 +228,7 @@ impl Releasing {
         Phase::Releasing(self)
     }
 
-    /// Takes news of the job, or a doubt about the lease.
+    /// Tracks the leader work that the release waits for, and verifies the lease if the store may have lost it.
     pub(crate) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
         match *input {
             // The term ended just as the work was started.
@@ -226,6 +250,7 @@ impl Releasing {
         Phase::Releasing(self)
     }
 
+    /// Notes that the leader work has returned. Guards may still hold the release back.
     fn work_returned(&mut self, step: &Step<'_>) {
         self.clean_up.has_work = false;
 
@@ -237,7 +262,8 @@ impl Releasing {
         }
     }
 
-    /// Treats a clean-up that has panicked like a failed job. One term lowers the rank only once.
+    /// Treats a clean-up that has panicked like a failed job: this instance pauses, and ranks lower among the standbys. A
+    /// term that had already failed does not lower the rank again.
     fn clean_up_failed(&mut self, step: &mut Step<'_>) {
         self.pause_after_clean_up(step.timing.wait);
         if !self.has_term_failed() {
