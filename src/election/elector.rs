@@ -84,7 +84,8 @@ pub struct Elector {
     runtime: Arc<Runtime>,
     election: Arc<ElectionHandle>,
     receivers: EventReceivers,
-    /// `None` without leader work, and after a stop.
+    /// Lists the leader work, for the warning about different jobs in one group. `None` without leader work, and after a
+    /// stop.
     listing: Mutex<Option<JobListing>>,
 }
 
@@ -275,11 +276,13 @@ impl Elector {
     pub fn run(&self, mut work: impl FnMut(Leadership) -> WorkResult) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         loop {
+            // From now on, a stop allows a grace period for this work.
             self.election.leader_work.set_used();
             let leadership = match self.election.shared.wait(None) {
                 Ok(leadership) => leadership,
                 Err(error) if error.kind() == ErrorKind::Stopped => return Ok(()),
                 Err(error) => {
+                    // Nobody runs the work from here on, so later terms must fail instead of keeping the lease.
                     self.election.leader_work.abandon();
                     return Err(error);
                 }
@@ -358,9 +361,11 @@ impl Elector {
         let (done, answer) = bounded(1);
         self.election.commands.send(Command::Look { done });
 
+        // One call limit is for a request that is already in flight, and one for the look.
         match answer.recv_timeout(self.runtime.timing.call_limit * 2 + SLACK) {
             Ok(outcome) => {
                 let mut inspection = outcome?;
+                // A caller that forwards requests to the leader must not be sent back to this instance.
                 let is_own_lease = inspection.leader.as_ref().is_some_and(|leader| leader.id == self.id());
                 if is_own_lease && !self.is_leader() {
                     inspection.leader = None;
@@ -423,7 +428,7 @@ impl Elector {
     fn wait_for_release(&self, answer: &Receiver<Result<(), Error>>) -> Result<(), Error> {
         match self.runtime.wait_for_release(answer, self.runtime.timing.release_limit()) {
             Ok(Some(outcome)) => outcome,
-            // The release waits for the calling thread, so it comes later.
+            // The caller is leader work or a callback that the release waits for, so waiting here would deadlock.
             Ok(None) => Ok(()),
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {

@@ -1,6 +1,9 @@
 //! The proof of leadership: a token, and a deadline that every call compares with the clock.
 //!
 //! This folder has what the user's code holds. It decides nothing about the lease, and knows no thread of the runtime.
+//!
+//! The *driver* is the thread that runs the election. `state.rs` has what it shares with the user's threads, and explains
+//! the words job, guard and overrun.
 
 mod common;
 mod ended;
@@ -130,14 +133,14 @@ impl Leadership {
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
         self.with_heartbeat(|it| it.sleep_until(end));
-        self.note_waiting();
+        self.note_wait_by_service_start();
         self.wait_until(end)
     }
 
     /// How long the term lasts if no renewal succeeds. Zero once it has ended.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.note_check();
+        self.note_check_by_service_start();
         self.shared.lock().remaining(self.token)
     }
 
@@ -172,7 +175,7 @@ impl Leadership {
     /// ```
     #[must_use]
     pub fn lost(&self) -> &Receiver<()> {
-        self.note_waiting();
+        self.note_wait_by_service_start();
         &self.lost
     }
 
@@ -180,6 +183,7 @@ impl Leadership {
     ///
     /// The term is invalid on every thread when this returns. The call does not wait for the release.
     pub fn step_down(&self) {
+        // The driver releases the lease later, on its own thread. `give_up` makes the term invalid right now.
         (self.shared.step_down)(self.token);
         self.shared.give_up(self.token);
     }
@@ -209,6 +213,7 @@ impl Leadership {
             Some(error) if self.is_valid() => self.fail_with(error, IfEnded::Ignore),
             // The term has ended already, so this matters only to a run of `every`.
             Some(error) => self.note_setback(Setback::Failed(error.to_string())),
+            // The error only says that the term has ended. A run of `every` is then interrupted, but has not failed.
             None => self.note_setback(Setback::Interrupted),
         }
     }
@@ -228,6 +233,7 @@ impl Leadership {
     /// ```
     #[must_use]
     pub fn for_test(token: u64) -> Self {
+        // Without a driver, a step-down calls back into the state itself. A strong reference would leak it.
         let shared = Arc::new_cyclic(|shared: &Weak<SharedState>| {
             let shared = Weak::clone(shared);
             SharedState::new(move |_token| {
@@ -248,6 +254,7 @@ impl Leadership {
         &self.shared
     }
 
+    /// The group whose lease this term holds. `None` for a term that was made for a test.
     pub(crate) fn group(&self) -> Option<&Group> {
         self.shared.link.as_ref().map(|link| &link.group)
     }
@@ -259,7 +266,8 @@ impl Leadership {
         }
     }
 
-    /// Waits for the end of the term. Unlike a sleep, this is no sign of life.
+    /// Waits for the end of the term. Unlike `sleep`, this is no sign of life, so it cannot hide a hang from the
+    /// heartbeat.
     pub(crate) fn wait_until_ended(&self) {
         self.wait_until(Instant::NEVER).expect_err("only the end of the term ends this wait");
     }
@@ -287,17 +295,20 @@ impl Leadership {
         if Error::is_end_of_term(error, self.token) {
             return true;
         }
-        // The error may be about another term. While this one lasts, that is a failure, or we would lead without a job.
+        // A `NotLeading` error may also come from another term. It counts as a failure while this term is valid: the job
+        // has returned, so this instance would otherwise go on leading without one.
         let kind = error.downcast_ref::<Error>().map(Error::kind);
         kind == Some(ErrorKind::NotLeading) && !self.is_valid()
     }
 
-    /// Reports the error, and ends the term because of it unless it has ended.
+    /// Ends the term because its job has failed. Unlike [`fail`](Self::fail), this reports the error even if the term has
+    /// already ended.
     pub(crate) fn report_failure(&self, error: Error) {
         self.fail_with(error, IfEnded::Report);
     }
 
-    /// Sends the job's failure to the driver, and makes the term invalid at once.
+    /// Sends the job's failure to the driver, and makes the term invalid at once. If the job is a run of `every`, that
+    /// run is marked as failed, too.
     fn fail_with(&self, error: Error, if_ended: IfEnded) {
         self.note_setback(Setback::Failed(error.to_string()));
         match &self.shared.link {
@@ -322,7 +333,8 @@ impl Leadership {
         }
     }
 
-    /// Asks the elector's store whether this term holds the lease. `None` if there is no answer.
+    /// Asks the elector's store whether this term holds the lease. `None` if there is no answer. A fenced write uses this
+    /// to tell a lost lease from a connection to the wrong server.
     pub(crate) fn holds_lease(&self) -> Option<bool> {
         let link = self.shared.link.as_ref()?;
         let (done, answer) = bounded(1);
@@ -332,7 +344,7 @@ impl Leadership {
         Some(inspection.leader.is_some_and(|leader| leader.token == Some(self.token)))
     }
 
-    /// Notes that the leader work begins to run, or has ended.
+    /// Notes that the leader work begins to run, or has ended. The heartbeat watches the work in between.
     pub(crate) fn set_working(&self, works: bool) {
         let mut state = self.shared.lock();
         state.is_working = works;
@@ -341,7 +353,8 @@ impl Leadership {
         }
     }
 
-    /// Whether the term lasts, or its lease is still kept for a handover.
+    /// Whether this term's code can still rely on the lease to keep other instances out. That holds during the term, and
+    /// during a clean-up within its grace period.
     pub(crate) fn is_protected(&self) -> bool {
         let state = self.shared.lock();
         let has_lease = !state.lease_remaining(self.token).is_zero();
@@ -349,6 +362,7 @@ impl Leadership {
     }
 
     /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
+    /// Fenced writes are still allowed then, so that the job can save a last checkpoint.
     pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
         let is_latest_term = state.last_token == Some(self.token);

@@ -431,7 +431,8 @@ impl Builder {
         self
     }
 
-    /// Sets the leader work of [`every`](Self::every), which `make` builds for the store and the group.
+    /// Sets the leader work of [`every`](Self::every), which `make` builds for the store and the group. `every` itself
+    /// lives in `jobs`, which the election must not import.
     pub(crate) fn every_with<W>(
         mut self,
         make: impl FnOnce(&dyn LeaseStore, &str) -> Result<(W, EverySetup), Error>,
@@ -476,7 +477,8 @@ impl Builder {
         Self { kind, ..self }
     }
 
-    /// Does not log leader work that outlasts its lease.
+    /// Turns off the warning about leader work that outlasts its lease. That is harmless for the task runner, which
+    /// fences its writes, and for the command line, which stops its command in time.
     #[cfg(feature = "runner")]
     pub(crate) fn ignore_late_work(mut self) -> Self {
         self.settings.ignores_late_work = true;
@@ -514,7 +516,7 @@ impl Builder {
             Participant::Elector { is_candidate: self.settings.is_candidate, priority: self.priority };
         let has_work = self.settings.work_kind().is_some();
         if let (Some(every), Some(backoff)) = (&self.every, self.retry_backoff) {
-            // The job of `every` was built before its backoff was known.
+            // `retry_backoff()` may be called after `every()` has built its job, so the job gets the backoff only now.
             every.backoff.get_or_init(|| backoff);
         }
 
@@ -529,6 +531,7 @@ impl Builder {
         let (events, receivers) = elector_channels(group.name());
         let election = runtime.add(ElectionSetup {
             group,
+            // An elector has a single election, whose shard name is empty.
             shard: Arc::default(),
             participant,
             events,

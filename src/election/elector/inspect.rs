@@ -75,6 +75,7 @@ pub fn resign_to(
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
 
+    // In this request, the id names the successor. The store answers as to a look, with the lease's holder.
     let request = LeaseOperation { action: Action::Resign, id: id.into(), ..look(&group) };
     let answer = session.execute_one(request, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;

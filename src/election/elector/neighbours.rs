@@ -1,5 +1,7 @@
 //! Warns if one process puts the job of `every` and another job into the same group. A group has one leader, so only one of
 //! them would run.
+//!
+//! Several electors with the *same* job are fine: that is how a test runs several instances in one process.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -60,7 +62,7 @@ impl GroupAddress {
     pub(crate) fn warn_if_shared(&self) {
         let Some(both) = self.take_new_conflict() else { return };
 
-        // A blocked logger must not hold up the next run.
+        // `every` calls this between its runs. Another thread writes the message, so that a blocked logger delays no run.
         let _defers = defer_on_this_thread();
         log::warn!(
             "group {:?}: this process has different jobs in the group ({both}), but only the leader's job runs; \
@@ -69,7 +71,8 @@ impl GroupAddress {
         );
     }
 
-    /// Finds a job that differs from the group's first and has had no warning yet. Marks it, and describes the two.
+    /// Finds a job that differs from the group's oldest, and describes the two for a warning. Marks the job, so that it
+    /// is returned only once.
     fn take_new_conflict(&self) -> Option<String> {
         let mut jobs = locked(&JOBS);
         let (first, others) = jobs.get_mut(self)?.split_first_mut()?;
@@ -112,13 +115,16 @@ impl ListedJob {
     /// Whether these are two different jobs, rather than two instances of one.
     fn differs_from(&self, earlier: &Self, now: Instant) -> bool {
         match (&self.signature, &earlier.signature) {
-            // Only the jobs of `every` can be told apart.
+            // Neither is a job of `every`, so there is nothing to compare. Assume that they are the same.
             (None, None) => false,
-            // A test may write one job as two closures, so that counts only after a while.
-            (Some(one), Some(other)) if one.schedule == other.schedule => {
-                one.function != other.function && now >= self.since + LONGER_THAN_A_TEST
+            // Only one is a job of `every`.
+            (Some(_), None) | (None, Some(_)) => true,
+            (Some(one), Some(other)) => {
+                // Each closure has its own type, even if a test writes the same job twice. So different functions count
+                // only once they have run side by side for longer than a test would.
+                let has_outlasted_a_test = now >= self.since + LONGER_THAN_A_TEST;
+                one.schedule != other.schedule || (one.function != other.function && has_outlasted_a_test)
             }
-            _ => true,
         }
     }
 }

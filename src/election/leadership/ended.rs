@@ -42,14 +42,15 @@ impl Future for EndOfTerm {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Self { leadership, id } = &*self;
-        leadership.note_waiting();
-        // In this order: a term that ends after the check finds the waker.
+        leadership.note_wait_by_service_start();
+        // Register the waker before the check. Otherwise a term that ended between the two would never wake this future.
         leadership.shared().set_waker(leadership.token(), *id, Some(context.waker().clone()));
         if leadership.is_valid() { Poll::Pending } else { Poll::Ready(()) }
     }
 }
 
 impl Drop for EndOfTerm {
+    /// Removes the waker, so that a loop that makes a new future each time does not pile them up.
     fn drop(&mut self) {
         self.leadership.shared().set_waker(self.leadership.token(), self.id, None);
     }

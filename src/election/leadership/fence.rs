@@ -14,6 +14,9 @@ const SCRIPT: &str = lua!("election/store/redis/scripts/fenced_write.lua");
 /// Lua's stack holds about 8,000 values. A longer command would fail after the ones before it had run.
 const MOST_ARGUMENTS: usize = 7000;
 
+/// As the time that the lease must have left, this turns the script's check for an outdated server off.
+const ANY_TIME_LEFT: Duration = Duration::ZERO;
+
 /// Runs Redis commands on your own connection, atomically and only while a term is current.
 ///
 /// [The guide](crate::guide::fenced_writes) has an example and compares the two kinds of fence.
@@ -120,7 +123,7 @@ impl Fence {
 
         let group_in_redis = self.leadership.group().filter(|group| !group.is_in_memory());
         let reply = if let Some(key) = &self.key {
-            let call = self.script_call("key", &[key], Duration::ZERO, keys, &words);
+            let call = self.script_call("key", &[key], ANY_TIME_LEFT, keys, &words);
             call.query(connection).map_err(Error::fenced_write)?
         } else if let Some(group) = group_in_redis {
             self.run_by_lease(|remaining| {
@@ -147,7 +150,8 @@ impl Fence {
         self.query(connection, keys, commands)
     }
 
-    /// The call of `fenced_write.lua`, which describes the arguments.
+    /// Builds the call of `fenced_write.lua`. `mode` is `lease` or `key`, for the kind of fence, and `fence_keys` are the
+    /// keys that it checks. In mode `lease`, the server's copy of the lease must have `lease_remaining` left.
     fn script_call(
         &self,
         mode: &str,
@@ -159,6 +163,7 @@ impl Fence {
         let mut call = redis::cmd("EVAL");
         call.arg(SCRIPT).arg(fence_keys.len() + data_keys.len()).arg(fence_keys).arg(data_keys);
         call.arg(mode).arg(self.leadership.token()).arg(lease_remaining.as_millis());
+        // The arguments are one flat list, so each command begins with its length.
         for words in commands {
             call.arg(words.len()).arg(words);
         }
@@ -169,10 +174,11 @@ impl Fence {
     fn read_reply<T: FromRedisValue>(&self, reply: Value, commands: &Pipeline) -> Result<T, Error> {
         match reply {
             // A later term has begun.
-            Value::Nil => Err(self.rejected()),
+            Value::Nil => Err(self.step_down_after_rejection()),
             Value::Array(replies) if !commands.is_empty() => {
                 // A transaction expects all replies within that of EXEC.
                 let replies = if commands.is_transaction() { vec![Value::Array(replies)] } else { replies };
+                // This sends nothing. It lets the pipeline drop the replies that the user has asked to ignore.
                 commands.query(&mut Replay(replies)).map_err(Error::fenced_write)
             }
             reply => T::from_redis_value(reply).map_err(|error| Error::fenced_write(error.into())),
@@ -181,21 +187,26 @@ impl Fence {
 
     /// Runs the script, and distinguishes a lost lease from a connection to the wrong server.
     ///
-    /// `run` gets the time that the lease must have left. A server with less has missed a renewal, and replies with its own time.
+    /// `run` sends the script with the time that the lease must have left. A server with less seems to have missed a
+    /// renewal, as an old primary does. It then runs no command, and replies with the milliseconds that its copy has
+    /// left.
     fn run_by_lease(&self, mut run: impl FnMut(Duration) -> Result<Value, Error>) -> Result<Value, Error> {
         let sent_at = Instant::now();
         let expected = self.leadership.lease_remaining();
         let mut reply = run(expected)?;
-        // If a slow call explains the difference, repeat it without that check.
+        // The lease also runs down while the call travels. If that explains the difference, repeat the call without the
+        // check.
         if let Value::Int(left) = reply
             && Duration::from_millis(left.unsigned_abs()) + sent_at.elapsed() >= expected
         {
-            reply = run(Duration::ZERO)?;
+            reply = run(ANY_TIME_LEFT)?;
         }
 
         match reply {
             // A status means that this server lacks our lease. The elector's own store says whether it is really lost.
-            Value::SimpleString(_) if self.leadership.holds_lease() != Some(true) => Err(self.rejected()),
+            Value::SimpleString(_) if self.leadership.holds_lease() != Some(true) => {
+                Err(self.step_down_after_rejection())
+            }
             Value::SimpleString(status) if status == "NO_GROUP" => Err(Error::fenced_elsewhere()),
             Value::SimpleString(_) | Value::Int(_) => Err(Error::fenced_on_old_primary()),
             reply => Ok(reply),
@@ -209,8 +220,9 @@ impl Fence {
         commands: &Pipeline,
     ) -> Result<T, Error> {
         if self.leadership.holds_lease() == Some(false) {
-            return Err(self.rejected());
+            return Err(self.step_down_after_rejection());
         }
+        // The `redis` crate refuses an empty pipeline, but a fence accepts one.
         if commands.is_empty() {
             return T::from_redis_value(Value::Array(Vec::new()))
                 .map_err(|error| Error::fenced_write(error.into()));
@@ -218,10 +230,11 @@ impl Fence {
         commands.query(connection).map_err(Error::fenced_write)
     }
 
-    /// Steps down, and returns the error for a rejected write.
+    /// Steps down, and returns the error for a write that the fence has rejected.
     ///
-    /// That error ends the leader work quietly, so an instance that kept its lease would lead without working.
-    fn rejected(&self) -> Error {
+    /// Leader work that returns this error does not count as failed. So without the step-down, this instance could go on
+    /// leading with no work running.
+    fn step_down_after_rejection(&self) -> Error {
         let token = self.leadership.token();
         let cause = match &self.key {
             Some(key) => {
@@ -262,6 +275,7 @@ fn words(commands: &Pipeline) -> Result<Vec<Vec<&[u8]>>, Error> {
 /// Hands the script's replies to the pipeline, which alone knows which of them the user has asked to ignore.
 struct Replay(Vec<Value>);
 
+/// A pipeline only needs `req_packed_commands`. The other methods are there because the trait requires them.
 impl ConnectionLike for Replay {
     fn req_packed_commands(&mut self, _: &[u8], _: usize, _: usize) -> RedisResult<Vec<Value>> {
         Ok(std::mem::take(&mut self.0))

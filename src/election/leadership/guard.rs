@@ -1,4 +1,7 @@
 //! Holds the release of a lease back while the user's code cleans up.
+//!
+//! The *driver* is the thread that runs the election. After a term, it waits for the last guard before it sends the
+//! release.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -8,7 +11,8 @@ use super::Leadership;
 use crate::election::model::Error;
 
 thread_local! {
-    /// Whether a panic on this thread has dropped a guard.
+    /// Whether a panic on this thread has dropped a guard. The guard's destructor sets it, and [`Leadership::stop_job`]
+    /// reads it to learn whether the code that panicked held a guard.
     static HAS_UNWOUND_GUARD: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -66,24 +70,30 @@ impl Leadership {
         }
         Ok(ReleaseGuard {
             leadership: self.clone(),
+            // A guard that a destructor takes during a panic must not fail the term for that earlier panic.
             fails_on_panic: !thread::panicking(),
             wakes_driver: true,
         })
     }
 
-    /// Runs the user's code that stops this term's job, and passes its panic on.
+    /// Runs `stop`, the user's code that stops this term's job, and passes its panic on. `name` names that code in the
+    /// error.
     ///
-    /// After a panic the job may run for ever, so the health check fails from then on. A job that holds a guard is exempt,
-    /// because the guard tells us when it ends.
+    /// If `stop` panics, the job may run for ever beside the next leader's. So this records an error that fails the
+    /// health check until the process restarts. A job that holds a guard is exempt, because the guard tells us when it
+    /// ends.
     pub(crate) fn stop_job<T>(&self, name: &str, stop: impl FnOnce() -> T) -> T {
+        // A guard's destructor sets this flag if a panic in `stop` drops it.
         HAS_UNWOUND_GUARD.set(false);
         let panic = match catch_unwind(AssertUnwindSafe(stop)) {
             Ok(stopped) => return stopped,
             Err(panic) => panic,
         };
 
-        // A guard that this panic has dropped was held by `stop`, not by the job.
-        let job_has_guard = self.shared().lock().guards.covers_job && !HAS_UNWOUND_GUARD.get();
+        let has_user_taken_guard = self.shared().lock().guards.covers_job;
+        // A guard that `stop` itself held is gone with the panic, and says nothing about the end of the job.
+        let was_guard_held_by_stop = HAS_UNWOUND_GUARD.get();
+        let job_has_guard = has_user_taken_guard && !was_guard_held_by_stop;
         if !job_has_guard && let Some(common) = self.shared().common() {
             let group = self.group().map_or("", |group| group.name());
             common.unstopped_job.get_or_init(|| Error::job_unstopped(group, self.token(), name));
@@ -93,26 +103,33 @@ impl Leadership {
 }
 
 impl ReleaseGuard {
-    /// A guard for a term that is just beginning. Only the driver may call this, before the machine's next input.
+    /// The guard with which `wait_for_callbacks(true)` makes the release wait for a new term's callbacks.
+    ///
+    /// It does not check that the term lasts. So only the driver may call this, before its state machine gets another
+    /// input that could end the term.
     pub(crate) fn on_promotion(leadership: &Leadership) -> Self {
         leadership.shared().add_guard();
         Self { leadership: leadership.clone(), fails_on_panic: false, wakes_driver: true }
     }
 
-    /// Drops the guard without waking the driver. Only the driver may call this, and it must then give the machine an input.
+    /// Drops the guard on the driver's own thread. The usual wake-up message could deadlock on a full inbox, so none is
+    /// sent. The driver must give its state machine an input instead, so that the release goes ahead.
     pub(crate) fn drop_on_driver(mut self) {
         self.wakes_driver = false;
     }
 }
 
 impl Drop for ReleaseGuard {
+    /// Lets the release go ahead if this is the last guard. If a panic drops the guard, the term fails first.
     fn drop(&mut self) {
         if self.fails_on_panic && thread::panicking() {
+            // Tells `stop_job`, if it catches this panic, that the code that panicked held a guard.
             HAS_UNWOUND_GUARD.set(true);
             self.leadership.report_failure(Error::guard_panicked());
         }
-        // This counts as a check of the term, because some loops do nothing but take one guard after another.
-        self.leadership.note_check();
+        // A service's start that takes one guard after another will notice the end of its term, just like one that calls
+        // `check()` in a loop. So its shard may be rebalanced: see `service_start.rs`.
+        self.leadership.note_check_by_service_start();
 
         let shared = self.leadership.shared();
         let is_release_waiting = shared.remove_guard();

@@ -1,5 +1,8 @@
 //! A job's signs of life in one term.
 //!
+//! With the `heartbeat` option, a term ends if its job is *watched* and gives no sign of life for `max_silence`. Leader
+//! work is always watched. Any other job is watched once it has called `alive()`, in this term or an earlier one.
+//!
 //! `alive()` and `sleep()` count from every thread. A thread that paces the job and a bystander make the same calls, so we
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
@@ -10,16 +13,18 @@ use std::time::Duration;
 use crate::base::Instant;
 
 thread_local! {
+    /// Whether this thread has ever called `alive()`, and so is known to belong to a job. [`Heartbeat::sleep_until`]
+    /// reads it to keep the sleep of other threads apart, for [`HeartbeatWarning::CoveredBySleep`].
     static HAS_CALLED_ALIVE: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(crate) struct Heartbeat {
     is_watched: bool,
-    /// How many are running of the leader work and the spawned jobs.
+    /// How many jobs are running: the leader work, and those of `Leadership::spawn`.
     jobs: usize,
-    /// Whether the last of those has returned, and nothing has called `alive()` since.
+    /// Whether the last job has returned, and nothing has called `alive()` since. Silence is then no sign of a hang.
     is_done: bool,
-    /// Until the job has started: when silence begins to count anyway.
+    /// Set while the job has yet to start: silence counts only from this time. `Instant::NEVER` suspends the watch.
     starts_by: Option<Instant>,
     /// Whether `every` is waiting for its next run.
     is_between_runs: bool,
@@ -41,9 +46,15 @@ enum JobThreads {
 }
 
 impl Heartbeat {
-    pub(super) fn new(now: Instant, is_watched: bool) -> Self {
+    /// A heartbeat that counts silence from `now`.
+    pub(super) fn watched(now: Instant) -> Self {
+        Self { is_watched: true, ..Self::unwatched(now) }
+    }
+
+    /// A heartbeat that ignores silence until `alive()` is called or leader work begins.
+    pub(super) fn unwatched(now: Instant) -> Self {
         Self {
-            is_watched,
+            is_watched: false,
             jobs: 0,
             is_done: false,
             starts_by: None,
@@ -60,7 +71,8 @@ impl Heartbeat {
         (self.is_watched && !self.is_done).then(|| self.latest_sign())
     }
 
-    /// Whether only another thread's `sleep()` keeps a silent job from counting as hung.
+    /// Whether only another thread's `sleep()` keeps a silent job from counting as hung. That deserves a warning, since a
+    /// thread that is not part of the job would hide a real hang.
     pub(super) fn is_covered_by_sleep(&self, max_silence: Duration) -> bool {
         let is_recent = |at: Instant| at.elapsed() < max_silence;
         let is_watched = self.alive_at().is_some();
@@ -71,7 +83,8 @@ impl Heartbeat {
         is_watched && is_silent && another_thread_sleeps
     }
 
-    /// Whether another job is active while `every` waits: one that was spawned, or one that has called `alive()`.
+    /// Whether another job is active while `every` waits: one that was spawned, or one that has called `alive()`. That
+    /// deserves a warning, since a hang goes unnoticed between runs.
     pub(super) fn has_job_between_runs(&self) -> bool {
         // `every` itself counts as one job. It sets `starts_by` after each run, and `alive()` clears that.
         let has_spawned_job = self.jobs > 1;
@@ -87,10 +100,12 @@ impl Heartbeat {
         self.unwatched_silence
     }
 
-    /// Notes a call of `alive()`. Returns whether the job was not watched before.
+    /// Notes a call of `alive()`: the job has started, is making progress, and is watched from now on. Returns whether
+    /// this call has begun or resumed the watch.
     pub(super) fn alive(&mut self) -> bool {
         let begins_watch = !self.is_watched || self.is_done;
         if !self.is_watched {
+            // Kept for a warning: later terms are watched from their start, so a start this slow may fail them.
             self.unwatched_silence = self.latest_sign().elapsed();
         }
 
@@ -99,17 +114,21 @@ impl Heartbeat {
         self.starts_by = None;
         self.progress();
         self.note_thread();
+        // From now on, `sleep_until` takes this thread's sleep for the job's own.
         HAS_CALLED_ALIVE.set(true);
         begins_watch
     }
 
     /// A sign of life that, unlike `alive()`, does not start the watch.
     pub(crate) fn progress(&mut self) {
+        // `max` keeps the end of a sleep that is still going on.
         self.last_sign = self.last_sign.max(Instant::now());
     }
 
-    /// Counts a sleep as a sign of life until it ends. A thread that has never called `alive()` may not belong to the job, so
-    /// its sleep is kept apart.
+    /// Counts a sleep of the calling thread as a sign of life until `end`. Does not block.
+    ///
+    /// A thread that has never called `alive()` may not belong to the job. Its sleep counts all the same, but is stored
+    /// apart, so that we can warn if nothing else keeps the job alive.
     pub(super) fn sleep_until(&mut self, end: Instant) {
         self.note_thread();
         if HAS_CALLED_ALIVE.get() {
@@ -119,7 +138,8 @@ impl Heartbeat {
         }
     }
 
-    /// Notes that the leader work begins on the calling thread, or has ended.
+    /// Notes that the leader work begins on the calling thread, or has ended. Either is a sign of life, and ends the wait
+    /// for the job's start.
     pub(super) fn set_working(&mut self, works: bool) {
         if works {
             self.is_watched = true;
@@ -141,13 +161,15 @@ impl Heartbeat {
         }
     }
 
+    /// Counts one job fewer. After the last one, nothing is left to give signs of life, so the watch is suspended.
     pub(super) fn job_returned(&mut self) {
         // Leader work that never began is reported as returned, too.
         self.jobs = self.jobs.saturating_sub(1);
         self.is_done = self.jobs == 0;
     }
 
-    /// Notes that the leader work only starts and stops the job, which runs on other threads.
+    /// Forgets the leader work's thread, which only starts and stops a service. If that thread counted, a service whose
+    /// one thread sleeps would get the warning that *another* thread's sleep covers its silence.
     pub(crate) fn delegate(&mut self) {
         self.threads = JobThreads::None;
     }
@@ -157,14 +179,15 @@ impl Heartbeat {
         self.starts_by = Some(Instant::NEVER);
     }
 
-    /// Notes that `on_promote` is called. It has this long to start the job.
+    /// Notes that `on_promote` is being called. If the watch was suspended for that call, silence counts after `limit`,
+    /// so that a callback that hangs is noticed, too.
     pub(crate) fn begin_start(&mut self, limit: Duration) {
         if self.starts_by.is_some() {
             self.starts_by = Some(Instant::now() + limit);
         }
     }
 
-    /// Notes that `on_promote` has returned.
+    /// Notes that `on_promote` has returned, so silence counts from now.
     pub(super) fn end_start(&mut self) {
         self.starts_by = None;
         self.progress();
@@ -175,7 +198,7 @@ impl Heartbeat {
         [self.others_sleep_until, self.starts_by].into_iter().flatten().fold(self.last_sign, Instant::max)
     }
 
-    /// Counts the calling thread as one of the job's.
+    /// Counts the calling thread as one of the job's. A job with only one thread gets no warning about its sleep.
     fn note_thread(&mut self) {
         let caller = JobThreads::One(thread::current().id());
         let is_alone = self.threads == JobThreads::None || self.threads == caller;
@@ -197,6 +220,7 @@ pub(crate) enum HeartbeatWarning {
 }
 
 impl HeartbeatWarning {
+    /// The key under which this kind of warning is remembered as logged.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::NeverCalled => "never called",

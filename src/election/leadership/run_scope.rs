@@ -1,4 +1,7 @@
 //! One run of `every`: its due time, what it has spawned, and whether any part of it has given up.
+//!
+//! `every` runs the user's function once in each period. A run succeeds only if that function and all the jobs that it
+//! has spawned do. Otherwise it has a *setback*.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -46,7 +49,8 @@ impl RunScope {
 }
 
 impl Leadership {
-    /// Returns the same term for the run, and the run's scope. The heartbeat watches the run from now on.
+    /// Begins a run of `every`, which the heartbeat watches from now on. Returns the handle for the user's function, and
+    /// the scope in which that handle and its clones record their spawned jobs and setbacks.
     pub(crate) fn begin_run(&self, due_since_epoch: Duration) -> (Self, Arc<RunScope>) {
         self.shared.lock().is_in_run = true;
         self.alive();
@@ -54,6 +58,7 @@ impl Leadership {
         (Self { run: Some(Arc::clone(&scope)), ..self.clone() }, scope)
     }
 
+    /// When the run was due, as Unix time. `None` if this handle was not given to a run of `every`.
     pub(crate) fn due_since_epoch(&self) -> Option<Duration> {
         self.run.as_ref().map(|run| run.due_since_epoch)
     }
@@ -64,6 +69,7 @@ impl Leadership {
         self.with_heartbeat(Heartbeat::await_start);
     }
 
+    /// Whether the term has ended because the run hung, as opposed to an interruption that was not the run's fault.
     pub(crate) fn has_run_missed_heartbeat(&self) -> bool {
         self.shared.lock().run_interrupted_by == Some(Reason::Silent)
     }
@@ -75,7 +81,9 @@ impl Leadership {
         Some(ScopedJob(Arc::clone(scope)))
     }
 
-    /// Notes why a run of `every` did not finish. The first failure is never replaced. Does nothing outside a run.
+    /// Notes why a run of `every` did not finish. Does nothing outside a run.
+    ///
+    /// The first failure is never replaced: it ends the term, so later setbacks are usually its consequences.
     pub(super) fn note_setback(&self, setback: Setback) {
         let Some(scope) = &self.run else { return };
         let mut state = locked(&scope.state);

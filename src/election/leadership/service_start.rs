@@ -1,5 +1,7 @@
 //! Whether a service has come far enough with its start to be stopped.
 //!
+//! A service's *start* is the first function that the user gives to `service(start, stop)`.
+//!
 //! A slow start would not notice the end of its term, so its shard is not rebalanced. But a start can also be the whole job,
 //! and return only when the term ends. It shows that by *following* the term: it waits on it, or asks about it repeatedly.
 //! The threads that it gives the term to count as part of it, since it may be joining them.
@@ -16,7 +18,8 @@ use super::Leadership;
 const CHECKS_OF_A_LOOP: u32 = 2;
 
 thread_local! {
-    /// The term whose start this thread is in. The start may also get that term elsewhere, such as from `Shards::held`.
+    /// The term whose service this thread is starting. The start may check that term through a handle without a counter,
+    /// such as one from `Shards::held`. [`Leadership::checks_of_this_thread`] then finds the counter here.
     static STARTING: RefCell<Option<Leadership>> = const { RefCell::new(None) };
 }
 
@@ -27,7 +30,7 @@ impl Leadership {
         STARTING.set(Some(leadership.clone()));
         let started = start(leadership);
         // Once its start has returned, a service can be stopped just like one that waits on the term.
-        self.note_waiting();
+        self.note_wait_by_service_start();
         STARTING.set(None);
 
         let mut state = self.shared().lock();
@@ -35,7 +38,8 @@ impl Leadership {
         let has_ended = state.term_with(self.token()).is_none();
         drop(state);
         if has_ended {
-            // Wakes the driver, since the grace period may begin only now.
+            // The term has ended during the start, so this only wakes the driver. It may have postponed the grace period
+            // until now.
             (self.shared().step_down)(self.token());
         }
         started
@@ -51,19 +55,21 @@ impl Leadership {
         Self { start_checks: None, ..self.clone() }
     }
 
-    /// Notes that the caller waits on this term. A start that does so will notice the term's end, like one that checks in a loop.
-    pub(super) fn note_waiting(&self) {
+    /// Notes that the caller waits on this term. If the caller is a service's start, it will notice the term's end, like
+    /// one that checks in a loop. Does nothing for other callers.
+    pub(super) fn note_wait_by_service_start(&self) {
         self.add_checks(CHECKS_OF_A_LOOP);
     }
 
-    /// Notes that the caller has checked whether this term still lasts.
-    pub(super) fn note_check(&self) {
+    /// Counts one check of this term, if the caller is a service's start. Does nothing for other callers.
+    pub(super) fn note_check_by_service_start(&self) {
         self.add_checks(1);
     }
 
     /// Counts checks of the term by a service's start. After enough of them, we assume that it would notice the term's end.
     fn add_checks(&self, count: u32) {
         let Some(checks) = self.start_checks.clone().or_else(|| self.checks_of_this_thread()) else { return };
+        // The term is marked already, so further checks need not take the lock.
         if checks.load(Ordering::Relaxed) >= CHECKS_OF_A_LOOP {
             return;
         }
@@ -76,7 +82,8 @@ impl Leadership {
         }
     }
 
-    /// The counter of checks, if the calling thread is starting this term's service.
+    /// The counter of checks, if the calling thread is starting this term's service. This lets a check count even if the
+    /// start makes it through another handle than the one that it was given.
     fn checks_of_this_thread(&self) -> Option<Arc<AtomicU32>> {
         // `with` could panic if the destructor of another thread-local value is the caller.
         let Ok(Some(starting)) = STARTING.try_with(|term| term.borrow().clone()) else { return None };

@@ -45,6 +45,7 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
+        // If a service's start spawns this job, the job's checks of the term must not count as those of the start.
         let leadership = self.outside_start();
         let Ok(guard) = leadership.hold_release() else {
             // The term has ended, so the job does not start.
@@ -52,11 +53,11 @@ impl Leadership {
             return;
         };
         self.with_heartbeat(Heartbeat::job_began);
-        let counted = self.count_job_in_run();
+        let run_waits_for_job = self.count_job_in_run();
         let body = move || {
             leadership.run_spawned(job);
             // Last, so that a failure is known before the run ends or the lease is released.
-            drop(counted);
+            drop(run_waits_for_job);
             drop(guard);
         };
 
@@ -85,7 +86,8 @@ impl Leadership {
         self.with_heartbeat(Heartbeat::job_returned);
     }
 
-    /// Runs leader work on the calling thread, and returns its error or its panic.
+    /// Runs leader work on the calling thread, and returns its error or its panic. `None` if it has succeeded, or its
+    /// error only says that the term has ended.
     pub(crate) fn failure_of(&self, work: impl FnOnce(Self) -> WorkResult) -> Option<Error> {
         // Formatting the user's error can panic, too.
         let outcome = caught(|| match work(self.clone()) {

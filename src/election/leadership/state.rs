@@ -1,4 +1,13 @@
 //! The state of one election that its driver writes and the user's threads read.
+//!
+//! - The *driver* is the thread that runs the election's state machine.
+//! - A *guard* is a [`ReleaseGuard`](super::ReleaseGuard). The lease is not released while one exists.
+//! - The *job* is the user's leader work, or whatever holds a guard. After its term, it has the grace period to *clean
+//!   up*.
+//! - An *overrun* is a job that still runs after its grace period. This instance does not contend meanwhile.
+//! - A *failed clean-up* is a panic in an `on_demote` that the release waits for. The job may not have been stopped, so
+//!   this holds the release back and shows as an overrun, until the grace period is over.
+//! - An *obstacle* is an error that keeps this instance from leading until a person fixes it, such as a wrong password.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,6 +43,13 @@ pub(crate) enum IfEnded {
     Ignore,
 }
 
+/// What a wait for a term does about an obstacle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnObstacle {
+    Fail,
+    KeepWaiting,
+}
+
 /// How the terms of an election reach its driver.
 pub(crate) struct DriverLink {
     /// The keys that fenced writes check.
@@ -65,6 +81,7 @@ pub(crate) struct SharedState {
 // The state is behind a lock and `step_down` only sends a message, so a caught panic leaves nothing half done.
 impl RefUnwindSafe for SharedState {}
 
+/// The data behind the lock of [`SharedState`].
 #[derive(Default)]
 pub(super) struct ElectorState {
     /// The token of the present term, or of the last one.
@@ -94,6 +111,7 @@ pub(super) struct ElectorState {
     measurements: Measurements,
 }
 
+/// A term that the driver has begun and not yet ended. It is *valid* until its deadline, or until the user gives it up.
 pub(super) struct ProvenTerm {
     pub(super) token: u64,
     pub(super) since: Instant,
@@ -117,24 +135,24 @@ pub(super) struct Guards {
     pub(super) count: usize,
     /// Whether an awaited `on_demote` has panicked. Its job may still run, so that counts as a guard for the grace period.
     has_failed_clean_up: bool,
-    /// Whether the user's code has taken one in the latest term, so that we learn when its job ends.
+    /// Whether the user's code has taken a guard in the latest term. If so, the guards tell us when its job ends.
     pub(super) covers_job: bool,
-    /// Whether there has ever been one.
-    is_used: bool,
-    /// The machine has ended the term, and may have released its lease.
+    /// Whether any term has had a guard. If so, `stop()` must allow for the grace period.
+    was_ever_taken: bool,
+    /// The machine has ended the term and may have released its lease, so a new guard would protect nothing.
     has_term_ended: bool,
-    /// `stop()` has fixed how long it waits.
+    /// `stop()` has fixed its deadline, which may leave no grace period for a new guard.
     is_stopping: bool,
 }
 
 impl Guards {
     fn add(&mut self) {
         self.count += 1;
-        self.is_used = true;
+        self.was_ever_taken = true;
     }
 
     /// Whether the release of the lease must wait.
-    fn hold_release(&self) -> bool {
+    fn is_release_held(&self) -> bool {
         self.count > 0 || self.has_failed_clean_up
     }
 }
@@ -147,10 +165,11 @@ impl ProvenTerm {
             since,
             deadline,
             given_up_at: None,
-            heartbeat: Heartbeat::new(since, false),
+            heartbeat: Heartbeat::unwatched(since),
             is_started: false,
             can_be_stopped: false,
             wakers: BTreeMap::new(),
+            // This channel carries no message. It only disconnects.
             lost: bounded(0),
         }
     }
@@ -165,6 +184,7 @@ impl ProvenTerm {
 }
 
 impl ElectorState {
+    /// Makes this the present term, and forgets what was noted about the last one.
     pub(super) fn begin(&mut self, term: ProvenTerm) {
         self.last_token = Some(term.token);
         self.has_ended_early = false;
@@ -187,18 +207,20 @@ impl ElectorState {
         self.status.overrun.is_some() || self.outcome.is_some()
     }
 
-    /// Fails if waiting for a term is pointless: the elector has ended, or an earlier job outlives its grace period.
+    /// Fails if waiting for a term is pointless: the elector has ended, or an overrun keeps this instance from
+    /// contending.
     fn check_can_lead(&self) -> Result<(), Error> {
         match &self.outcome {
             Some(Ok(())) => Err(Error::stopped()),
             Some(Err(error)) => Err(error.clone()),
-            // A failed clean-up is over with the grace period, and a caller of `run()` must still be there for the next term.
+            // A failed clean-up shows as an overrun, but ends by itself with the grace period. An error would make
+            // `Elector::run` return, and leave the next term without its work.
             None if self.guards.has_failed_clean_up => Ok(()),
             None => self.check_overrun(),
         }
     }
 
-    /// Fails while leader work or a guard outlives its grace period.
+    /// Fails during an overrun, with an error that names the cause: a failed clean-up, a guard or the leader work.
     fn check_overrun(&self) -> Result<(), Error> {
         let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
         if self.guards.has_failed_clean_up {
@@ -208,6 +230,8 @@ impl ElectorState {
         Err(self.with_advice_for_run(Error::overrun(token, ended_at.elapsed(), is_guarded)))
     }
 
+    /// Adds advice to an overrun's error, if one failed renewal ended the term during a run of `every`. A retry of that
+    /// renewal might have let the run finish.
     fn with_advice_for_run(&self, overrun: Error) -> Error {
         if self.run_interrupted_by != Some(Reason::RenewError) {
             return overrun;
@@ -217,15 +241,18 @@ impl ElectorState {
         Error::new(overrun.kind(), format!("{overrun}; {advice}"))
     }
 
+    /// How long the term with this token stays valid without a renewal. Zero once it has ended.
     pub(super) fn remaining(&self, token: u64) -> Duration {
         let term = self.term.as_ref().filter(|term| term.token == token);
         term.map_or(Duration::ZERO, ProvenTerm::remaining)
     }
 
+    /// The term with this token, until the driver ends it. It may already be invalid.
     pub(super) fn term_with(&mut self, token: u64) -> Option<&mut ProvenTerm> {
         self.term.as_mut().filter(|term| term.token == token)
     }
 
+    /// The present term, if it is valid now. The clock decides, because the driver may be late in ending a term.
     fn valid_term(&self) -> Option<&ProvenTerm> {
         self.term.as_ref().filter(|term| Instant::now() < term.ends_at())
     }
@@ -245,6 +272,7 @@ impl SharedState {
         Self { link: Some(link), ..self }
     }
 
+    /// What this instance's elections share. `None` for a term that was made for a test.
     pub(super) fn common(&self) -> Option<&CommonState> {
         self.link.as_ref().map(|link| &*link.common)
     }
@@ -259,18 +287,21 @@ impl SharedState {
 
     /// Waits until this instance leads, for at most `timeout`.
     pub(crate) fn wait(self: &Arc<Self>, timeout: Option<Duration>) -> Result<Leadership, Error> {
-        self.wait_with(timeout, false)
+        self.wait_for_term(timeout, OnObstacle::KeepWaiting)
     }
 
-    /// Waits until this instance leads, or cannot lead until somebody changes something.
+    /// Waits without a timeout until this instance leads. Fails on an obstacle, which could otherwise block the caller
+    /// for ever.
     pub(crate) fn wait_until_obstacle(self: &Arc<Self>) -> Result<Leadership, Error> {
-        self.wait_with(None, true)
+        self.wait_for_term(None, OnObstacle::Fail)
     }
 
-    fn wait_with(
+    /// Blocks until this instance leads, and returns its term. Fails after the timeout, if there is one, and as soon as
+    /// the elector has ended or an earlier job overruns.
+    fn wait_for_term(
         self: &Arc<Self>,
         timeout: Option<Duration>,
-        until_obstacle: bool,
+        on_obstacle: OnObstacle,
     ) -> Result<Leadership, Error> {
         let deadline = timeout.map_or(Instant::NEVER, |timeout| Instant::now() + timeout);
         let mut state = self.lock();
@@ -279,7 +310,9 @@ impl SharedState {
                 return Ok(self.leadership_of(term));
             }
             state.check_can_lead()?;
-            if until_obstacle && let Some(error) = &state.obstacle {
+            if on_obstacle == OnObstacle::Fail
+                && let Some(error) = &state.obstacle
+            {
                 return Err(error.clone());
             }
             let left = deadline.time_left();
@@ -300,8 +333,10 @@ impl SharedState {
         state
     }
 
-    /// Begins a term, unless the elector has ended: `stop()` does not wait for ever for a driver that is held up, so the
-    /// driver can come here late.
+    /// Begins a term whose winning attempt was sent at `sent_at`, and wakes the threads that wait for it.
+    ///
+    /// Returns `None` if the elector has ended. `stop()` gives up on a driver that is held up, and this instance must not
+    /// become the leader after that call has returned.
     pub(crate) fn begin_term(
         self: &Arc<Self>,
         token: u64,
@@ -315,12 +350,12 @@ impl SharedState {
         state.status.counters.promotions += 1;
         state.status.renewed_at = Some(sent_at);
 
-        // Once a job of this instance has called `alive()`, every term is watched from its start.
+        // Once a job of this instance has called `alive()`, the heartbeat watches every term from its start. So it also
+        // notices a job that hangs before its first call.
         let is_watched = self.common().is_some_and(|it| it.sends_heartbeats.load(Ordering::Relaxed));
-        let term = ProvenTerm {
-            heartbeat: Heartbeat::new(Instant::now(), is_watched),
-            ..ProvenTerm::new(token, deadline)
-        };
+        let now = Instant::now();
+        let heartbeat = if is_watched { Heartbeat::watched(now) } else { Heartbeat::unwatched(now) };
+        let term = ProvenTerm { heartbeat, ..ProvenTerm::new(token, deadline) };
         let leadership = self.leadership_of(&term);
         state.begin(term);
         self.changed.notify_all();
@@ -339,11 +374,14 @@ impl SharedState {
         true
     }
 
-    /// Notes that the lease was renewed after its term, or with `None` that it no longer protects anything.
+    /// Sets until when the lease protects the clean-up, for [`Leadership::lease_remaining`]. `None` if it is released or
+    /// lost.
     pub(crate) fn set_lease_until(&self, until: Option<Instant>) {
         self.lock().lease_until = until;
     }
 
+    /// Notes when the clean-up ended, since a wait for the release counts its timeout from then. A new term passes
+    /// `Instant::NEVER`, for "not yet".
     pub(crate) fn set_cleaned_up_at(&self, at: Instant) {
         self.lock().cleaned_up_at = Some(at);
     }
@@ -363,13 +401,14 @@ impl SharedState {
         self.lock().term.as_ref().map(|term| term.deadline)
     }
 
-    /// Makes a term invalid on every thread. The driver must already have been asked to end it.
+    /// Makes a term invalid on every thread at once, so that `step_down()` and `fail()` need not wait for the driver. The
+    /// caller must already have asked the driver to end the term and release its lease.
     pub(super) fn give_up(&self, token: u64) {
         let mut state = self.lock();
         let now = Instant::now();
         let Some(term) = state.term_with(token).filter(|term| now < term.ends_at()) else { return };
         term.given_up_at = Some(now);
-        // Disconnects the channel that the job holds.
+        // Replacing the channel drops its sender, which wakes the threads that wait on `Leadership::lost`.
         term.lost = bounded(0);
         state.has_ended_early = true;
         state.status.role = Role::Releasing;
@@ -380,6 +419,7 @@ impl SharedState {
         if self.is_leader() {
             self.end_term();
         }
+        // Stand in for the machine's decision, so that dropping the last guard calls this function again.
         let still_leads = false;
         let is_guarded = self.decide(|_| still_leads);
         if !is_guarded {
@@ -387,7 +427,8 @@ impl SharedState {
         }
     }
 
-    /// Notes why the term is about to end, if that interrupts a run of `every`.
+    /// Notes why the term is about to end, if that interrupts a run of `every`. The reason decides how the run is
+    /// recorded, and which advice an overrun gets.
     pub(crate) fn note_demotion(&self, reason: Reason) {
         let mut state = self.lock();
         state.run_interrupted_by = state.is_in_run.then_some(reason);
@@ -401,6 +442,7 @@ impl SharedState {
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns since when this instance has not led.
     pub(crate) fn end_term(&self) -> Instant {
         let mut state = self.lock();
+        // A term that ends before its deadline may still make fenced writes during its clean-up.
         state.has_ended_early |= state.valid_term().is_some();
         let now = Instant::now();
         state.status.counters.demotions += 1;
@@ -447,7 +489,7 @@ impl SharedState {
         measure(&mut self.lock().measurements);
     }
 
-    /// The metrics of this group, as text.
+    /// The metrics of this group, as text. `dropped_errors` counts the errors that a slow `on_error` has missed.
     pub(crate) fn metrics(&self, group: &str, dropped_errors: u64) -> String {
         let status = self.status();
         let measurements = self.lock().measurements.clone();
@@ -493,7 +535,10 @@ impl SharedState {
         status
     }
 
-    /// Ends the term and all waiting. The first outcome stays.
+    /// Marks the elector as ended, ends its term, and wakes the threads that wait for one.
+    ///
+    /// The first outcome stays. The driver's destructor relies on that: it reports a crash, which counts only if no stop
+    /// came first.
     pub(crate) fn end_elector(&self, outcome: Result<(), Error>) {
         let mut state = self.lock();
         let term = state.term.take();
@@ -503,7 +548,8 @@ impl SharedState {
         self.announce_end(term);
     }
 
-    /// Whether the start of the latest term's service has returned.
+    /// Whether the user's function that starts a service has returned in the latest term. Until then, a shard that is
+    /// being rebalanced postpones its grace period.
     pub(crate) fn has_service_started(&self) -> bool {
         let state = self.lock();
         state.started_service == state.last_token
@@ -523,6 +569,7 @@ impl SharedState {
         self.lock().outcome.clone()
     }
 
+    /// Makes the user's handle for a term. A service's start and a run of `every` add their own state to a clone of it.
     pub(super) fn leadership_of(self: &Arc<Self>, term: &ProvenTerm) -> Leadership {
         let (_, lost) = &term.lost;
         Leadership {
@@ -543,7 +590,7 @@ impl SharedState {
 
 /// The leader work's wait for `on_promote`.
 impl Leadership {
-    /// Notes that `on_promote` has returned.
+    /// Notes that `on_promote` has returned: the leader work may begin, and the heartbeat counts silence from now.
     pub(crate) fn set_started(&self) {
         if let Some(term) = self.shared.lock().term_with(self.token) {
             term.is_started = true;
@@ -578,6 +625,7 @@ impl SharedState {
         let mut state = self.lock();
         let Some(term) = state.term_with(token) else { return };
         let begins_watch = term.heartbeat.alive();
+        // This program uses the heartbeat, so `begin_term` watches its later terms from their start.
         if begins_watch && let Some(common) = self.common() {
             common.sends_heartbeats.store(true, Ordering::Relaxed);
         }
@@ -588,7 +636,8 @@ impl SharedState {
         self.lock().term.as_ref()?.heartbeat.alive_at()
     }
 
-    /// What to log about the heartbeat of the present term, unless this instance has logged that before.
+    /// Looks for a use of the heartbeat that would hide a hang or fail later terms, and returns the warning to log. Marks
+    /// that warning as logged, so each kind is returned once. `max_silence` is the user's `heartbeat` option.
     pub(crate) fn take_heartbeat_warning(
         &self,
         max_silence: Duration,
@@ -622,7 +671,8 @@ impl SharedState {
 
 /// Those who wait for the end of a term.
 impl SharedState {
-    /// Sets or removes the waker of a future, unless its term has ended.
+    /// Registers the waker to call when this term ends, or removes it with `None`. `future` is the id of a future from
+    /// [`Leadership::ended`]. Does nothing once the term has ended.
     pub(crate) fn set_waker(&self, token: u64, future: u64, waker: Option<Waker>) {
         let mut state = self.lock();
         let unused = match (state.term_with(token), waker) {
@@ -650,9 +700,12 @@ impl SharedState {
                 caught(|| waker.wake()).ok();
             }
         };
-        // Wakers are user code, so another thread calls them. A term made for a test has no such thread.
+        // Wakers are user code and could block the driver, so another thread calls them. A term made for a test has no
+        // such thread.
         let Some(common) = self.common() else { return wake() };
-        if !common.wakers.push(0, wake) {
+        let payload_bytes = 0;
+        let is_queued = common.wakers.push(payload_bytes, wake);
+        if !is_queued {
             log::error!(
                 "could not wake the futures of a term that has ended, because an earlier waker blocks"
             );
@@ -662,12 +715,13 @@ impl SharedState {
 
 /// Guards. Each one is either refused, or counted before the machine decides to release the lease.
 impl SharedState {
-    /// Runs a step of the machine under the lock, so that no guard is added meanwhile. Returns whether a guard exists.
+    /// Runs a step of the machine under the lock. Otherwise a thread could take a guard just after the machine has found
+    /// none and decided to release the lease. Returns whether a guard holds the release back.
     ///
-    /// `step` is told whether one exists, and returns whether the machine still leads. It must not wait.
+    /// `step` gets that same value, and returns whether the machine still leads. It must not block.
     pub(crate) fn decide(&self, step: impl FnOnce(bool) -> bool) -> bool {
         let mut state = self.lock();
-        let is_guarded = state.guards.hold_release();
+        let is_guarded = state.guards.is_release_held();
         let still_leads = step(is_guarded);
         state.guards.has_term_ended = !still_leads;
         is_guarded
@@ -684,11 +738,13 @@ impl SharedState {
         true
     }
 
+    /// Counts the guard that the driver takes for the callbacks. It needs no checks, because the term is just beginning.
     pub(crate) fn add_guard(&self) {
         self.lock().guards.add();
     }
 
-    /// Counts one guard fewer. Returns whether it was the last one of an ended term, which a running driver waits for.
+    /// Counts one guard fewer. Returns whether the driver must be woken, because the release was waiting for this last
+    /// guard.
     pub(super) fn remove_guard(&self) -> bool {
         let mut state = self.lock();
         state.guards.count -= 1;
@@ -715,18 +771,20 @@ impl SharedState {
         }
     }
 
-    /// Refuses all further guards, so that [`uses_guards`](Self::uses_guards) is final.
+    /// Refuses all further guards. `stop()` calls this before it fixes its deadline, which may leave no grace period for
+    /// a new guard.
     pub(crate) fn refuse_guards(&self) {
         self.lock().guards.is_stopping = true;
     }
 
+    /// Whether any term has had a guard, so that a wait for the release must allow for the grace period.
     pub(crate) fn uses_guards(&self) -> bool {
-        self.lock().guards.is_used
+        self.lock().guards.was_ever_taken
     }
 
     /// Whether a guard holds the release back now.
     pub(crate) fn is_guarded(&self) -> bool {
-        self.lock().guards.hold_release()
+        self.lock().guards.is_release_held()
     }
 }
 

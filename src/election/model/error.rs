@@ -126,9 +126,10 @@ impl Error {
         self.operation
     }
 
+    /// An error without a source. A very long message is abridged, unless it may quote the user's own error or panic.
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Arc<str>>) -> Self {
         let message = match kind {
-            // These can quote the user's error or panic. The others are long only if they repeat a huge name.
+            // The user needs these in full. Other messages are long only if they repeat a huge name.
             ErrorKind::Failed | ErrorKind::Panicked => message.into(),
             _ => abridged(&message.into(), MAX_MESSAGE_CHARS).into(),
         };
@@ -150,6 +151,7 @@ impl Error {
         }
     }
 
+    /// Sets the source, and appends its text to the message now, so that showing the error later runs no user code.
     fn with_cause(self, cause: Cause) -> Self {
         Self {
             message: with_causes(&self.message, cause.error()).into(),
@@ -158,6 +160,7 @@ impl Error {
         }
     }
 
+    /// An option or an argument is invalid, so trying again cannot help.
     pub(crate) fn options(message: impl Into<Arc<str>>) -> Self {
         Self::new(ErrorKind::Permanent, message)
     }
@@ -205,6 +208,8 @@ impl Error {
         Self::new(ErrorKind::Timeout, format!("this instance did not become the leader within {waited:?}"))
     }
 
+    /// The term with this token has ended. The source is a marker, by which [`is_end_of_term`](Self::is_end_of_term)
+    /// recognizes this error even after the user's code has wrapped it.
     pub(crate) fn not_leading(token: u64) -> Self {
         Self::new(
             ErrorKind::NotLeading,
@@ -219,6 +224,8 @@ impl Error {
         causes.any(|cause| cause.downcast_ref() == Some(&TermEnded(token)))
     }
 
+    /// A fenced write was rejected. This is [`not_leading`](Self::not_leading) with the cause in its message, so leader
+    /// work that returns it does not count as failed.
     pub(crate) fn fence_rejected(token: u64, cause: &str) -> Self {
         let message = format!("the term with token {token} has ended: {cause}; {}", TermEnded(token));
         Self { message: message.into(), ..Self::not_leading(token) }
@@ -241,6 +248,7 @@ impl Error {
     /// A fenced write has failed on the user's connection. The message has advice for the usual causes.
     pub(crate) fn fenced_write(error: redis::RedisError) -> Self {
         let code = error.code().map(|code| ErrorCode::parse(code, error.detail().unwrap_or_default()));
+        // These states pass, whether or not the `redis` crate would retry them.
         let is_server_unready = matches!(
             code,
             Some(ErrorCode::ReadOnly | ErrorCode::OutOfMemory | ErrorCode::Busy | ErrorCode::NoReplicas)
@@ -248,6 +256,7 @@ impl Error {
         let is_retryable = error.is_io_error()
             || is_server_unready
             || !matches!(error.retry_method(), redis::RetryMethod::NoRetry);
+        // `Parse` includes a reply that does not convert to the caller's type, which no retry fixes.
         let is_permanent = error.kind() == redis::ErrorKind::Parse || !is_retryable;
 
         let message = match code {
@@ -316,7 +325,7 @@ impl Error {
         Self::new(ErrorKind::Timeout, message).with_optional_source(cause)
     }
 
-    /// `on_promote` still runs. `next` says what happens only after it.
+    /// `on_promote` still runs after the time `since`. `next` is a clause that says what it holds up.
     pub(crate) fn callback_blocks(next: &str, since: Duration) -> Self {
         let message = format!(
             "on_promote has not returned within {since:.1?}, and {next} only then; \
@@ -363,7 +372,8 @@ impl Error {
         Self::new(ErrorKind::Panicked, "the thread that owned the elector panicked")
     }
 
-    /// Whether this reports a panic of the callback of this name.
+    /// Whether this reports a panic of the callback of this name. A panic of `on_error` must not be passed to `on_error`,
+    /// which could go on for ever.
     pub(crate) fn is_panic_of(&self, callback: &str) -> bool {
         self.panicked == Some(callback)
     }
@@ -404,8 +414,10 @@ impl Error {
         Self::new(ErrorKind::Overrun, message).with_optional_source(stop_error)
     }
 
-    /// A lease is left to expire. Without a token, an unanswered acquire may or may not have won it. `error` is why the
-    /// last release failed.
+    /// A lease is left to expire, because its job has not ended or its release has failed.
+    ///
+    /// `token` is `None` if an unanswered acquire may or may not have won the lease. `work_runs` says that the job has
+    /// not ended, and `is_guarded` that it holds a release guard. `error` is why the last release failed.
     pub(crate) fn unreleased(
         group: &str,
         token: Option<u64>,
@@ -463,7 +475,7 @@ impl Error {
         error.with_operation(Operation::Record).with_source(cause)
     }
 
-    /// Reading something other than the leader failed. `action` is followed by the group.
+    /// A call about a group's records has failed. `action` completes "could not … group", as "list the shards of" does.
     pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
         Self::call_failed(Operation::Look, format!("could not {action} group {group:?}"), error)
     }
@@ -476,7 +488,7 @@ impl Error {
         Self::new(error.class().into(), message).with_operation(operation).with_source(error)
     }
 
-    /// The store answered, but somebody has to change what the answer shows.
+    /// The store has answered, but its answer shows a problem that a person must fix, such as a lease without an expiry.
     pub(crate) fn misconfigured(operation: Operation, message: String) -> Self {
         Self::options(message).with_operation(operation)
     }

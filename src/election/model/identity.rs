@@ -33,8 +33,10 @@ impl Identity {
     }
 }
 
+/// Refuses a name that is unfit for the lease's value, or for the messages that show it.
 fn check_name(name: &str) -> Result<(), Error> {
-    // The id is the name, a slash and a random part.
+    // The lease's value is the name, a slash and a random part. With this prefix, the others would take it for a parked
+    // lease, under which nobody leads.
     if format!("{name}/").starts_with(PARKED_PREFIX) {
         return Err(Error::options(
             "the instance's name must not be hold, or begin with hold/, which marks a parked lease",

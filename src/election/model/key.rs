@@ -1,4 +1,7 @@
 //! The Redis keys of a group, and the ids of instances.
+//!
+//! Redis Cluster places a key by its *hash tag*, the part in braces. A script can use only keys of one slot, so a group's
+//! other keys have its lease key as their tag.
 
 use std::fmt;
 use std::sync::Arc;
@@ -54,6 +57,7 @@ impl Group {
         Self { kind, ..self }
     }
 
+    /// Names the instance that listens to this group, so that it hears when a release chooses it as the successor.
     pub(crate) fn with_candidate(self, id: &InstanceId) -> Self {
         Self { candidate: Some(id.clone()), ..self }
     }
@@ -66,6 +70,7 @@ impl Group {
         self.kind
     }
 
+    /// Notes whether the keys are in a `MemoryStore`, where the script of a fenced write cannot check them.
     pub(crate) fn in_memory(self, is_in_memory: bool) -> Self {
         Self { is_in_memory, ..self }
     }
@@ -98,7 +103,8 @@ impl Group {
         if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
     }
 
-    /// The lease key of the record that marks this group as a crontab, whose shards are jobs. No shard has an empty name.
+    /// The key under which a sharded group is marked as a crontab, whose shards are jobs. It is the lease key of a shard
+    /// with an empty name, so it cannot collide with a real shard's.
     pub(crate) fn crontab_of(lease: &str) -> String {
         format!("{{{lease}}}:shard:{}", digest(""))
     }
@@ -129,7 +135,8 @@ impl Group {
         &self.lease
     }
 
-    /// What a cluster hashes of every key of this group or shard.
+    /// The hash tag that all keys of this group or shard share. It is read from the term key, which always has the
+    /// braces.
     pub(crate) fn hash_tag(&self) -> &str {
         self.term.split(['{', '}']).nth(1).expect("the term key has a hash tag")
     }
@@ -140,11 +147,13 @@ impl Group {
     }
 }
 
+/// The key of a group's lease. The Go version uses the same, so that both can share a group.
 fn lease_key(group: &str) -> String {
     format!("{LEASE_PREFIX}{}", digest(group))
 }
 
-/// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding.
+/// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding. It turns any name into a part of a key, with a fixed length
+/// and without braces.
 pub(crate) fn digest(text: &str) -> String {
     base32::encode(Rfc4648 { padding: false }, &Sha1::digest(text.as_bytes()))
 }

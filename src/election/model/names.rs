@@ -16,13 +16,16 @@ pub(crate) fn warn_if_odd(what: &str, name: &str) {
     );
 }
 
+/// What looks accidental about a name, worded for the warning. `None` for an ordinary name.
 fn oddity(name: &str) -> Option<&'static str> {
     const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
     // Joiners (U+200C, U+200D) are left out, because some scripts and emoji need them.
     let is_invisible = |c: char| {
         c.is_control()
             || c.is_whitespace() && c != ' '
+            // The soft hyphen, the zero-width space, direction marks and the byte order mark.
             || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+            // Controls of the text's direction, the word joiner and invisible operators.
             || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
     };
     if name.trim() != name {

@@ -104,6 +104,7 @@ impl Strict {
         self
     }
 
+    /// Checks these settings against the instance's ttl, and fills in the default for the longest ttl.
     fn check(&self, ttl: Duration) -> Result<Strictness, Error> {
         let longest = self.longest_ttl.map_or(ttl, whole_millis);
         if longest < ttl || longest > LONGEST_TTL {
@@ -201,6 +202,7 @@ impl Options {
             Some(ttl) => format!("a ttl of {ttl:?} would work"),
             None => "no ttl fits this safety margin and jitter".to_owned(),
         };
+        // The margin must cover clocks that run at different rates.
         if safety_margin < ttl / 50 || safety_margin > ttl / 4 {
             return refuse(format!(
                 "safety margin ({safety_margin:?}) must be from a fiftieth ({:?}) to a quarter ({:?}) of ttl ({ttl:?}); {}",
@@ -209,6 +211,7 @@ impl Options {
                 advice(),
             ));
         }
+        // A renewal is sent after half of the ttl. This leaves it at least a quarter before the leader's deadline.
         if self.jitter.saturating_add(safety_margin) > ttl / 4 {
             return refuse(format!(
                 "jitter ({:?}) and safety margin ({safety_margin:?}) together must be at most a quarter ({:?}) of ttl ({ttl:?}); {}",
@@ -233,8 +236,8 @@ impl Options {
 }
 
 impl Timing {
-    /// How long after a successful renewal was sent the next one is sent, but for the jitter. The rest of the ttl is for its
-    /// reply, and for trying again at least once, which a test in `machine/properties.rs` checks.
+    /// The time between two renewals, without the jitter. The other half of the ttl leaves time for the reply and at
+    /// least one retry, which a test in `machine/properties.rs` checks.
     pub(crate) fn renewal_interval(&self) -> Duration {
         self.ttl / 2
     }
@@ -244,7 +247,8 @@ impl Timing {
         (self.ttl / 6).clamp(Duration::from_millis(20), LONGEST_CALL)
     }
 
-    /// How long [`Action::Look`](super::Action::Look) may take. A renewal may soon need the same connection.
+    /// The timeout for reading who leads. It is as short as that of a retried renewal, because a renewal may have to wait
+    /// for the same connection.
     pub(crate) fn look_limit(&self) -> Duration {
         self.call_limit.min(self.retry_limit())
     }
@@ -254,7 +258,8 @@ impl Timing {
         self.retry_limit() / 4
     }
 
-    /// How long a release waits for callbacks by default. A lease outlasts its term by this much without any renewal.
+    /// How long a release waits for callbacks by default. The lease outlasts the term by the safety margin, so this wait
+    /// needs no renewal.
     pub(crate) fn callback_limit(&self) -> Duration {
         self.safety_margin.min(self.grace_period)
     }
@@ -265,7 +270,8 @@ impl Timing {
     }
 }
 
-/// The ttl closest to `near` that allows this jitter and safety margin, or the default margin.
+/// The ttl to suggest in an error: the one closest to `near` that allows this jitter and safety margin. A margin of
+/// `None` is the default one. Returns `None` if no ttl fits.
 pub(crate) fn ttl_for(safety_margin: Option<Duration>, jitter: Duration, near: Duration) -> Option<Duration> {
     // The rules of `check`, solved for the ttl: margin + jitter <= ttl / 4, and margin >= ttl / 50.
     let (shortest, longest) = match safety_margin {

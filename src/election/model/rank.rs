@@ -21,7 +21,8 @@ impl Rank {
         self.failures.0 > 0
     }
 
-    /// Reads the 25 digits that `Display` writes.
+    /// Reads the 25 digits that `Display` writes: 5 that fall with each failure, and 20 for the priority's distance from
+    /// `i64::MIN`. In that form, a script can compare ranks as text.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (health, priority_above_min) = text.split_at_checked(5)?;
         let failures = u16::MAX - health.parse::<u16>().ok()?;

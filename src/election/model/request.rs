@@ -39,12 +39,14 @@ impl LeaseOperation {
         Self { action, ..self.clone() }
     }
 
-    /// Whether this is a release that notifies followers. The membership record announces released shards, many at once.
+    /// Whether this is a release that publishes a notification to the followers. A shard's release does not, because the
+    /// group's membership record announces many released shards at once.
     pub(crate) fn notifies(&self) -> bool {
         matches!(self.action, Action::Release { .. }) && !self.group.is_shard()
     }
 
-    /// Why the term ended, as the record names it.
+    /// Why the term ended, for the group's history in the store. There is no reason if the lease was won but no term
+    /// began.
     pub(crate) fn reason_name(&self) -> &'static str {
         self.reason.as_ref().map_or(UNUSED, |reason| reason.name)
     }
@@ -94,7 +96,7 @@ pub(crate) enum Action {
     ForgetReplica { missing_since: Duration },
 }
 
-/// The operation that reads who holds a lease.
+/// The operation that reads who holds a lease. A look needs only the group, so the other fields are empty.
 pub(crate) fn look(group: &Group) -> LeaseOperation {
     LeaseOperation {
         group: group.clone(),

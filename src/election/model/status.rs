@@ -72,6 +72,7 @@ pub struct Counters {
 }
 
 impl Counters {
+    /// Counts a release notification, also under the deprecated name that older programs read.
     #[expect(deprecated)]
     pub(crate) fn count_notification(&mut self) {
         self.notifications += 1;
@@ -129,6 +130,7 @@ pub(crate) fn inspection(group: &Group, result: Result<Answer, CallError>) -> Re
     let key = group.lease().to_owned();
     match result {
         Ok(Answer::Held(lease)) => {
+            // A parked lease only keeps everybody out for a while. Nobody leads under it.
             let leader = if lease.is_parked() { None } else { Some(lease.leader()) };
             Ok(Inspection { key, leader, remaining: lease.remaining })
         }

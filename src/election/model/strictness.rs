@@ -1,4 +1,11 @@
 //! The values of strict mode. `store/strict.rs` has its rules.
+//!
+//! - The *quorum* is the number of replicas that must acknowledge a win or a renewal.
+//! - If more replicas are attached than configured, the group records their number in Redis. These are the *counted*
+//!   replicas.
+//! - A *data set* is a server's data between two events that can lose writes, such as a restart or a failover.
+//! - On a new data set, the lease is *parked*: nobody leads for the longest ttl, so that any earlier leader's term has
+//!   ended.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,13 +27,14 @@ impl Strictness {
         self.replicas.div_ceil(2)
     }
 
-    /// These settings with the replicas that the group has counted, if those are more.
+    /// These settings with the replicas that the group has counted, if those are more. The quorum must be a majority of
+    /// the servers that really exist, or two primaries could each reach one.
     pub(crate) fn with_counted(self, counted: Option<CountedReplicas>) -> Self {
         Self { replicas: self.replicas.max(counted.map_or(0, |counted| counted.replicas)), ..self }
     }
 
-    /// Whether instances with these settings can share a group, as in a rolling deploy. `ttl` is the longer of their
-    /// ttls.
+    /// Whether instances with these two settings can share a group without risking two leaders, as in a rolling deploy.
+    /// `ttl` is the longer of their ttls, which a lease that either has parked must outlast.
     pub(crate) fn is_compatible(&self, other: Self, ttl: Duration) -> bool {
         let fewer = self.replicas.min(other.replicas);
         let more = self.replicas.max(other.replicas);
@@ -36,10 +44,13 @@ impl Strictness {
     }
 }
 
-/// How many replicas may be attached if this number is configured.
+/// How many replicas may safely be attached if this number is configured: one more, so that a replica can be replaced.
 ///
-/// A primary that lacks the recorded count uses the configured quorum, which overlaps with a majority of one more server, but
-/// not of two more. A single server is no majority of two, so it could never stop counting an extra replica.
+/// A new primary may not know the counted replicas, and then uses the configured quorum. That quorum still overlaps with
+/// every majority if there is one extra server, but not if there are two.
+///
+/// With none configured, no extra one is allowed. Lowering the count again takes a majority, and the primary alone is no
+/// majority of two servers.
 pub(crate) fn most_replicas(configured: u32) -> u32 {
     if configured == 0 { 0 } else { configured.saturating_add(1) }
 }
@@ -62,7 +73,8 @@ impl DataSetId {
         &self.0
     }
 
-    /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`.
+    /// Whether a replica has begun a full sync since this id was read, according to this text of `INFO stats`. Such a
+    /// replica may have come back from another primary, where it has acknowledged another instance's lease.
     pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
         let syncs_then = self.0.split_once(':').map_or("0", |(_, syncs)| syncs);
         let syncs_now = stats.lines().find_map(|line| line.strip_prefix("sync_full:")).unwrap_or("0");

@@ -24,12 +24,14 @@ impl Cause {
 
 impl Drop for Cause {
     fn drop(&mut self) {
-        // A user's destructor may block, so our own threads leave it to another.
+        // The destructor of a user's error may block, which must not hold up the election. So on the elector's own
+        // threads, where `must_defer` is true, the error goes to the thread `tr-drop`.
         if let Self::Users(error) = self
             && must_defer()
             && let Some(error) = error.take()
         {
-            DROPS.push(0, move || drop(error));
+            let payload_bytes = 0;
+            DROPS.push(payload_bytes, move || drop(error));
         }
     }
 }
