@@ -3,7 +3,7 @@
 //! A shell's exit status does not show that the last command of its trap has failed. So the trap gets one more line, which
 //! writes that command's status to a pipe.
 
-use std::io::{self, PipeReader, Read};
+use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -19,7 +19,10 @@ pub(super) struct ExitTrap {
 
 impl ExitTrap {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self { pipe: io::pipe()?.0, received: Vec::new() })
+        let (pipe, mut writer) = io::pipe()?;
+        // The prefix that `script` relies on.
+        writer.write_all(b"taskrunner_first ")?;
+        Ok(Self { pipe, received: Vec::new() })
     }
 
     pub(super) fn descriptor(&self) -> RawFd {
@@ -52,18 +55,23 @@ impl ExitTrap {
 ///
 /// Only the shell can unquote its list of traps, which begins with `trap -- TEXT EXIT`. A prefix turns that entry into a call of
 /// our function. ksh93 lists `EXIT` last, so its trap is left as it is.
+///
+/// The blank line ends a trap whose last character is a backslash, and `command` bypasses a function that is called `echo`.
 pub(super) fn script(pipe: &str) -> String {
     format!(
-        r#"taskrunner_trap=
-        taskrunner_first() {{ case ${{4-}} in EXIT) taskrunner_trap=$3; esac; }}
-        printf 'taskrunner_first ' >>{pipe} || :
-        trap >>{pipe}
-        . {pipe}
-        case $taskrunner_trap in ?*)
-            trap -- "$taskrunner_trap
-                echo \"\$?\" >>{pipe}" EXIT
-            echo set >>{pipe}
-        esac"#
+        r#"{{
+            taskrunner_trap=
+            taskrunner_first() {{ case ${{4-}} in EXIT) taskrunner_trap=$3; esac; }}
+            trap >>{pipe}
+            . {pipe}
+            case $taskrunner_trap in ?*)
+                trap -- "$taskrunner_trap
+
+                    command -p echo \"\$?\" >>{pipe}" EXIT
+                command -p echo set >>{pipe}
+            esac
+            unset taskrunner_trap
+        }} 2>/dev/null"#
     )
 }
 
@@ -72,8 +80,8 @@ pub(super) fn warning(status: ExitStatus) -> Option<String> {
     match status.code() {
         Some(0) => None,
         Some(code) => Some(format!(
-            "the line's EXIT trap failed with exit status {code}, so its clean-up may be incomplete; background processes \
-             usually end before the trap, so write \"kill $! || true\" if it signals one"
+            "the line's EXIT trap ended with exit status {code}; if that is a failure, its clean-up may be incomplete; \
+             background processes usually end before the trap, so write \"kill $! || true\" if it signals one"
         )),
         None => Some(
             "the line's EXIT trap was killed, so its clean-up may be incomplete; if it ran out of time, make it or the \

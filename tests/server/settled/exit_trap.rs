@@ -8,7 +8,7 @@ use super::background_stops::{SHELLS, left_running};
 use crate::support::electors::side_by_side;
 
 const HELPER: &str = "echo > ready; exec sleep 600";
-const FAILED: &str = "EXIT trap failed with exit status 1";
+const FAILED: &str = "EXIT trap ended with exit status 1";
 
 /// Stops the machine while the helper runs. Returns its log, and whether the line's lock is left.
 fn stop_with(shell: &str, traps: &str) -> (String, bool) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use crate::base::Instant;
-use crate::cli::output::{report, report_repeated};
+use crate::cli::output::report_repeated;
 use crate::cli::process::background::ShellExit;
 use crate::cli::process::exit_trap;
 use crate::cli::process::invocation::Invocation;
@@ -72,7 +72,8 @@ impl Observed {
             Message::TrapEnded(status) => {
                 self.is_trap_pending = false;
                 if let Some(warning) = exit_trap::warning(status) {
-                    report(&format!("{}{warning}", invocation.message_prefix()));
+                    let message = format!("{}{warning}", invocation.message_prefix());
+                    report_repeated(&message, &message);
                 }
             }
             Message::Refused(reason) => {
