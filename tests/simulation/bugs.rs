@@ -12,7 +12,7 @@ use super::server::{Ask, Server};
 use super::world::run;
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, CountedReplicas, InstanceId, LeaseOperation, ScriptReply};
-use crate::election::rules::machine::{Effect, Input, JobState, Moment};
+use crate::election::rules::machine::{Effect, Input, Moment, UserCodeState};
 use crate::election::store::Lease;
 use crate::redis::CallError;
 
@@ -147,7 +147,7 @@ impl Bug {
         self,
         it: &mut Instance,
         mut now: Moment,
-        mut job: JobState,
+        mut job: UserCodeState,
         input: Input,
         out: &mut Vec<Effect>,
     ) {

@@ -53,7 +53,7 @@ pub(super) struct Instance {
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
-    pub(super) callbacks: Option<Callbacks>,
+    pub(super) callbacks: Option<PendingCallbacks>,
     pub(super) clean_ups_panic_until: Nanos,
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
@@ -106,7 +106,7 @@ pub(super) struct Duties {
 
 /// The callbacks of the latest term, until `on_demote` has returned.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Callbacks {
+pub(super) struct PendingCallbacks {
     pub(super) token: u64,
     /// When the release may go ahead without them. Never during the term.
     pub(super) awaited_until: Instant,

@@ -98,7 +98,7 @@ pub(super) enum FaultKind {
     StuckCallback(usize),
     /// It steps down without a pause. Until the end, each of its clean-ups that holds a guard panics.
     PanickingCleanUp(usize),
-    /// A fenced write suggests that its lease is gone.
+    /// Its job finds a sign that its lease is gone.
     DoubtfulLease(usize),
     /// Its leader work returns before the term ends.
     WorkEnds(usize),

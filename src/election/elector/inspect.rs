@@ -81,7 +81,7 @@ pub fn resign_to(
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
 
     match inspection(&group, Ok(answer))?.leader {
-        // Only the Go version holds a lease without a token.
+        // The Go version holds its lease without a token.
         Some(Leader { id, token: None, .. }) => {
             let message = format!(
                 "{id}, which leads group {:?}, is an instance of the Go version and cannot be asked to step down; \

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Strictness;
 use super::error::Error;
+use crate::base::Instant;
 
 /// What the leader does when a renewal fails. If the store answers that the lease is lost, the leader always steps down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -236,6 +237,12 @@ impl Options {
 }
 
 impl Timing {
+    /// Until when an instance may lead after a successful acquire or renew. It counts from before the request was sent, so it
+    /// passes before the lease expires, however slow the network is.
+    pub(crate) fn deadline(&self, sent_at: Instant) -> Instant {
+        sent_at + (self.ttl - self.safety_margin)
+    }
+
     /// The time between two renewals, without the jitter. The other half of the ttl leaves time for the reply and at
     /// least one retry, which a test in `machine/properties.rs` checks.
     pub(crate) fn renewal_interval(&self) -> Duration {

@@ -1,6 +1,6 @@
 //! The rules of one election, as a state machine without I/O, clock, thread, randomness or log.
 //!
-//! The driver gives it every [`Input`] together with the time and the [`JobState`]. It answers with [`Effect`]s: requests to
+//! The driver gives it every [`Input`] together with the time and the [`UserCodeState`]. It answers with [`Effect`]s: requests to
 //! the store and events for the user. All rules about time and order are here, so all of them are tested in virtual time.
 //!
 //! ```text
@@ -21,7 +21,7 @@
 //! - [`leading`] **renews** it.
 //! - [`releasing`] **releases** it.
 //!
-//! A phase's methods take it by value, and return the next [`Phase`]. They get everything else from the [`Step`].
+//! A method that can end its phase takes it by value, and returns the next [`Phase`]. Everything else is in the [`Step`].
 //!
 //! You can skip the other files at first. [`messages`] declares the inputs and effects, and [`commands`] carries out a
 //! step-down or a stop. [`requests`], [`candidacy`] and [`known_leader`] have the state that outlasts a phase.
@@ -51,7 +51,9 @@ use candidacy::Candidacy;
 use following::Following;
 use known_leader::KnownLeader;
 use leading::Leading;
-pub(crate) use messages::{Effect, ElectionActivity, Input, JobState, Moment, Participant, UnreleasedLease};
+pub(crate) use messages::{
+    Effect, ElectionActivity, Input, Moment, Participant, UnreleasedLease, UserCodeState,
+};
 use releasing::Releasing;
 use requests::Requests;
 use step::Step;
@@ -94,7 +96,13 @@ impl Machine {
     }
 
     /// Takes one input, and appends the effects that follow from it. Nothing else changes the machine.
-    pub(crate) fn handle(&mut self, now: Moment, job: JobState, input: Input, effects: &mut Vec<Effect>) {
+    pub(crate) fn handle(
+        &mut self,
+        now: Moment,
+        job: UserCodeState,
+        input: Input,
+        effects: &mut Vec<Effect>,
+    ) {
         // `Stopped` is only a placeholder, so that the phase can be passed by value.
         let mut phase = mem::replace(&mut self.phase, Phase::Stopped);
         let step = &mut Step::new(self, now, job, effects);

@@ -1,15 +1,16 @@
 //! The driver: the thread that decides, and the two that talk to the store for it.
 //!
 //! `tr-driver` owns the elections and keeps time. It does no I/O and runs no user code, so nothing that hangs can delay a
-//! demotion. This file only starts the threads. **Their loop, with its one sleep, is `EventLoop::run` in
+//! demotion. This file only starts the threads. **The loop of `tr-driver`, with its one sleep, is `EventLoop::run` in
 //! `driver/event_loop.rs`.**
 //!
 //! An acquire, a renewal and a release all travel like this, through the files of `driver/`:
 //!
 //! 1. `event_loop.rs` wakes at the time that the machine has asked for, and gives its election a tick.
-//! 2. `election.rs` runs the machine, and turns its `Effect::Send` into an operation. That waits in `send_queue.rs`.
+//! 2. `election.rs` runs the machine, and `election/effects.rs` turns its `Effect::Send` into an operation. That waits in
+//!    `send_queue.rs`.
 //! 3. `io.rs` executes it on `tr-io`, and sends the answer back through `messages.rs`.
-//! 4. `election.rs` gives the machine the answer, and begins, extends or ends the term in the `SharedState`.
+//! 4. `election.rs` gives the machine the answer, and `election/effects.rs` begins, extends or ends the term.
 //!
 //! If no answer comes, nothing has to happen for `is_leader()` to turn false: it compares the term's deadline with the clock.
 //!

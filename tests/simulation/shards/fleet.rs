@@ -12,7 +12,7 @@ use crate::election::model::{
     Action, DataSetId, Group, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing, look,
 };
 use crate::election::rules::machine::{
-    Effect, ElectionActivity, Input, JobState, Machine, Moment, Participant,
+    Effect, ElectionActivity, Input, Machine, Moment, Participant, UserCodeState,
 };
 use crate::election::shards::balancer::{Balancer, ShardOrder};
 use crate::election::store::membership::{MembershipRecord, MembershipReply, MembershipRequest};
@@ -408,7 +408,7 @@ impl Fleet {
         let (now, is_guarded, mut effects) = (self.moment(), self.is_guarded, Vec::new());
         let Some(election) = self.election(address) else { return };
         election.works &= !matches!(input, Input::WorkReturned { token, .. } if token == election.token);
-        let job = JobState {
+        let job = UserCodeState {
             alive_at: now.at,
             is_guarded: is_guarded && election.works,
             has_callbacks: false,

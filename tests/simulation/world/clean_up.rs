@@ -1,7 +1,7 @@
 //! What a release waits for: callbacks, a service that is still starting, and the grace period of the work.
 
 use super::super::chance::Chance;
-use super::super::instance::{Callbacks, JobCondition};
+use super::super::instance::{JobCondition, PendingCallbacks};
 use super::super::plan::{Conditions, MS, Nanos, nanos};
 use super::{Event, World};
 use crate::base::Instant;
@@ -34,7 +34,7 @@ impl<C: Chance> World<'_, C> {
     /// A release waits one safety margin for the callbacks of its term, and then goes ahead.
     pub(super) fn check_release(&mut self, who: usize, released: u64) {
         let it = &self.instances[who];
-        if let Some(Callbacks { token, awaited_until }) = it.callbacks
+        if let Some(PendingCallbacks { token, awaited_until }) = it.callbacks
             && token == released
         {
             self.checker.holds(self.now, it.local(self.now) >= awaited_until, || {

@@ -2,12 +2,12 @@
 
 use super::super::chance::{Chance, ExtraFault};
 use super::super::checker::Cause;
-use super::super::instance::{Callbacks, Duties, JobCondition, LastEvent, Proof, Request, Work};
+use super::super::instance::{Duties, JobCondition, LastEvent, PendingCallbacks, Proof, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, InstanceId, Reason};
-use crate::election::rules::machine::{Effect, Input, JobState, Machine, Moment, Participant};
+use crate::election::rules::machine::{Effect, Input, Machine, Moment, Participant, UserCodeState};
 
 impl<C: Chance> World<'_, C> {
     /// Delays an event while the instance's driver stands still.
@@ -90,7 +90,7 @@ impl<C: Chance> World<'_, C> {
         self.note_command(who, &input);
         let (it, mut out) = (&mut self.instances[who], Vec::new());
         let machine = it.machine.as_mut()?;
-        let job = JobState {
+        let job = UserCodeState {
             alive_at: it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at),
             is_guarded: it.settings.is_guarded && it.work.is_some(),
             has_callbacks: it.callbacks.is_some(),
@@ -288,7 +288,7 @@ impl<C: Chance> World<'_, C> {
         it.last_event = LastEvent::Promoted(token);
         it.proof = Some(Proof { token, since: now, until });
         it.callbacks =
-            it.settings.has_callbacks.then_some(Callbacks { token, awaited_until: Instant::NEVER });
+            it.settings.has_callbacks.then_some(PendingCallbacks { token, awaited_until: Instant::NEVER });
         let begins = it.settings.works;
         self.checker
             .holds(now, it.work.is_none(), || format!("instance {who} begins a term beside its old work"));

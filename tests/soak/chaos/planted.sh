@@ -47,9 +47,9 @@ plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueue
 plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine/leading.rs \
     'match *input {' 'match *input { Input::JobFailed { .. } => {} Input::WorkReturned { .. } => self.has_work = false,'
 plant ignored-guards one_server 'two jobs' src/election/rules/machine.rs \
-    'Step::new(self, now, job,' 'Step::new(self, now, JobState { is_guarded: false, ..job },'
+    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { is_guarded: false, ..job },'
 plant unawaited-callbacks one_server 'two jobs: defaults' src/election/rules/machine.rs \
-    'Step::new(self, now, job,' 'Step::new(self, now, JobState { has_callbacks: false, ..job },'
+    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { has_callbacks: false, ..job },'
 plant skipped-demotion one_server 'out of order' src/election/runtime/callbacks/queue.rs \
     'pending.calls.remove(&term.place)' 'pending.calls.remove(&term.place).or(Some(Call::Promote(term.clone(), None)))'
 plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine/releasing/clean_up.rs \

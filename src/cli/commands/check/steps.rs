@@ -22,7 +22,7 @@ const PLANNED_FAILURE: &str = "this task fails on purpose";
 const UNIQUE_TASK: &str = "check-unique";
 
 /// One feature of the queue.
-pub(super) struct Step {
+pub(super) struct CheckStep {
     pub(super) subject: &'static str,
     /// What to print if it has worked.
     pub(super) success: &'static str,
@@ -55,36 +55,36 @@ pub(super) struct ObservedRuns {
     gate: Mutex<()>,
 }
 
-pub(super) const STEPS: [Step; 9] = [
-    Step {
+pub(super) const STEPS: [CheckStep; 9] = [
+    CheckStep {
         subject: "plain",
         success: "a task ran once",
         runs: &[("plain", 1)],
         dispatch: |producer| plain().dispatch(producer.client, "plain"),
         verify: |_, _| Ok(()),
     },
-    Step {
+    CheckStep {
         subject: "delayed",
         success: "a task ran once, after its delay",
         runs: &[("delayed", 1)],
         dispatch: |producer| Ok(plain().dispatch_after(producer.client, "delayed", PAUSE)?.id().to_owned()),
         verify: |producer, sent| producer.observed.has_waited("delayed", sent, PAUSE),
     },
-    Step {
+    CheckStep {
         subject: "retry",
         success: "a task failed, and succeeded after its backoff",
         runs: &[("retried", 2)],
         dispatch: |producer| plain().dispatch(producer.client, "retried"),
         verify: |producer, sent| producer.observed.has_waited("retried", sent, PAUSE),
     },
-    Step {
+    CheckStep {
         subject: "unique",
         success: "a duplicate was refused until the first task had ended",
         runs: &[("unique", 1)],
         dispatch: dispatch_twice,
         verify: |producer, _| Ok(unique(producer.group).dispatch(producer.client, "unlocked").map(drop)?),
     },
-    Step {
+    CheckStep {
         subject: "rate_limit",
         success: "three tasks ran once each, no faster than their limit",
         runs: &[("limited 1", 1), ("limited 2", 1), ("limited 3", 1)],
@@ -95,14 +95,14 @@ pub(super) const STEPS: [Step; 9] = [
         },
         verify: |producer, sent| producer.observed.has_waited("limited", sent, 2 * PAUSE),
     },
-    Step {
+    CheckStep {
         subject: "follow_up",
         success: "a task and its follow-up ran once each",
         runs: &[("parent", 1), ("follow-up", 1)],
         dispatch: |producer| plain().dispatch(producer.client, "parent"),
         verify: |_, _| Ok(()),
     },
-    Step {
+    CheckStep {
         subject: "batch",
         success: "two members and their final task ran once each",
         runs: &[("member 1", 1), ("member 2", 1), ("final", 1)],
@@ -112,7 +112,7 @@ pub(super) const STEPS: [Step; 9] = [
             other => Err(format!("expected a finished batch with 2 successes, and found {other:?}").into()),
         },
     },
-    Step {
+    CheckStep {
         subject: "result",
         success: "a task's result reached the caller",
         runs: &[("echo", 1)],
@@ -123,7 +123,7 @@ pub(super) const STEPS: [Step; 9] = [
             None => Err("the task ran, but no result arrived".into()),
         },
     },
-    Step {
+    CheckStep {
         subject: "dead_letter",
         success: "a task failed both attempts and became a dead letter",
         runs: &[("failing", 2)],
@@ -154,7 +154,7 @@ pub(super) fn lock_name(group: &str) -> String {
 
 impl ObservedRuns {
     /// Fails unless each task of the step has run exactly as often as it should.
-    pub(super) fn count_runs(&self, step: &Step) -> Result<(), String> {
+    pub(super) fn count_runs(&self, step: &CheckStep) -> Result<(), String> {
         for &(label, expected) in step.runs {
             match self.runs_of(label) {
                 count if count == expected => {}
@@ -171,7 +171,7 @@ impl ObservedRuns {
     }
 
     /// Whether a task of the step has run too often, which no wait can undo.
-    pub(super) fn has_repeats(&self, step: &Step) -> bool {
+    pub(super) fn has_repeats(&self, step: &CheckStep) -> bool {
         step.runs.iter().any(|&(label, expected)| self.runs_of(label) > expected)
     }
 

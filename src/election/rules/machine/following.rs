@@ -7,8 +7,8 @@
 use std::mem;
 use std::time::Duration;
 
-use super::requests::{Requests, SentRequest};
-use super::{Effect, Input, Leading, Phase, Releasing, Step, leading};
+use super::requests::{RequestInFlight, Requests};
+use super::{Effect, Input, Leading, Phase, Releasing, Step};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, HeldLease, Operation};
 use crate::redis::{CallError, ErrorClass, Outcome};
@@ -92,7 +92,7 @@ impl Following {
     /// Handles the answer to an attempt or a look. Unless the lease was won, this plans the next request.
     pub(super) fn answered(
         mut self,
-        request: &SentRequest,
+        request: &RequestInFlight,
         result: Result<Answer, CallError>,
         step: &mut Step<'_>,
     ) -> Phase {
@@ -119,7 +119,7 @@ impl Following {
         step.requests.note_win(token);
         step.candidacy.reset_backoff();
 
-        let is_too_late = step.now >= leading::deadline(sent_at, step.timing);
+        let is_too_late = step.now >= step.timing.deadline(sent_at);
         if is_too_late || !step.candidacy.wants_lease(step.now) {
             return Phase::Releasing(Releasing::without_term(token, step.now, sent_at + step.timing.ttl));
         }

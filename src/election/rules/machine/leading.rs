@@ -44,7 +44,7 @@ pub(super) struct Leading {
 impl Leading {
     /// Promotes this instance, whose winning attempt was sent at `sent_at`.
     pub(super) fn begin(token: u64, sent_at: Instant, step: &mut Step<'_>) -> Self {
-        let deadline = deadline(sent_at, step.timing);
+        let deadline = step.timing.deadline(sent_at);
         step.emit(Effect::Promoted { token, sent_at, deadline });
         step.set_leader(Some(Leader::new(step.id, Some(token))));
         Self {
@@ -119,7 +119,7 @@ impl Leading {
         match result {
             Ok(Answer::Renewed { left, resign }) => {
                 self.renewed_at = sent_at;
-                self.deadline = deadline(sent_at, step.timing);
+                self.deadline = step.timing.deadline(sent_at);
                 self.renew_at = next_renewal(sent_at, step);
                 self.error = None;
                 step.emit(Effect::Renewed { sent_at, deadline: self.deadline, left });
@@ -258,12 +258,6 @@ impl Leading {
     fn verify_by(&mut self, at: Instant) {
         self.verify_at = self.verify_at.min(at);
     }
-}
-
-/// Until when an instance may lead after a successful acquire or renew. It counts from before the request was sent, so it
-/// passes before the lease expires, however slow the network is.
-pub(super) fn deadline(sent_at: Instant, timing: &Timing) -> Instant {
-    sent_at + (timing.ttl - timing.safety_margin)
 }
 
 /// When the next renewal is due after a successful acquire or renew.

@@ -9,7 +9,7 @@ use crate::redis::CallError;
 /// What happens to an election.
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
-    /// The time that [`wake_at`](super::Machine::wake_at) named has come.
+    /// The time that [`wake_at`](super::Machine::wake_at) named has come, or the [`UserCodeState`] has changed.
     Tick,
     /// The store has answered an operation, or the operation has failed.
     Answer { op: u64, result: Result<Answer, CallError> },
@@ -68,7 +68,7 @@ pub(crate) enum Effect {
     StrictMismatch { operation: Operation, holder: InstanceId, strict: Option<Strictness> },
     /// A token is this far ahead of the store's time.
     TokenFarAhead { token: u64, by: Duration },
-    /// The leader work still runs at the end of its grace period, or a further `wait` later.
+    /// The job still runs at the end of its grace period, or a further `wait` later.
     WorkOverran { token: u64, ended_at: Instant },
     /// A lease changed hands without a release notification. The connection for them may be dead: open a new one.
     Resubscribe,
@@ -88,7 +88,7 @@ pub(crate) struct Moment {
 
 /// What the user's code is doing at the time of an input.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct JobState {
+pub(crate) struct UserCodeState {
     /// The job's last sign of life, or the present time if the job is not watched.
     pub(crate) alive_at: Instant,
     /// Whether a guard holds the release back.
@@ -119,7 +119,7 @@ pub(crate) struct UnreleasedLease {
     pub(crate) token: Option<u64>,
     /// The latest expiry, counted from when the last request was sent.
     pub(crate) expires_at: Instant,
-    /// Whether leader work still runs after its grace period, so that no release was sent.
+    /// Whether the job still runs after a missed heartbeat or its grace period, so that no release was sent.
     pub(crate) work_runs: bool,
     /// Why the last release failed, if one was answered.
     pub(crate) error: Option<CallError>,
@@ -134,7 +134,7 @@ pub(crate) enum ElectionActivity {
     Contending,
     /// It leads, or its term has ended and the lease is not released yet.
     Holding,
-    /// The lease is gone, but the leader work still runs.
+    /// The lease is gone, but the job still runs.
     Overrunning,
     /// It may not contend for now, after an error or a step-down.
     Paused,

@@ -73,7 +73,7 @@ fn start() -> impl Strategy<Value = Instant> {
 
 /// What happens next, and how much later.
 #[derive(Clone, Debug)]
-struct Step {
+struct RandomStep {
     after: After,
     dice: f64,
     happens: Happens,
@@ -120,7 +120,7 @@ fn answer() -> impl Strategy<Value = Result<Answer, CallError>> {
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = RandomStep> {
     let input = prop_oneof![
         4 => Just(Input::Tick),
         1 => any::<bool>().prop_map(Input::SetCandidate),
@@ -149,7 +149,7 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     // Uniform in 0..1, its edges more often than that.
     let dice = prop_oneof![1 => Just(0.0), 1 => Just(1.0 - f64::EPSILON), 4 => 0.0..1.0];
-    (after, dice, happens).prop_map(|(after, dice, happens)| Step { after, dice, happens })
+    (after, dice, happens).prop_map(|(after, dice, happens)| RandomStep { after, dice, happens })
 }
 
 proptest! {
@@ -189,7 +189,7 @@ proptest! {
     ) {
         let mut now = Moment { at: start, dice: 0.5 };
         let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
-        let mut job = JobState { alive_at: start, is_guarded: false, has_callbacks: false, starting_until: None };
+        let mut job = UserCodeState { alive_at: start, is_guarded: false, has_callbacks: false, starting_until: None };
         let mut leads = None;
         for step in steps {
             now = Moment {

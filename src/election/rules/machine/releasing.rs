@@ -6,7 +6,7 @@ mod clean_up;
 use std::time::Duration;
 
 use super::candidacy::FIRST_BACKOFF;
-use super::requests::{Requests, SentRequest};
+use super::requests::{RequestInFlight, Requests};
 use super::{Effect, ElectionActivity, Following, Phase, Step, UnreleasedLease, following};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, Operation, Reason, RenewErrorPolicy};
@@ -141,7 +141,7 @@ impl Releasing {
     /// Takes the answer to a release, or to a renewal that came before it.
     pub(super) fn answered(
         self,
-        request: &SentRequest,
+        request: &RequestInFlight,
         result: Result<Answer, CallError>,
         step: &mut Step<'_>,
     ) -> Phase {

@@ -7,7 +7,7 @@ use crate::redis::{CallError, ErrorClass};
 /// The request in flight, and what the answers to earlier ones have shown.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    in_flight: Option<SentRequest>,
+    in_flight: Option<RequestInFlight>,
     /// The number of the latest request, which its answer repeats.
     pub(super) last_op: u64,
     /// The number of the latest acquire.
@@ -21,7 +21,7 @@ pub(super) struct Requests {
 }
 
 #[derive(Debug)]
-pub(super) struct SentRequest {
+pub(super) struct RequestInFlight {
     pub(super) action: Action,
     /// When the machine asked for it. That is before anything was sent, so a term's deadline can count from it.
     pub(super) sent_at: Instant,
@@ -34,13 +34,13 @@ impl Requests {
 
     /// Notes a new request, and returns the number that its answer will have.
     pub(super) fn begin(&mut self, action: Action, now: Instant) -> u64 {
-        self.in_flight = Some(SentRequest { action, sent_at: now });
+        self.in_flight = Some(RequestInFlight { action, sent_at: now });
         self.last_op += 1;
         self.last_op
     }
 
     /// Notes the result of the request in flight, and returns that request. `None` if the result is not for it.
-    pub(super) fn finish(&mut self, op: u64, result: &Result<Answer, CallError>) -> Option<SentRequest> {
+    pub(super) fn finish(&mut self, op: u64, result: &Result<Answer, CallError>) -> Option<RequestInFlight> {
         if op != self.last_op {
             return None;
         }
@@ -85,7 +85,7 @@ impl Requests {
     }
 
     pub(super) fn is_acquiring(&self) -> bool {
-        matches!(self.in_flight, Some(SentRequest { action: Action::Acquire { .. }, .. }))
+        matches!(self.in_flight, Some(RequestInFlight { action: Action::Acquire { .. }, .. }))
     }
 
     /// Returns `due_at`, or never while a request is in flight: its answer will wake the machine anyway.

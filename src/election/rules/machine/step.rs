@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Candidacy, Effect, JobState, KnownLeader, Machine, Moment, Phase, Ranking, Requests, UnreleasedLease,
+    Candidacy, Effect, KnownLeader, Machine, Moment, Phase, Ranking, Requests, UnreleasedLease, UserCodeState,
 };
 use crate::base::Instant;
 use crate::election::model::{Action, InstanceId, Operation, Timing};
@@ -14,7 +14,7 @@ pub(super) struct Step<'a> {
     pub(super) now: Instant,
     /// This input's random number, uniform in 0..1. The driver draws it, so that the machine stays deterministic.
     dice: f64,
-    pub(super) job: JobState,
+    pub(super) job: UserCodeState,
     effects: &'a mut Vec<Effect>,
 
     pub(super) id: &'a InstanceId,
@@ -30,7 +30,7 @@ impl<'a> Step<'a> {
     pub(super) fn new(
         machine: &'a mut Machine,
         now: Moment,
-        job: JobState,
+        job: UserCodeState,
         effects: &'a mut Vec<Effect>,
     ) -> Self {
         Self {

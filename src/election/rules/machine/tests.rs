@@ -10,8 +10,8 @@ use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 pub(super) const CANDIDATE: Participant = Participant::Elector { is_candidate: true, priority: 0 };
-const NO_JOB: JobState =
-    JobState { alive_at: Instant::NEVER, is_guarded: false, has_callbacks: false, starting_until: None };
+const NO_JOB: UserCodeState =
+    UserCodeState { alive_at: Instant::NEVER, is_guarded: false, has_callbacks: false, starting_until: None };
 
 /// ttl 1000, wait 1200, no jitter, safety margin 50, call limit 500, lead grace 300 ms.
 ///
@@ -39,7 +39,7 @@ const JITTER: Timing = Timing { jitter: Duration::from_millis(100), ..TIMING };
 struct Scene {
     machine: Machine,
     /// Comes with each input. A promotion counts as a sign of life.
-    job: JobState,
+    job: UserCodeState,
     dice: f64,
     now: u64,
 }

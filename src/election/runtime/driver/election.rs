@@ -19,7 +19,7 @@ use crate::election::model::{
     Demotion, Error, ErrorKind, Group, Inspection, InstanceId, Leader, Operation, Reason, Timing, look,
 };
 use crate::election::rules::machine::{
-    Effect, ElectionActivity, Input, JobState, Machine, Moment, Participant,
+    Effect, ElectionActivity, Input, Machine, Moment, Participant, UserCodeState,
 };
 use crate::election::runtime::callbacks::events::EventSenders;
 use crate::election::runtime::callbacks::queue::{CallQueue, TermCall};
@@ -111,7 +111,7 @@ enum AnnouncedTerm {
 }
 
 /// What the machine has decided after one input.
-struct MachineStep {
+struct MachineDecision {
     decided_at: Instant,
     /// Whether a guard existed at that moment.
     is_guarded: bool,
@@ -192,7 +192,7 @@ impl Election {
     }
 
     /// Runs the machine on an input and on the present state of the user's job.
-    fn decide(&mut self, now: Moment, input: Input) -> MachineStep {
+    fn decide(&mut self, now: Moment, input: Input) -> MachineDecision {
         let alive_at = self.check_heartbeat(now.at);
         let has_callbacks = self.has_unguarded_callbacks();
         self.forget_finished_start();
@@ -202,7 +202,8 @@ impl Election {
         // returns false. So the machine never releases a lease that a guard relies on.
         let mut effects = Vec::new();
         let is_guarded = self.shared.decide(|is_guarded| {
-            let job = JobState { alive_at, is_guarded, has_callbacks, starting_until: self.starting_until };
+            let job =
+                UserCodeState { alive_at, is_guarded, has_callbacks, starting_until: self.starting_until };
             self.machine.handle(now, job, input, &mut effects);
             self.machine.is_leading()
         });
@@ -214,7 +215,7 @@ impl Election {
             (true, false) => self.shared.set_cleaned_up_at(now.at),
             _ => {}
         }
-        MachineStep { decided_at: now.at, is_guarded, effects }
+        MachineDecision { decided_at: now.at, is_guarded, effects }
     }
 
     /// Returns when the job last gave a sign of life, so that the machine can end the term of a job that hangs. Without

@@ -64,7 +64,7 @@ fn release_channel(group: &Group) -> String {
     format!("{}:wake", group.lease())
 }
 
-/// The channel on which this instance hears that it is the successor. `None` if it is not a candidate.
+/// The channel on which this instance hears that it is the successor. `None` unless the listener is an elector's.
 fn own_channel(group: &Group) -> Option<String> {
     Some(format!("{}:{}:wake", group.lease(), group.candidate()?))
 }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineStep};
+use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineDecision};
 use crate::base::{Instant, log};
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{
@@ -26,8 +26,8 @@ use crate::redis::shortened;
 
 impl Election {
     /// Carries out the machine's effects in order. Returns the inputs that result from them.
-    pub(super) fn apply(&mut self, step: MachineStep, requests: &mut Vec<IoRequest>) -> Vec<Input> {
-        let MachineStep { decided_at, is_guarded, effects } = step;
+    pub(super) fn apply(&mut self, step: MachineDecision, requests: &mut Vec<IoRequest>) -> Vec<Input> {
+        let MachineDecision { decided_at, is_guarded, effects } = step;
         let mut inputs = Vec::new();
         for effect in effects {
             match effect {
@@ -254,7 +254,7 @@ impl Election {
             }
             _ => {
                 log::warn!("group {group:?}: {message}");
-                // The error that caused it comes next, and must be logged even if it is a repeat.
+                // If an error of the store caused it, that comes next, and must be logged even if it is a repeat.
                 self.handle.warnings.reset();
             }
         }

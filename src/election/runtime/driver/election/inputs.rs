@@ -255,7 +255,7 @@ impl Election {
             Answer::Renewed { .. } if self.term.is_promoted() => {}
             // The term has ended, and the lease was renewed for its clean-up.
             Answer::Renewed { .. } => {
-                let protected_until = self.sent_at + (self.timing.ttl - self.timing.safety_margin);
+                let protected_until = self.timing.deadline(self.sent_at);
                 self.shared.update_status(|status| status.renewed_at = Some(self.sent_at));
                 self.shared.set_lease_until(Some(protected_until));
             }
