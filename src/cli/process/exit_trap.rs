@@ -56,7 +56,8 @@ impl ExitTrap {
 /// Only the shell can unquote its list of traps, which begins with `trap -- TEXT EXIT`. A prefix turns that entry into a call of
 /// our function. ksh93 lists `EXIT` last, so its trap is left as it is.
 ///
-/// The blank line ends a trap whose last character is a backslash, and `command` bypasses a function that is called `echo`.
+/// A final backslash or a here-document could swallow the line, so such a trap is judged by the shell's status alone. `command`
+/// bypasses a function that is called `echo`.
 pub(super) fn script(pipe: &str) -> String {
     format!(
         r#"{{
@@ -64,13 +65,14 @@ pub(super) fn script(pipe: &str) -> String {
             taskrunner_first() {{ case ${{4-}} in EXIT) taskrunner_trap=$3; esac; }}
             trap >>{pipe}
             . {pipe}
-            case $taskrunner_trap in ?*)
-                trap -- "$taskrunner_trap
-
+            case $taskrunner_trap in
+                '' | *\\ | *'<<'*) ;;
+                *) trap -- "$taskrunner_trap
                     command -p echo \"\$?\" >>{pipe}" EXIT
-                command -p echo set >>{pipe}
             esac
+            case $taskrunner_trap in ?*) command -p echo set >>{pipe}; esac
             unset taskrunner_trap
+            unset -f taskrunner_first
         }} 2>/dev/null"#
     )
 }

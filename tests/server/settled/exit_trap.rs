@@ -43,7 +43,7 @@ fn a_trap_that_succeeds_is_not_logged() {
         "trap 'status=$?; rmdir lock; exit $status' EXIT",
         r#"trap "rmdir 'lock' # a comment" EXIT; trap 'exit 143' TERM"#,
         "trap 'rmdir lock; exit 1' TERM",
-        r"set -e; trap 'rmdir lock; test -n \' EXIT",
+        r"set -e; trap 'rmdir lock; test x != \' EXIT",
         "set -e; printf() { command printf '[job] '; }; trap 'rmdir lock' EXIT",
     ];
     for shell in SHELLS {
