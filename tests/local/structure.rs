@@ -1,5 +1,5 @@
 //! The structure of `src`: imports point from one layer to those below it, and at most two files import each other in a
-//! circle. In the task queue, only the store talks to Redis. The code that decides does no I/O.
+//! circle, except in the election's machine. In the task queue, only the store talks to Redis. The code that decides does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -322,7 +322,7 @@ fn reachable(from: &ModulePath, needs: &BTreeMap<&ModulePath, BTreeSet<ModulePat
 }
 
 #[test]
-fn imports_follow_the_layers_and_no_circle_has_more_than_two_files() {
+fn imports_follow_the_layers_and_only_the_machine_has_a_large_circle() {
     let modules = Modules::of_library();
     let needs = modules.needs();
     let layer = |module: &ModulePath| {

@@ -123,14 +123,17 @@ impl Fence {
 
         let group_in_redis = self.leadership.group().filter(|group| !group.is_in_memory());
         let reply = if let Some(key) = &self.key {
+            // The token in that key decides, so the lease's remaining time does not matter.
             let call = self.script_call("key", &[key], ANY_TIME_LEFT, keys, &words);
             call.query(connection).map_err(Error::fenced_write)?
         } else if let Some(group) = group_in_redis {
+            // The script checks that the lease still belongs to this term.
             self.run_by_lease(|remaining| {
                 let call = self.script_call("lease", &[group.lease(), group.term()], remaining, keys, &words);
                 call.query(connection).map_err(Error::fenced_write)
             })?
         } else {
+            // Redis has no lease to check, as with a `MemoryStore`. Only this process has checked the term.
             return self.run_without_script(connection, commands);
         };
         self.read_reply(reply, commands)

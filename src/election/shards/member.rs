@@ -11,6 +11,12 @@ const FAILING: &str = "failing";
 const METADATA: &str = "metadata=";
 const BASE32: Alphabet = Rfc4648 { padding: false };
 
+// The flags that say what a member does with a shard.
+const HELD_ELIGIBLE: u8 = b'h';
+const HELD_INELIGIBLE: u8 = b'r';
+const UNHELD_ELIGIBLE: u8 = b'.';
+const UNHELD_INELIGIBLE: u8 = b'x';
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Member<'a> {
     pub(super) id: &'a str,
@@ -47,12 +53,13 @@ impl<'a> Member<'a> {
     pub(super) fn encode(&self) -> [String; 2] {
         let names: Vec<_> = self.shards.iter().map(|shard| shard.name).collect();
         let mut state = format!("{} {} ", self.capacity, u8::from(self.is_settled));
-        state.extend(self.shards.iter().map(|shard| match (shard.is_held, shard.is_eligible) {
-            (true, true) => 'h',
-            (true, false) => 'r',
-            (false, true) => '.',
-            (false, false) => 'x',
-        }));
+        let flags = self.shards.iter().map(|shard| match (shard.is_held, shard.is_eligible) {
+            (true, true) => HELD_ELIGIBLE,
+            (true, false) => HELD_INELIGIBLE,
+            (false, true) => UNHELD_ELIGIBLE,
+            (false, false) => UNHELD_INELIGIBLE,
+        });
+        state.extend(flags.map(char::from));
         if self.is_failing {
             state.extend([" ", FAILING]);
         }
@@ -66,18 +73,19 @@ impl<'a> Member<'a> {
     /// Reads a member from the texts that [`encode`](Self::encode) wrote. `None` if a text is missing or malformed.
     /// Unknown words in the state are ignored, so that it can be extended.
     pub(super) fn decode(entry: &'a MemberEntry, texts: &'a Texts) -> Option<Self> {
-        let [names, state] = &entry.digests;
-        let mut words = texts.get(state)?.split(' ');
+        let [names_digest, state_digest] = &entry.digests;
+        // The state is `CAPACITY SETTLED FLAGS [failing] [metadata=BASE32]`.
+        let mut words = texts.get(state_digest)?.split(' ');
         let capacity = words.next()?.parse().ok()?;
         let is_settled = words.next()? == "1";
         let flags = words.next()?;
         let is_failing = words.clone().any(|word| word == FAILING);
         let metadata = words.find_map(decode_metadata);
 
-        let shards = texts.get(names)?.lines().zip(flags.bytes()).map(|(name, flag)| KnownShard {
+        let shards = texts.get(names_digest)?.lines().zip(flags.bytes()).map(|(name, flag)| KnownShard {
             name,
-            is_held: matches!(flag, b'h' | b'r'),
-            is_eligible: matches!(flag, b'h' | b'.'),
+            is_held: matches!(flag, HELD_ELIGIBLE | HELD_INELIGIBLE),
+            is_eligible: matches!(flag, HELD_ELIGIBLE | UNHELD_ELIGIBLE),
         });
         let shards: Vec<_> = shards.collect();
         if shards.len() != flags.len() {

@@ -158,13 +158,14 @@ impl CallQueue {
         locked(&self.pending).calls.contains_key(&term.place)
     }
 
-    /// Tells the driver whether the running callback is stuck, and whether to check again. A slow call is logged here or
-    /// returned as an error, in either case only once.
+    /// Tells the driver whether the running callback is stuck, and whether to poll again.
+    ///
+    /// A slow call that holds up a clean-up or a start can be an error. One that holds up nothing is only logged.
     pub(crate) fn check_progress(&self) -> CallProgress {
         let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
         let next_call = calls.values().find_map(Call::term);
         let Some(running) = running else {
-            return CallProgress { is_pending: next_call.is_some(), ..CallProgress::default() };
+            return CallProgress { needs_polling: next_call.is_some(), ..CallProgress::default() };
         };
 
         if let Some(held_up) = running.holds_up(next_call) {
@@ -176,7 +177,7 @@ impl CallQueue {
         if !*has_warned {
             *has_warned = running.log_if_slow(&self.rules);
         }
-        CallProgress { is_pending: !*has_warned, ..CallProgress::default() }
+        CallProgress { needs_polling: !*has_warned, ..CallProgress::default() }
     }
 
     /// Logs why the callbacks have not finished by the end of a stop.

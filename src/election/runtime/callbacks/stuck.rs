@@ -25,7 +25,7 @@ use crate::election::runtime::handle::ElectionHandle;
 #[derive(Default)]
 pub(crate) struct CallProgress {
     /// Whether the driver must check again soon.
-    pub(crate) is_pending: bool,
+    pub(crate) needs_polling: bool,
     /// Whether the instance must yield to others.
     pub(crate) is_stuck: bool,
     /// An error that the driver must report, and the election that it concerns.
@@ -91,7 +91,7 @@ impl RunningCall {
         };
         CallProgress {
             // The driver must keep polling, to notice when the call becomes stuck or returns.
-            is_pending: true,
+            needs_polling: true,
             is_stuck: self.overrun.is_some() || self.has_missed_heartbeat(rules),
             report: error.map(|error| (Arc::clone(&self.term.election), error)),
         }

@@ -366,7 +366,7 @@ impl EventLoop {
         }
 
         let progress = calls.check_progress();
-        self.has_pending_calls = progress.is_pending;
+        self.has_pending_calls = progress.needs_polling;
         if let Some((election, error)) = progress.report {
             election.log(&error);
             // Not `publish_error`, with which the driver would send itself a message, and could block.

@@ -97,9 +97,10 @@ impl PastTerms {
             .any(|terms| terms.iter().all(PastTerm::has_failed) || !may_be_deploy(terms))
     }
 
-    /// Yields the latest [`UNSTABLE_TERMS`] terms, then one more each time, for as long as all are recent and unhealthy.
+    /// Yields the latest `n` terms as a slice, for each `n` from [`UNSTABLE_TERMS`] up, while all are recent and unhealthy.
     ///
-    /// Callers try each length, because a deploy may explain a short streak but not a longer one.
+    /// A rolling deploy also causes short terms, but only one per instance. So a short streak can look harmless where a longer
+    /// one does not, and callers try each length.
     fn streaks(
         &self,
         now: Duration,
