@@ -17,8 +17,8 @@ const SUPPORT_ADVICE: &str =
 const PERSISTENCE_ADVICE: &str = "on each running server, run `CONFIG SET appendonly yes`; wait until `INFO persistence` \
     shows aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; only then \
     set appendonly to yes in its configuration (if you do that first, Redis restarts without its data)";
-const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, but first move any cache to another server, because a \
-    full server then refuses every program's writes";
+const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, also in the configuration, but first move any cache to \
+    another server, because a full server then refuses every program's writes";
 
 /// What [`RedisStore::check`] has found out about one subject.
 ///
@@ -403,6 +403,9 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
         }
     };
     let persistence = match append_only {
+        "1" if awaits_first_rewrite(info) => {
+            Finding::good("persistence", "the append-only file is still being written: do not restart yet")
+        }
         "1" => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
         _ if is_strict => Finding::good("persistence", "strict mode prevents two leaders after a restart"),
         _ => {
@@ -420,6 +423,15 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
         }
     };
     vec![eviction, persistence, replication]
+}
+
+/// Whether the append-only file may not have the server's data yet. A healthy server that began with an empty file can look
+/// the same during its first rewrite, so this does not count as a problem.
+fn awaits_first_rewrite(info: &str) -> bool {
+    let is_unfinished = field(info, "aof_rewrite_in_progress") == Some("1")
+        || field(info, "aof_rewrite_scheduled") == Some("1")
+        || field(info, "aof_last_bgrewrite_status") == Some("err");
+    is_unfinished && field(info, "aof_base_size") == Some("0")
 }
 
 #[cfg(test)]

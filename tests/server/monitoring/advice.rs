@@ -105,6 +105,19 @@ fn the_guides_steps_to_an_append_only_file_keep_all_data() {
 }
 
 #[test]
+fn check_does_not_vouch_for_an_append_only_file_that_is_still_being_written() {
+    let server = &SharedServer::start().server;
+    // A minute for each key holds the rewrite back.
+    server.command(&["CONFIG", "SET", "rdb-key-save-delay", "60000000"]);
+    server.command(&["CONFIG", "SET", "appendonly", "yes"]);
+
+    let output = printed(server, "check --group shop");
+    // This ends the server's child process.
+    server.command(&["CONFIG", "SET", "appendonly", "no"]);
+    assert!(output.contains("do not restart yet"), "{output}");
+}
+
+#[test]
 fn the_advice_for_a_damaged_token_does_not_repeat_a_job() {
     let server = Server::start();
     let term = term_of(&key_of("backup"));
