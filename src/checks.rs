@@ -404,7 +404,7 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
     };
     let persistence = match append_only {
         "1" if awaits_first_rewrite(info) => {
-            Finding::good("persistence", "the append-only file is still being written: do not restart yet")
+            Finding::good("persistence", "the append-only file has not been written: do not restart yet")
         }
         "1" => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
         _ if is_strict => Finding::good("persistence", "strict mode prevents two leaders after a restart"),
