@@ -68,9 +68,13 @@ fn shard_standbys(groups: &[GroupSnapshot]) -> BTreeMap<String, usize> {
     let mut by_name = BTreeMap::new();
     let mut by_lease = BTreeMap::new();
     let mut unread = BTreeSet::new();
+    let crontabs = BTreeSet::from_iter(groups.iter().filter_map(GroupSnapshot::crontab_name));
     for group in groups.iter().filter(|group| group.status.kind == Some(GroupKind::Shards)) {
         if let Some(found) = &group.shards {
-            by_name.insert(group.name().to_owned(), found.standbys());
+            // Up to 0.1.4, only a crontab's jobs had a series. A new 0 would set off alerts on `< 1` that name no group.
+            if found.standbys() > 0 || crontabs.contains(group.name()) {
+                by_name.insert(group.name().to_owned(), found.standbys());
+            }
             by_lease.extend(found.shards.iter().map(|shard| (&shard.key, shard.standbys)));
         } else {
             unread.insert(group.name());
