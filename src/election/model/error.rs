@@ -430,11 +430,11 @@ impl Error {
         let message = match token {
             Some(token) => format!(
                 "the lease of group {group:?} with token {token} was not released, because {why}; \
-                 it expires within {expires_in:?}",
+                 it expires within {expires_in:.1?}",
             ),
             None => format!(
                 "an unanswered attempt may have won the lease of group {group:?}, which was not released, because {why}; \
-                 it would expire within {expires_in:?}",
+                 it would expire within {expires_in:.1?}",
             ),
         };
         Self::new(kind, message).with_operation(Operation::Release).with_optional_source(error)

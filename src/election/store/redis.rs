@@ -289,7 +289,8 @@ impl RedisStore {
     /// server refuses that result, the connection waits for the running call.
     ///
     /// Its time counts towards the limit of the operation that connects. So cache a result that comes from another service,
-    /// as in [this example](crate::guide::redis#short-lived-tokens), and give the request a timeout.
+    /// as in [this example](crate::guide::redis#short-lived-tokens), and give the request a timeout. A call that hangs
+    /// keeps its thread, and each term of `every` can add another.
     ///
     /// It is never called twice at once for one elector, unless that has a job of `every`. A store's calls overlap only if
     /// one has taken over 2 s. If you stop everything that uses the store during such a call, the store forgets
