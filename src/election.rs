@@ -60,7 +60,9 @@ pub use store::{Credentials, IntoLeaseStore, LeaseStore, MemoryStore, RedisStore
 
 // For `records` and `jobs`.
 pub(crate) use elector::{EverySetup, GroupAddress, JobSignature, RetryBackoff};
-pub(crate) use leadership::{LockoutWatch, RunScope, Setback, is_connect_error};
+#[cfg(feature = "runner")]
+pub(crate) use leadership::is_connect_error;
+pub(crate) use leadership::{LockoutWatch, RunScope, Setback, is_record_inaccessible};
 pub(crate) use model::{Group, UNUSED, instance_name, parse_token};
 
 // For `monitor`.

@@ -34,7 +34,7 @@ run         26  `taskrunner run` while its processes are killed, stopped and cut
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 logins       3  `every` and tasks while tokens expire and their refresh is slow, on one server, on Sentinel and on a cluster
-lockouts     5  a leader that cannot connect for its job makes way, but not on a full server or in an outage
+lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade     40  each release since 4f39bc6 and this build in one group, rolled forward and back; needs the git history

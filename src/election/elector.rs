@@ -15,7 +15,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::leadership::{Event, Leadership};
-use super::model::{Demotion, Error, ErrorKind, Inspection, Status, WorkResult};
+use super::model::{Demotion, Error, ErrorKind, Inspection, Status, WorkResult, inspection, look};
 #[cfg(feature = "runner")]
 use super::model::{Group, InstanceId};
 use super::runtime::{
@@ -386,11 +386,12 @@ impl Elector {
 
     fn look_once(&self, deadline: Instant) -> Result<Inspection, Error> {
         let (done, answer) = bounded(1);
-        self.election.commands.send(Command::Look { done });
+        let group = &self.election.group;
+        self.election.commands.send(Command::Ask { operation: Box::new(look(group)), done });
 
         match answer.recv_timeout(deadline.time_left()) {
             Ok(outcome) => {
-                let mut inspection = outcome?;
+                let mut inspection = inspection(group, outcome)?;
                 // A caller that forwards requests to the leader must not be sent back to this instance.
                 let is_own_lease = inspection.leader.as_ref().is_some_and(|leader| leader.id == self.id());
                 if is_own_lease && !self.is_leader() {

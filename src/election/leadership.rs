@@ -24,20 +24,22 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::model::{Error, ErrorKind, Group};
+use super::model::{Answer, Error, ErrorKind, Group, LeaseOperation, look};
 use crate::base::Instant;
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;
 pub use guard::ReleaseGuard;
 use heartbeat::Heartbeat;
-pub(crate) use lockout::{LockoutWatch, is_connect_error};
+#[cfg(feature = "runner")]
+pub(crate) use lockout::is_connect_error;
+pub(crate) use lockout::{LockoutWatch, is_record_inaccessible};
 pub(crate) use run_scope::{RunScope, Setback};
 use state::ProvenTerm;
 pub(crate) use state::{DriverLink, IfEnded, LeaseUse, OnPromoteWait, SharedState};
 
-/// The longest wait for the driver's answer to a look: two call limits, and some slack.
-const LOOK_LIMIT: Duration = Duration::from_millis(4500);
+/// The longest wait for the driver's answer to a question: two call limits, and some slack.
+const ASK_LIMIT: Duration = Duration::from_millis(4500);
 
 /// One term in which this instance leads.
 ///
@@ -351,18 +353,22 @@ impl Leadership {
     }
 
     /// Asks the elector's store whether this term holds the lease. A fenced write uses this to tell a lost lease from a
-    /// connection to the wrong server. Blocks for at most `LOOK_LIMIT`.
+    /// connection to the wrong server.
     fn look_up_lease(&self) -> LeaseLookup {
-        // The driver, which runs the election, makes the request. A term made for a test has no driver.
-        let Some(driver) = &self.shared.link else { return LeaseLookup::NoAnswer };
-        let (answer_sender, answer) = bounded(1);
-        (driver.look)(answer_sender);
-
-        let Ok(Ok(inspection)) = answer.recv_timeout(LOOK_LIMIT) else { return LeaseLookup::NoAnswer };
-        match inspection.leader {
-            Some(leader) if leader.token == Some(self.token) => LeaseLookup::Held,
-            _ => LeaseLookup::Lost,
+        match self.group().and_then(|group| self.ask_store(look(group))) {
+            Some(Answer::Held(lease)) if lease.token == Some(self.token) => LeaseLookup::Held,
+            Some(_) => LeaseLookup::Lost,
+            None => LeaseLookup::NoAnswer,
         }
+    }
+
+    /// Sends an operation over the election's connection. Returns `None` if it fails, or takes longer than `ASK_LIMIT`.
+    fn ask_store(&self, operation: LeaseOperation) -> Option<Answer> {
+        // A term made for a test has no driver.
+        let driver = self.shared.link.as_ref()?;
+        let (done, answer) = bounded(1);
+        (driver.ask)(Box::new(operation), done);
+        answer.recv_timeout(ASK_LIMIT).ok()?.ok()
     }
 
     /// Notes that the leader work begins on the calling thread. The heartbeat watches it from now on.

@@ -43,6 +43,8 @@ pub struct CrontabRecord {
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
     pub(crate) failures: Vec<MachineFailure>,
+    /// Whether a machine that is locked out waits to hear from another.
+    pub(crate) seeks_volunteer: bool,
     pub(super) revision: String,
 }
 
@@ -125,6 +127,7 @@ impl CrontabRecord {
             loads: record.get(fields::LOADS),
             machines,
             failures,
+            seeks_volunteer: record.text(fields::LOCKED_OUT).is_some_and(|request| !request.is_empty()),
             revision: record.text(fields::REVISION).unwrap_or_default().to_owned(),
         }
     }

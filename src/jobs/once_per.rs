@@ -7,7 +7,7 @@ use super::run_log::RunLog;
 use crate::base::{Instant, log};
 use crate::election::{
     Elector, Error, IntoLeaseStore, Leadership, LockoutWatch, Operation, RenewErrorPolicy, WorkResult,
-    instance_name, is_connect_error,
+    instance_name, is_record_inaccessible,
 };
 use crate::records::store::RawRecord;
 use crate::records::{RunOutcome, fields};
@@ -175,7 +175,8 @@ impl PeriodicRun {
 
     /// Records that this run has succeeded, so that others skip theirs. Tries until the leadership ends.
     ///
-    /// If this instance keeps its lease but cannot connect for this write, it gives up about 20 s after the period has passed.
+    /// If this instance keeps its lease but cannot connect for this write, it gives up once the period has passed and a
+    /// waiting instance can connect.
     ///
     /// # Errors
     ///
@@ -192,10 +193,9 @@ impl PeriodicRun {
                     return Err(self.log.write_error(error));
                 }
                 Err(error) => {
+                    let cause = is_record_inaccessible(&error).then_some(&error);
                     // Before the next run is due, a handover would only get this one repeated.
-                    if Instant::now() >= self.next_due_at
-                        && lockout.is_locked_out(leadership, is_connect_error(&error))
-                    {
+                    if Instant::now() >= self.next_due_at && lockout.should_make_way(leadership, cause) {
                         return Err(self.log.write_error(error));
                     }
                     leadership.sleep(RETRY_PAUSE)?;

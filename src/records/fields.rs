@@ -85,6 +85,9 @@ fields! { of_crontab:
     EDITION: Edition = "edition",
     MACHINES: Vec<CrontabMachine> = "machines",
     FAILURES: Vec<MachineFailure> = "failures",
+    /// A machine's request for a volunteer, or empty once it has its answer. `seek_volunteer.lua` writes it.
+    LOCKED_OUT: String = "locked_out",
+    VOLUNTEER: (SystemTime, String) = "volunteer",
 }
 
 // These are in the crontab's record too, but are large.

@@ -9,9 +9,9 @@ use super::cluster::ClusterMap;
 use super::deadline::Deadline;
 use super::digests::SentScripts;
 use super::endpoint::{Endpoint, Topology};
-use super::error::{CallError, ErrorClass, Outcome, failed, more_useful};
 #[cfg(feature = "tls")]
-use super::error::{Misconfigured, is_closed_by_peer};
+use super::error::Misconfigured;
+use super::error::{CallError, ErrorClass, Outcome, failed, more_useful};
 use super::handshake::Handshake;
 use super::login::LoginHandle;
 #[cfg(feature = "tls")]
@@ -437,9 +437,7 @@ impl Connector {
         }
         let stream = tls.connect(socket, host, &verification).map_err(|error| {
             let kind = error.kind();
-            let is_cut = is_closed_by_peer(&error);
-            let error =
-                failed(Outcome::NotSent, DOING, address, error, deadline).with_may_be_full_server(is_cut);
+            let error = failed(Outcome::NotSent, DOING, address, error, deadline);
             let what = match kind {
                 io::ErrorKind::TimedOut => {
                     "did not answer the TLS handshake; is this port plaintext? Then use redis://"

@@ -168,16 +168,25 @@ impl Endpoint {
 impl Connection {
     /// Does not connect yet. Fails if the system refuses a descriptor.
     pub(super) fn new(connector: Connector) -> io::Result<Self> {
-        Ok(Self {
+        Ok(Self::with_waker(connector, Waker::new()?))
+    }
+
+    /// Another connection for the same thread, which uses none of this one's sockets.
+    pub(crate) fn another(&self) -> Self {
+        Self::with_waker(self.connector.clone(), self.waker())
+    }
+
+    fn with_waker(connector: Connector, waker: Waker) -> Self {
+        Self {
             connector,
             connected: HashMap::new(),
             any_node: None,
             last_route: None,
             was_split: false,
             last_server: None,
-            waker: Waker::new()?,
+            waker,
             guard: ChangeGuard::default(),
-        })
+        }
     }
 
     /// Wakes this connection's thread when a deadline is shortened.
@@ -265,7 +274,8 @@ impl Connection {
                 if redirect.is_some() && is_redirected(slot, attempt.address.as_ref(), &result) {
                     redirected.push(index);
                 }
-                replies[index] = Some(self.reply("it", attempt.address.as_ref(), result));
+                let reply = self.reply("it", attempt.address.as_ref(), result);
+                replies[index] = Some(reply.map_err(|error| error.about_cluster_key(&request.key)));
             }
             wait_reply = fewer_replicas(wait_reply, attempt.wait);
 

@@ -63,7 +63,7 @@ impl Deadline {
     }
 
     /// The deadline of a step that gets one of `parts` equal parts of the time left.
-    pub(super) fn share(&self, parts: usize) -> Self {
+    pub(crate) fn share(&self, parts: usize) -> Self {
         let parts = u32::try_from(parts).unwrap_or(u32::MAX).max(1);
         self.at_most(self.remaining().unwrap_or_default() / parts)
     }

@@ -44,8 +44,8 @@ pub struct CallError {
     code: Option<ErrorCode>,
     is_login_refused: bool,
     is_during_refresh: bool,
-    may_be_full_server: bool,
     has_late_credentials: bool,
+    unreachable_key: Option<Box<str>>,
     /// Boxed to be small: errors are returned by value.
     message: Box<str>,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -60,8 +60,8 @@ impl CallError {
             code: None,
             is_login_refused: false,
             is_during_refresh: false,
-            may_be_full_server: false,
             has_late_credentials: false,
+            unreachable_key: None,
             message: message.into(),
             source: None,
         }
@@ -103,16 +103,15 @@ impl CallError {
         Self { is_login_refused, ..self }
     }
 
-    #[cfg(feature = "tls")]
-    pub(super) fn with_may_be_full_server(self, may_be_full_server: bool) -> Self {
-        Self { may_be_full_server, ..self }
+    /// Notes the key of a call to a cluster, if the call has not reached that key's node.
+    pub(super) fn about_cluster_key(self, key: &str) -> Self {
+        let unreachable_key = (self.outcome == Outcome::NotSent).then(|| key.into());
+        Self { unreachable_key, ..self }
     }
 
-    /// Whether this error or one of its sources is a TLS handshake that the server has cut short. At `maxclients`, Redis
-    /// does that without an error reply.
-    pub(crate) fn may_be_full_server(&self) -> bool {
-        let causes = std::iter::successors(Some(self as &(dyn Error + 'static)), |&error| error.source());
-        causes.filter_map(|cause| cause.downcast_ref::<Self>()).any(|call| call.may_be_full_server)
+    /// A key on the cluster node that this call has not reached.
+    pub(crate) fn unreachable_key(&self) -> Option<&str> {
+        self.unreachable_key.as_deref()
     }
 
     /// Whether the server refused the user or the password. Other servers would do the same, and trying them can lock the

@@ -81,18 +81,15 @@ impl Chores {
         leadership.fail(error);
     }
 
-    /// Ends the term if a chore keeps failing to connect. `errors` are those of one thread's chores.
+    /// Ends the term if a chore keeps failing to connect, while a standby can. `errors` are those of one thread's chores.
     fn make_way_if_locked_out<'a>(
         &self,
         leadership: &Leadership,
         lockout: &mut LockoutWatch,
         mut errors: impl Iterator<Item = &'a Error>,
     ) {
-        // On a cluster, the lease says nothing about a queue's node, which may be down for everybody.
-        let may_be_outage =
-            |error: &Error| !self.store.shares_server_with_lease() && error.kind() != ErrorKind::Permanent;
-        let cause = errors.find(|error| is_connect_error(*error) && !may_be_outage(error));
-        if lockout.is_locked_out(leadership, cause.is_some())
+        let cause = errors.find(|error| is_connect_error(*error));
+        if lockout.should_make_way(leadership, cause)
             && let Some(cause) = cause
         {
             leadership.fail(format!("{}: {cause}", LockoutWatch::MESSAGE));

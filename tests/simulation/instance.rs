@@ -235,6 +235,7 @@ impl Instance {
                 .last_demotion
                 .map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() }),
             data_set: None,
+            unreachable_key: None,
         }
     }
 

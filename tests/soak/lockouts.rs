@@ -6,13 +6,16 @@
 
 use std::any::Any;
 use std::error::Error;
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
-use taskrunner::election::{Elector, ErrorKind, RedisStore, RenewErrorPolicy, Tls, group_status, once_per};
+use taskrunner::election::{
+    Credentials, Elector, ErrorKind, RedisStore, RenewErrorPolicy, Tls, group_status, once_per,
+};
 use taskrunner::runner::{Schedule, TaskRunner};
 
+use crate::support::cluster::Cluster;
 use crate::support::command_line::taskrunner;
 use crate::support::electors::{leads, side_by_side};
 use crate::support::tls::{self, Authority, TlsServer};
@@ -20,7 +23,7 @@ use crate::support::{CAP, Gate, Process, Proxy, Server, eventually, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-/// A leader that is locked out makes way after 22 s, plus the time of its calls.
+/// A leader that is locked out makes way after about 20 s, plus the time of its calls.
 const LONG_FAULT: Duration = Duration::from_secs(35);
 /// No lease expires during a test, and no scheduled command steps down because of its ttl.
 const TTL: Duration = Duration::from_secs(600);
@@ -115,6 +118,14 @@ impl Site {
         eventually(MINUTE, || file.exists().then_some(()).ok_or((self.job, "no run on", name)));
     }
 
+    /// Returns once the server knows of the standby `second`.
+    fn start_standby(&self) -> Box<dyn Any> {
+        let standby = self.start("second");
+        let args = ["status", "--group=shop", "--check", "--min-standbys=1", "--redis", &self.server.url()];
+        wait_until(|| Process::capture(&mut taskrunner(&args)).exit_code() == 0);
+        standby
+    }
+
     fn token(&self) -> Option<u64> {
         let group = if self.job == Job::Crontab { "shop/job" } else { "shop" };
         eventually(CAP, || group_status(&self.server.url(), group)).lease.leader?.token
@@ -160,8 +171,12 @@ impl Site {
     }
 
     fn set_password(&self, password: &str) {
-        self.server.command(&["ACL", "SETUSER", "first", "resetpass", &format!(">{password}")]);
+        set_password(&self.server, "first", password);
     }
+}
+
+fn set_password(server: &Server, user: &str, password: &str) {
+    server.command(&["ACL", "SETUSER", user, "resetpass", &format!(">{password}")]);
 }
 
 #[test]
@@ -190,19 +205,123 @@ fn the_leader_of_an_idle_queue_makes_way_too() {
     // Lets the first chores of the term finish.
     thread::sleep(3 * SECOND);
     site.lock_out(|| site.set_password("new"));
+    let _second = site.start("second");
     eventually(MINUTE, || (site.token() != Some(token)).then_some(()).ok_or("it still leads"));
 }
 
 #[test]
-fn a_lone_instance_runs_its_job_again_once_it_can_connect() {
+fn a_lone_instance_keeps_its_term_and_runs_its_job_once_it_can_connect() {
     side_by_side(JOBS, |job| {
-        let site = Site::new(job);
+        let site = Site { crontab_ttl: "10m", ..Site::new(job) };
         let _first = site.start_leader();
+        let token = site.token();
         site.lock_out(|| site.set_password("new"));
         thread::sleep(LONG_FAULT);
         site.set_password("old");
         site.wait_for_run("first");
+        assert_eq!(site.token(), token, "{job:?}");
     });
+}
+
+#[test]
+fn a_login_that_is_wrong_everywhere_ends_no_term_until_only_the_standby_is_repaired() {
+    let cases = JOBS.into_iter().flat_map(|job| [(job, true), (job, false)]);
+    side_by_side(cases, |(job, repairs_both)| {
+        let site = Site::new(job);
+        let _first = site.start_leader();
+        let _second = site.start_standby();
+        let token = site.token();
+        site.lock_out(|| {
+            site.set_password("new");
+            set_password(&site.server, "second", "new");
+        });
+        // A crontab's jobs use a connection that a standby already has.
+        if job == Job::Crontab {
+            site.server.command(&["CLIENT", "KILL", "USER", "second"]);
+        }
+        thread::sleep(LONG_FAULT);
+        assert_eq!(site.token(), token, "{job:?}");
+
+        set_password(&site.server, "second", "old");
+        if repairs_both {
+            site.set_password("old");
+            thread::sleep(LONG_FAULT);
+            // The shards may be shared out again when a crontab's machines return.
+            assert!(site.token() == token || job == Job::Crontab, "{job:?}");
+        } else {
+            eventually(MINUTE, || (site.token() > token).then_some(()).ok_or((job, "no handover")));
+            site.wait_for_run("second");
+        }
+    });
+}
+
+#[test]
+fn the_standby_that_can_connect_goes_before_preferred_ones_that_cannot() {
+    let site = Site::new(Job::Every);
+    let _first = site.start_leader();
+    site.server.command(&["ACL", "SETUSER", "stale", "on", ">old", "~*", "&*", "+@all"]);
+    let preferred = [1, 2, 3].map(|priority| {
+        let builder = Elector::builder(site.url("stale"), "shop").priority(priority);
+        builder.every(SECOND, |_| Ok(())).start().expect("it starts")
+    });
+    let _second = site.start("second");
+    wait_until(|| group_status(&site.server.url(), "shop").is_ok_and(|status| status.standbys.len() == 4));
+
+    set_password(&site.server, "stale", "new");
+    site.lock_out(|| site.set_password("new"));
+    site.wait_for_run("second");
+    assert_eq!(preferred.map(|elector| elector.status().counters.promotions), [0; 3]);
+}
+
+/// As when a secret store issues a new user with the wrong role.
+#[test]
+fn a_leader_whose_new_user_lacks_a_permission_makes_way() {
+    let site = Site::new(Job::Every);
+    site.server.command(&["ACL", "SETUSER", "reader", "on", ">old", "~*", "&*", "+@all", "-hset"]);
+    let user = Arc::new(Mutex::new("first"));
+    let issued = Arc::clone(&user);
+    let store = RedisStore::open(&site.server.url())
+        .expect("a valid URL")
+        .with_credentials(move || Ok(Credentials::new(Some(*issued.lock().expect("no panic")), "old")));
+    let first =
+        Elector::builder(store, "shop").ttl(TTL).every(SECOND, |_| Ok(())).start().expect("it starts");
+    leads(&first);
+
+    site.lock_out(|| *user.lock().expect("no panic") = "reader");
+    let _second = site.start("second");
+    site.wait_for_run("second");
+}
+
+#[test]
+fn on_a_cluster_the_standby_has_to_reach_the_node_that_the_leader_cannot() {
+    let cluster = Cluster::start();
+    let runners = ["first", "second"].map(|user| {
+        for node in (0..6).map(|index| cluster.node(index)) {
+            node.command(&["ACL", "SETUSER", user, "on", ">old", "~*", "&*", "+@all"]);
+        }
+        let url = cluster.url().replace("//", &format!("//{user}:old@"));
+        let builder = TaskRunner::builder(&url, "shop").task("tick", |_, (): ()| Ok::<_, String>(()));
+        let runner = builder.periodic("tick", &(), Schedule::every(SECOND)).start().expect("it starts");
+        wait_until(|| user == "second" || runner.is_leader());
+        runner
+    });
+    let lease = || eventually(CAP, || group_status(&cluster.url(), "shop")).lease;
+    let before = lease();
+    let lease_node = cluster.master_of(cluster.slot(&before.key));
+    let set_on_other_nodes = |user, password| {
+        for node in (0..3).filter(|index| *index != lease_node).map(|index| cluster.node(index)) {
+            set_password(node, user, password);
+            node.command(&["CLIENT", "KILL", "USER", user]);
+        }
+    };
+
+    set_on_other_nodes("second", "new");
+    set_on_other_nodes("first", "new");
+    thread::sleep(LONG_FAULT);
+    assert_eq!(lease().leader, before.leader);
+
+    set_on_other_nodes("second", "old");
+    eventually(MINUTE, || runners[1].is_leader().then_some(()).ok_or("no handover"));
 }
 
 #[test]
@@ -214,6 +333,7 @@ fn a_full_server_ends_no_term() {
             // A job that the fault strikes during a run steps down after a ttl, whatever the error.
             let site = Site { crontab_ttl: "10m", ..Site::new(job) };
             let _first = site.start_leader();
+            let _second = site.start_standby();
             let token = site.token();
             let mut admin = site.server.admin();
             site.lock_out(|| assert_eq!(admin.command(&["CONFIG", "SET", limit, "1"]).text(), "OK"));
@@ -242,11 +362,16 @@ fn a_full_server_ends_no_term_over_tls_or_in_another_database() {
         };
         let site = Site::on(server, Job::Every);
         let file = site.server.dir().join("first");
-        let builder =
-            Elector::builder(store, "shop").ttl(TTL).every(SECOND, move |_| Ok(fs::write(&file, "")?));
+        let builder = Elector::builder(store.clone(), "shop")
+            .ttl(TTL)
+            .every(SECOND, move |_| Ok(fs::write(&file, "")?));
         let elector = builder.start().expect("it starts");
         let term = leads(&elector);
         site.wait_for_run("first");
+        let as_second = store.with_credentials(|| Ok(Credentials::new(Some("second"), "old")));
+        let standby =
+            Elector::builder(as_second, "shop").every(SECOND, |_| Ok(())).start().expect("it starts");
+        wait_until(|| standby.current_leader().is_ok());
 
         let mut admin = site.server.admin();
         site.lock_out(|| assert_eq!(admin.command(&["CONFIG", "SET", "maxclients", "1"]).text(), "OK"));
@@ -271,6 +396,7 @@ fn a_leader_that_makes_way_reports_the_cause() {
             true => site.proxy.retarget(elsewhere.server.address()),
             false => site.set_password("new"),
         });
+        let _second = site.start("second");
 
         let failure = eventually(MINUTE, || {
             errors.try_iter().find(|error| error.kind() == ErrorKind::Failed).ok_or("it still leads")
@@ -317,8 +443,10 @@ fn a_leader_with_an_unrecorded_success_makes_way_only_once_the_next_run_is_due()
 
         // The run succeeds once its instance is locked out.
         gate.hold(|| site.lock_out(|| site.proxy.refuse(true)));
+        let token = site.token();
+        let _second = site.start("second");
         thread::sleep(LONG_FAULT);
-        let still_leads = site.token().is_some();
+        let still_leads = site.token() == token;
         site.proxy.refuse(false);
         assert_eq!(still_leads, period == DECADE, "once_per: {is_once_per}");
     });

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{report, report_repeated};
 use crate::election::{
-    Error, GroupStatus, Leadership, LockoutWatch, RunLog, RunOutcome, RunRecord, is_connect_error,
+    Error, GroupStatus, Leadership, LockoutWatch, RunLog, RunOutcome, RunRecord, is_record_inaccessible,
 };
 use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
 use crate::jobs::run_log::JobChange;
@@ -65,7 +65,7 @@ impl ScheduledJob {
         if self.token != leadership.token() {
             self.token = leadership.token();
             self.failed_calls = None;
-            self.lockout = LockoutWatch::default();
+            self.lockout.reset();
             self.planner.promoted();
         }
 
@@ -168,9 +168,9 @@ impl ScheduledJob {
     /// Like [`check_call`](Self::check_call), but a leader that is locked out does not wait for a long ttl. After a run it
     /// does, since a handover gets that run repeated.
     fn check_call_before_run<T>(&mut self, leadership: &Leadership, result: Result<T, Error>) -> Option<T> {
-        let connect_error = result.as_ref().err().filter(|error| is_connect_error(*error));
-        if self.lockout.is_locked_out(leadership, connect_error.is_some())
-            && let Some(error) = connect_error
+        let cause = result.as_ref().err().filter(|error| is_record_inaccessible(*error));
+        if self.lockout.should_make_way(leadership, cause)
+            && let Some(error) = cause
         {
             self.say_repeated(LockoutWatch::MESSAGE, error);
             leadership.step_down();

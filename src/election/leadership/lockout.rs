@@ -2,94 +2,132 @@
 //!
 //! A job has other connections than its election. So an instance that can open no new one, as after a change of password that
 //! has missed it, may renew its lease for ever without doing the job. It is *locked out*.
+//!
+//! The error does not tell whether the other instances would get it too, so the leader asks them:
+//!
+//! 1. It leaves a request in the term key, over the election's connection (`seek_volunteer.lua`).
+//! 2. A standby sees that with its next attempt, and answers over a new connection (`store/redis/session/volunteer.rs`). If
+//!    that works, it is the *volunteer*. A crontab's machines make no such attempts. They answer when they poll its
+//!    record, over the connection that their jobs use.
+//! 3. If the job still fails 10 s later, the fault is the leader's own, and it makes way for the volunteer.
 
 use std::error::Error;
 use std::iter;
 use std::time::Duration;
 
-use super::{Leadership, LeaseLookup};
+use super::Leadership;
 use crate::base::Instant;
+use crate::election::model::{Action, Answer, LeaseOperation};
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 
-/// How often a job that cannot connect checks whether its election still reaches Redis.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// How often a leader that is locked out asks for a volunteer.
+const ASK_EVERY: Duration = Duration::from_secs(4);
+/// Each thread of a queue's leader has a watch. In lockstep, one of them could always overwrite another's request.
+const JITTER: Duration = Duration::from_secs(1);
 
-/// Follows the attempts of a leader's job. It finds a lockout after 20 s at the earliest.
-#[derive(Clone, Copy, Debug, Default)]
+/// Follows the attempts of a leader's job.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LockoutWatch {
-    /// `None` unless the last attempt has failed to connect.
-    check_at: Option<Instant>,
-    /// Whether the election reached Redis at the last check. One check is not enough, since an outage may just have ended.
-    has_reached_redis: bool,
+    /// `None` unless the last attempt was locked out.
+    lockout: Option<Lockout>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Lockout {
+    since: Instant,
+    ask_at: Instant,
 }
 
 impl LockoutWatch {
     /// What to tell the user, before the job's error.
-    pub(crate) const MESSAGE: &str =
-        "this instance steps down, because it holds the lease but cannot connect to Redis for its work";
+    pub(crate) const MESSAGE: &str = "this instance steps down, because a standby can use Redis while it cannot connect or is denied access";
 
-    /// Notes an attempt, and returns whether the leader should make way. A check blocks for one call of the election.
-    pub(crate) fn is_locked_out(&mut self, leadership: &Leadership, cannot_connect: bool) -> bool {
-        self.note(cannot_connect, Instant::now(), || {
-            leadership.is_valid() && leadership.look_up_lease() == LeaseLookup::Held
-        })
+    /// Notes an attempt, and returns whether the leader should make way. `cause` is the attempt's error if it was locked out.
+    ///
+    /// Asking for a volunteer blocks for at most `ASK_LIMIT`.
+    pub(crate) fn should_make_way<E>(&mut self, leadership: &Leadership, cause: Option<&E>) -> bool
+    where
+        E: Error + 'static,
+    {
+        let Some(cause) = cause else {
+            self.reset();
+            return false;
+        };
+        let pause = rand::random_range(ASK_EVERY - JITTER..ASK_EVERY + JITTER);
+        let Some(lasted) = self.note_failure(Instant::now(), pause) else { return false };
+        let Some(group) = leadership.group() else { return false };
+        // The only shards with such a job are those of a crontab, whose machines all poll one record.
+        let group = if group.is_shard() { &group.crontab_record() } else { group };
+
+        // Every volunteer reaches the node with the group's own keys.
+        let key = calls_in(cause)
+            .find_map(CallError::unreachable_key)
+            .filter(|key| !key.contains(group.hash_tag()));
+        let request = LeaseOperation {
+            unreachable_key: key.map(Box::from),
+            ..LeaseOperation::new(group, Action::SeekVolunteer { token: leadership.token(), lasted })
+        };
+        leadership.is_valid() && leadership.ask_store(request) == Some(Answer::Volunteered)
     }
 
-    fn note(&mut self, cannot_connect: bool, now: Instant, reaches_redis: impl FnOnce() -> bool) -> bool {
-        if !cannot_connect {
-            *self = Self::default();
-            return false;
-        }
-        if now < *self.check_at.get_or_insert(now + CHECK_EVERY) {
-            return false;
-        }
+    /// Notes that the job is not locked out.
+    pub(crate) fn reset(&mut self) {
+        self.lockout = None;
+    }
 
-        let had_reached_redis = self.has_reached_redis;
-        self.has_reached_redis = reaches_redis();
-        self.check_at = Some(now + CHECK_EVERY);
-        had_reached_redis && self.has_reached_redis
+    /// If it is time to ask for a volunteer, returns how long the lockout has lasted.
+    fn note_failure(&mut self, now: Instant, pause: Duration) -> Option<Duration> {
+        let lockout = self.lockout.get_or_insert(Lockout { since: now, ask_at: now + pause });
+        if now < lockout.ask_at {
+            return None;
+        }
+        lockout.ask_at = now + pause;
+        Some(now.saturating_duration_since(lockout.since))
     }
 }
 
-/// Whether a call has failed to connect or to log in. Any other refusal by Redis, such as that of a full server, would meet
-/// the next leader too.
+/// Whether a call has failed to connect or to log in.
 pub(crate) fn is_connect_error(error: &(dyn Error + 'static)) -> bool {
-    let mut causes = iter::successors(Some(error), |&error| error.source());
-    let Some(call) = causes.find_map(|cause| cause.downcast_ref::<CallError>()) else { return false };
+    let Some(call) = calls_in(error).next() else { return false };
+    let is_unsent = call.outcome() == Outcome::NotSent;
     match call.code() {
-        None => call.outcome() == Outcome::NotSent && !call.may_be_full_server(),
+        None => is_unsent,
         Some(ErrorCode::NoAuth | ErrorCode::WrongPass) => true,
-        // Proxies refuse a login with codes of their own.
-        Some(_) => call.outcome() == Outcome::NotSent && call.class() == ErrorClass::Permanent,
+        // Proxies refuse a login with codes of their own. A transient refusal, as by a full server, is nobody's own fault.
+        Some(_) => is_unsent && calls_in(error).any(|call| call.class() == ErrorClass::Permanent),
     }
+}
+
+/// Whether a call about the group's record has failed to connect, or lacks a permission. A volunteer uses the same
+/// commands, so it has neither fault.
+pub(crate) fn is_record_inaccessible(error: &(dyn Error + 'static)) -> bool {
+    let is_denied = matches!(
+        CallError::code_in(error),
+        Some(ErrorCode::NoPermission | ErrorCode::NoKeyPermission | ErrorCode::DeniedInScript)
+    );
+    is_denied || is_connect_error(error)
+}
+
+/// The failed calls among an error and its sources, the outermost first.
+fn calls_in<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a CallError> {
+    iter::successors(Some(error), |&error| error.source()).filter_map(|cause| cause.downcast_ref())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The first second in which a job that tries once a second is locked out.
-    fn locked_out_at(cannot_connect: fn(u64) -> bool, reaches_redis: fn(u64) -> bool) -> Option<u64> {
+    #[test]
+    fn a_leader_asks_every_four_seconds_and_a_success_restarts_the_lockout() {
         let mut watch = LockoutWatch::default();
-        (0..600).find(|&second| {
-            watch.note(cannot_connect(second), Instant::from_millis(1000 * second), || reaches_redis(second))
-        })
-    }
-
-    #[test]
-    fn a_job_is_locked_out_if_only_its_election_reaches_redis() {
-        assert_eq!(locked_out_at(|_| true, |_| true), Some(20));
-        assert_eq!(locked_out_at(|_| true, |second| second >= 100), Some(110), "after an outage");
-    }
-
-    #[test]
-    fn an_outage_or_a_job_that_sometimes_connects_is_no_lockout() {
-        assert_eq!(locked_out_at(|_| true, |_| false), None);
-        assert_eq!(
-            locked_out_at(|second| second < 105, |second| second >= 100),
-            None,
-            "the job is back later"
-        );
-        assert_eq!(locked_out_at(|second| second % 15 != 0, |_| true), None);
+        let mut requests = Vec::new();
+        for second in 0..16 {
+            if second == 10 {
+                watch.reset();
+            } else if let Some(lasted) = watch.note_failure(Instant::from_millis(1000 * second), ASK_EVERY) {
+                requests.push((second, lasted.as_secs()));
+            }
+        }
+        assert_eq!(requests, [(4, 4), (8, 8), (15, 4)]);
     }
 }

@@ -30,10 +30,13 @@ use super::{CommonState, Leadership};
 use crate::base::Instant;
 use crate::base::caught;
 use crate::base::log;
-use crate::election::model::{Error, ErrorKind, Group, Inspection, Measurements, Reason, Role, Status};
+use crate::election::model::{
+    Answer, Error, ErrorKind, Group, LeaseOperation, Measurements, Reason, Role, Status,
+};
+use crate::redis::CallError;
 
-/// Asks the driver who holds the lease. The answer goes to the sender.
-type LookFunction = dyn Fn(Sender<Result<Inspection, Error>>) + Send + Sync;
+/// Has the driver send an operation over the election's connection. The answer goes to the sender.
+type AskFunction = dyn Fn(Box<LeaseOperation>, Sender<Result<Answer, CallError>>) + Send + Sync;
 
 /// Starts a thread with this name and body, which a stop waits for.
 type SpawnFunction = dyn Fn(&str, Box<dyn FnOnce() + Send>) -> Result<(), Error> + Send + Sync;
@@ -74,7 +77,7 @@ pub(crate) enum LeaseUse {
 pub(crate) struct DriverLink {
     /// The keys that fenced writes check.
     pub(crate) group: Group,
-    pub(crate) look: Box<LookFunction>,
+    pub(crate) ask: Box<AskFunction>,
     /// Reports that the job of the term with this token has failed.
     pub(crate) fail: Box<dyn Fn(u64, Error, IfEnded) + Send + Sync>,
     /// Reports an error that does not end the term.

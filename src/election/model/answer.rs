@@ -40,8 +40,10 @@ pub enum Answer {
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
     /// failure: a later term has begun.
     Outdated,
-    /// To a failure: it was recorded.
+    /// To a failure, or a request for a volunteer: it was recorded.
     Recorded,
+    /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
+    Volunteered,
 }
 
 /// A lease that an instance holds, or that strict mode has [parked](Self::is_parked).

@@ -112,6 +112,12 @@ impl Group {
         format!("{{{lease}}}:shard:{}", digest(""))
     }
 
+    /// For a job of a crontab: a pseudo-shard with the keys of [`crontab_of`](Self::crontab_of).
+    pub(crate) fn crontab_record(&self) -> Self {
+        let lease = Self::crontab_of(self.hash_tag());
+        Self { term: Self::term_of(&lease).into(), lease: lease.into(), ..self.clone() }
+    }
+
     /// The key of the record of the instances that share a group's shards.
     pub(crate) fn membership_of(lease: &str) -> String {
         format!("{{{lease}}}:shards")

@@ -20,6 +20,8 @@ pub struct LeaseOperation {
     pub(crate) action: Action,
     /// For a release or a failure: why the term ended.
     pub(crate) reason: Option<EndReason>,
+    /// For a request for a volunteer: a key on the cluster node that the leader cannot reach.
+    pub(crate) unreachable_key: Option<Box<str>>,
     pub(crate) strict: Option<Strictness>,
     /// Set by strict mode: a data set that the script may record as known.
     pub(crate) data_set: Option<DataSetId>,
@@ -43,6 +45,7 @@ impl LeaseOperation {
             action,
             strict: None,
             reason: None,
+            unreachable_key: None,
             data_set: None,
         }
     }
@@ -97,6 +100,8 @@ pub(crate) enum Action {
     Resign,
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64 },
+    /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
+    SeekVolunteer { token: u64, lasted: Duration },
 
     // A session sends the remaining actions itself, as follow-ups.
     /// Notify all followers of a release, once the successor has had its head start.

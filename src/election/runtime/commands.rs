@@ -6,7 +6,8 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use crate::election::leadership::{Event, IfEnded, SharedState};
-use crate::election::model::{Error, Inspection};
+use crate::election::model::{Answer, Error, LeaseOperation};
+use crate::redis::CallError;
 
 /// The longest wait to send a command. The driver takes one in microseconds, unless it gets no CPU.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
@@ -40,8 +41,8 @@ pub(crate) enum Command {
     SendErrorEvent(Error),
     /// Renew the lease at once, because it seems to be gone.
     RenewNow,
-    /// Ask the store who leads.
-    Look { done: Sender<Result<Inspection, Error>> },
+    /// Ask the store something that does not concern the machine, such as who leads.
+    Ask { operation: Box<LeaseOperation>, done: Sender<Result<Answer, CallError>> },
     /// End the election.
     Stop,
 }

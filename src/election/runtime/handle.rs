@@ -87,8 +87,7 @@ pub(super) fn new_shared_state(
         Box::new(move |token, error, if_ended| driver.send_surely(Command::Fail { token, error, if_ended }));
 
     let driver = commands.clone();
-    // Asks the store who leads.
-    let look = Box::new(move |done| driver.send(Command::Look { done }));
+    let ask = Box::new(move |operation, done| driver.send(Command::Ask { operation, done }));
 
     let driver = commands.clone();
     let report = Box::new(move |error| driver.send(Command::ReportDelay(error)));
@@ -97,6 +96,6 @@ pub(super) fn new_shared_state(
     let renew_now = Box::new(move || driver.send(Command::RenewNow));
 
     let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
-    let link = DriverLink { group, look, fail, report, renew_now, spawn, common };
+    let link = DriverLink { group, ask, fail, report, renew_now, spawn, common };
     Arc::new(SharedState::new(done_with_term).with_link(link))
 }

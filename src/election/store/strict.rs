@@ -335,6 +335,7 @@ mod tests {
             strict,
             reason: None,
             data_set: None,
+            unreachable_key: None,
         }
     }
 

@@ -66,6 +66,7 @@ impl TestInstance {
             action,
             reason: None,
             data_set: None,
+            unreachable_key: None,
             strict: self.strict,
         }
     }

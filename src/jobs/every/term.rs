@@ -10,7 +10,8 @@ use crate::base::{
     Backoff, Instant, between, defer_on_this_thread, locked, log, message_of, since_epoch, with_causes,
 };
 use crate::election::{
-    Error, ErrorKind, GroupAddress, Leadership, LockoutWatch, RunScope, Setback, WorkResult, is_connect_error,
+    Error, ErrorKind, GroupAddress, Leadership, LockoutWatch, RunScope, Setback, WorkResult,
+    is_record_inaccessible,
 };
 use crate::records::{RunOutcome, RunRecord};
 
@@ -177,7 +178,7 @@ impl<'a> EveryTerm<'a> {
         Err(end_of_term)
     }
 
-    /// Reports each failure of the call. Fails when the term has ended, or if this instance is locked out after `due_at`.
+    /// Reports each failure of the call. Fails when the term has ended, or to make way for a standby after `due_at`.
     fn retry_during_term<T>(&self, due_at: Instant, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
         let mut lockout = LockoutWatch::default();
@@ -190,8 +191,8 @@ impl<'a> EveryTerm<'a> {
             self.leadership.check()?;
 
             let is_misrouted = error.is_term_unknown();
-            let cannot_connect = is_misrouted || is_connect_error(&error);
-            if Instant::now() >= due_at && lockout.is_locked_out(self.leadership, cannot_connect) {
+            let cause = (is_misrouted || is_record_inaccessible(&error)).then_some(&error);
+            if Instant::now() >= due_at && lockout.should_make_way(self.leadership, cause) {
                 let message = if is_misrouted { MISROUTED } else { LockoutWatch::MESSAGE };
                 return Err(Error::locked_out(message, error));
             }

@@ -38,6 +38,13 @@ impl RunLog {
         written.map_err(|error| self.write_error(error))
     }
 
+    /// Answers the request of a machine that is locked out. `now` is by the server's clock.
+    pub(crate) fn volunteer_for_crontab(&self, id: &str, now: SystemTime) -> Result<(), Error> {
+        let updates = [LOCKED_OUT.set(String::new()), VOLUNTEER.set((now, id.to_owned()))];
+        let written = self.call(|session| session.set(&Group::crontab_of(self.group.lease()), &updates));
+        written.map_err(|error| self.write_error(error))
+    }
+
     /// The log of another job of this job's crontab.
     pub(crate) fn sibling(&self, name: &str) -> Result<Self, Error> {
         let (crontab, _) = self.group.name().rsplit_once('/').unwrap_or_default();

@@ -86,11 +86,6 @@ impl QueueStore {
         })
     }
 
-    /// Whether all queues are sure to be on the server that has the group's lease.
-    pub(crate) fn shares_server_with_lease(&self) -> bool {
-        !self.keys.is_cluster
-    }
-
     /// Another queue of the same group. The two share their connections.
     pub(crate) fn sibling(&self, queue: &Queue) -> Result<Self, Error> {
         queue.check(&self.keys.group)?;

@@ -7,7 +7,7 @@ use super::{JobTable, PollResult, ROUND};
 use crate::base::{Instant, since_epoch};
 use crate::cli::cron::scheduled_job::pause_after_redis_errors;
 use crate::cli::output::report_repeated;
-use crate::election::{Error, LockoutWatch, is_connect_error};
+use crate::election::{Error, LockoutWatch, is_record_inaccessible};
 use crate::jobs::crontab::CrontabRecord;
 use crate::jobs::crontab::evidence::{Evidence, failing_since};
 use crate::jobs::planner::POLL_INTERVAL;
@@ -25,7 +25,8 @@ impl JobTable<'_> {
         let result = match self.sync_record() {
             Ok(record) => {
                 self.failed_polls = 0;
-                self.lockout = LockoutWatch::default();
+                self.lockout.reset();
+                self.volunteer_if_asked(&record);
                 self.follow_catalog(record.now);
                 Some(PollResult::of(&record))
             }
@@ -89,11 +90,19 @@ impl JobTable<'_> {
         }
     }
 
+    /// Tells a machine that is locked out that this one could run its jobs.
+    fn volunteer_if_asked(&self, record: &CrontabRecord) {
+        if record.seeks_volunteer && !self.is_stopping() {
+            // If this fails, the next poll tries again.
+            self.log.volunteer_for_crontab(self.shards.id(), record.now).ok();
+        }
+    }
+
     /// No job is visited while the polls fail, so none would step down by itself.
     fn make_way_if_locked_out(&mut self, error: &Error) {
         let mut terms = self.slots.values().filter_map(|slot| slot.leadership.as_ref());
         let Some(any_term) = terms.find(|term| term.is_valid()) else { return };
-        if !self.lockout.is_locked_out(any_term, is_connect_error(error)) {
+        if !self.lockout.should_make_way(any_term, is_record_inaccessible(error).then_some(error)) {
             return;
         }
 

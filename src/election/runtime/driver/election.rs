@@ -16,7 +16,7 @@ use super::send_queue::{Purpose, QueuedOperation};
 use crate::base::{Instant, log};
 use crate::election::leadership::{Event, LeaseUse, SharedState};
 use crate::election::model::{
-    Demotion, Error, ErrorKind, Group, Inspection, InstanceId, Leader, Operation, Reason, Timing, look,
+    Answer, Demotion, Error, ErrorKind, Group, InstanceId, Leader, LeaseOperation, Operation, Reason, Timing,
 };
 use crate::election::rules::machine::{
     Effect, ElectionActivity, Input, Machine, Moment, Participant, UserCodeState,
@@ -351,12 +351,16 @@ impl Election {
         self.timing.wait
     }
 
-    /// The operation that asks the store who leads. Its answer goes to `done`.
-    pub(super) fn look(&self, done: Sender<Result<Inspection, Error>>) -> QueuedOperation {
+    /// Gives another thread's question to the store its deadline. The answer goes to `done`.
+    pub(super) fn question(
+        &self,
+        operation: LeaseOperation,
+        done: Sender<Result<Answer, CallError>>,
+    ) -> QueuedOperation {
         QueuedOperation {
             election: self.number(),
-            purpose: Purpose::Look { done },
-            operation: look(self.group()),
+            purpose: Purpose::Question { done },
+            operation,
             until: Instant::now() + self.timing.look_limit(),
         }
     }

@@ -16,7 +16,7 @@ use super::listener::ListenerThread;
 use super::messages::{DriverMessage, MessageReceiver, Watcher};
 use super::send_queue::{Purpose, QueuedOperation, SendQueue};
 use crate::base::{Instant, log};
-use crate::election::model::{Answer, inspection};
+use crate::election::model::Answer;
 use crate::election::rules::machine::Input;
 use crate::election::runtime::callbacks::queue::CallQueue;
 use crate::election::runtime::callbacks::rules::CallbackWait;
@@ -163,9 +163,9 @@ impl EventLoop {
         // If the election has stopped, the command is dropped, which disconnects the channel for its answer.
         let Some(election) = self.elections.get_mut(&number) else { return };
 
-        if let Command::Look { done } = command {
-            // Asking who leads does not involve the machine.
-            self.unsent.waiting.push(election.look(done));
+        if let Command::Ask { operation, done } = command {
+            // A question does not involve the machine.
+            self.unsent.waiting.push(election.question(*operation, done));
         } else if let Some(input) = election.accept(command) {
             self.deliver(number, input);
         }
@@ -291,10 +291,10 @@ impl EventLoop {
                     log::debug!("group {group:?}: could not record the failure: {error}");
                 }
             }
-            Purpose::Look { done } => {
-                if let Some(election) = self.elections.get(&queued.election) {
+            Purpose::Question { done } => {
+                if self.elections.contains_key(&queued.election) {
                     // The caller may have timed out.
-                    done.try_send(inspection(election.group(), result)).ok();
+                    done.try_send(result).ok();
                 }
             }
         }

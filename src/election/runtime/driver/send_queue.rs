@@ -12,9 +12,10 @@ use crossbeam_channel::Sender;
 
 use super::reconnects::Reconnects;
 use crate::base::Instant;
-use crate::election::model::{Action, Error, Inspection, LeaseOperation};
+use crate::election::model::{Action, Answer, LeaseOperation};
 use crate::election::rules::machine::Moment;
 use crate::election::runtime::commands::ElectionId;
+use crate::redis::CallError;
 
 /// The most operations in one pipeline. Each may carry its script, so this bounds the memory of a request.
 const LARGEST_BATCH: usize = 512;
@@ -39,8 +40,8 @@ pub(super) enum Purpose {
     Machine { op: u64 },
     /// Nobody: it records a failed term.
     Record,
-    /// A user who asked who leads.
-    Look { done: Sender<Result<Inspection, Error>> },
+    /// Another thread, which has asked the store a question.
+    Question { done: Sender<Result<Answer, CallError>> },
 }
 
 #[derive(Default)]
@@ -171,7 +172,7 @@ impl BatchBackoff {
     fn pause_end(&self, queued: &QueuedOperation) -> Instant {
         match queued.purpose {
             // A user waits for it, so it does not pause.
-            Purpose::Look { .. } => self.failed_at,
+            Purpose::Question { .. } => self.failed_at,
             Purpose::Machine { .. } | Purpose::Record => {
                 let time_to_deadline = queued.until.saturating_duration_since(self.failed_at);
                 let longest_pause = time_to_deadline / PAUSE_DIVISOR;

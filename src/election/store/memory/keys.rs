@@ -127,6 +127,8 @@ impl GroupKeys {
             // Here the id names the successor, not the caller.
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
             Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
+            // A job needs no connection to this store, so no standby could do better than the leader.
+            Action::SeekVolunteer { .. } => Ok(self.look(server.now).into()),
             // An announcement changes no key, and its script always gives this answer.
             Action::Announce { .. } => Ok(Answer::Released.into()),
             Action::Withdraw { token } => Ok(self.withdraw(id, token, server.now).into()),

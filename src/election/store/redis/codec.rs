@@ -32,6 +32,7 @@ fn script_of(operation: &LeaseOperation) -> &'static str {
         (Action::Look, _) => script!("look.lua"),
         (Action::Resign, _) => script!("resign.lua"),
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
+        (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
 
         (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
         (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
@@ -90,6 +91,10 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
         Action::RecordFailure { token } => {
             command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
         }
+        Action::SeekVolunteer { token, lasted } => command
+            .arg(token)
+            .arg(millis(lasted))
+            .arg(operation.unreachable_key.as_deref().unwrap_or_default()),
         Action::Withdraw { token } => command.arg(id).arg(token),
         Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest_ttl).arg(replicas),
         Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
@@ -157,6 +162,8 @@ fn parse_single_word(action: Action, word: &str) -> Option<Answer> {
         ("handed", Action::Release { .. }) => Some(Answer::HandedOver),
         ("released", Action::Release { .. } | Action::Withdraw { .. }) => Some(Answer::Released),
         ("recorded", Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => Some(Answer::Recorded),
+        ("recorded", Action::SeekVolunteer { .. }) => Some(Answer::Recorded),
+        ("volunteered", Action::SeekVolunteer { .. }) => Some(Answer::Volunteered),
         // The request arrived too late to apply.
         ("ghost", Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => {
             Some(Answer::Outdated)

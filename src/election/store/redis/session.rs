@@ -4,6 +4,7 @@
 //! followers after a short *head start*, so that their attempts do not slow the successor down.
 
 mod strict;
+mod volunteer;
 
 use redis::Cmd;
 
@@ -22,6 +23,7 @@ pub(super) struct RedisSession {
     /// The first acquire also reads the eviction policy, so that this costs no round trip.
     has_read_policy: bool,
     strict: strict::StrictMode,
+    volunteer: volunteer::Volunteer,
 }
 
 impl Session for RedisSession {
@@ -58,7 +60,12 @@ impl Session for RedisSession {
 
 impl RedisSession {
     pub(super) fn new(connection: Connection) -> Self {
-        Self { connection, has_read_policy: false, strict: strict::StrictMode::default() }
+        Self {
+            connection,
+            has_read_policy: false,
+            strict: strict::StrictMode::default(),
+            volunteer: volunteer::Volunteer::default(),
+        }
     }
 
     /// Calls the batch's scripts in one round trip. `replica_wait` is a `WAIT` that strict mode sends after them.
@@ -92,6 +99,13 @@ impl RedisSession {
             self.has_read_policy = true;
             // A server that evicts keys wraps this reply with its policy, and `read_replies` needs the bare reply.
             unwrap_and_warn_of_eviction(first.group.name(), reply);
+        }
+        for (operation, reply) in batch.iter().zip(&mut replies) {
+            if is_acquire(operation)
+                && let Ok(reply) = reply
+            {
+                self.volunteer.unwrap_and_answer(operation, reply, &self.connection, deadline);
+            }
         }
         (self.read_replies(batch, replies), wait_reply)
     }

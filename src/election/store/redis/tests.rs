@@ -1,8 +1,9 @@
-//! Tests of the Redis store with a fake server.
+//! Tests of the Redis store with a fake server, except in `volunteers`.
 
 mod answers;
 mod regressions;
 mod scripts;
+mod volunteers;
 
 use std::net::TcpListener;
 use std::thread;
@@ -31,6 +32,7 @@ fn operation(action: Action) -> LeaseOperation {
         strict: None,
         reason: None,
         data_set: None,
+        unreachable_key: None,
     }
 }
 

@@ -52,7 +52,7 @@ impl Election {
                 None
             }
             // The driver's loop sends this straight to the store.
-            Command::Look { .. } => None,
+            Command::Ask { .. } => None,
         }
     }
 

@@ -66,7 +66,7 @@ fn a_pause_ends_when_the_store_is_back_a_user_asks_or_a_batch_is_full() {
         SendQueue::batch_succeeded,
         SendQueue::end_pause,
         |queue| {
-            let purpose = Purpose::Look { done: crossbeam_channel::bounded(1).0 };
+            let purpose = Purpose::Question { done: crossbeam_channel::bounded(1).0 };
             queue.waiting.push(QueuedOperation { purpose, ..queued(2, Action::Look, 22_000) });
         },
         |queue| queue.waiting.extend((1..LARGEST_BATCH).map(|_| queued(2, RELEASE, 22_000))),

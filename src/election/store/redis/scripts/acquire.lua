@@ -1,7 +1,7 @@
 -- Tries to win the lease with SET NX PX. `acquire` in includes/attempt.lua has the steps.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
--- Returns 'won', the token and the time (µs); what includes/held.lua returns; or 'ghost' for an outdated attempt.
+-- Returns 'won', the token and the time (µs); what `stand_by` returns; or 'ghost' for an outdated attempt.
 --#include "includes/follow.lua"
 
 local lease, term_key = unpack(KEYS)

@@ -32,6 +32,7 @@ local function shorten(lease, term_key, holder)
 end
 
 -- Records the caller as a standby, and says who holds the lease. A failure to record it must not stop the election.
+-- If the leader seeks a volunteer, the reply is wrapped in a list, after 'locked_out' and the request.
 local function stand_by(lease, term_key, caller, holder)
   local reply = held(lease, term_key, holder)
   local left, ttl = reply[3], tonumber(reply[7])
@@ -40,8 +41,8 @@ local function stand_by(lease, term_key, caller, holder)
     shorten(lease, term_key, holder)
     reply = held(lease, term_key, holder)
   end
-  pcall(record_standby, term_key, caller, reply[3])
-  return reply
+  local ok, request = pcall(record_standby, term_key, caller, reply[3])
+  return ok and request and {'locked_out', request, reply} or reply
 end
 
 -- Returns the script's reply if another instance holds the lease. Otherwise it returns nil and the lease's value.

@@ -23,10 +23,10 @@ local function clear_slots(term_key, fields)
 end
 
 -- Writes the caller's entry to its own slot, to a free one, or else in place of the last standby if that ranks lower.
--- `left` is the lease's PTTL.
+-- `left` is the lease's PTTL. Returns any request of a leader that is locked out.
 local function record_standby(term_key, caller, left)
   if caller.kind == 'shards' then return end
-  local now, entries, has_ranks = server_millis(), read_slots(term_key)
+  local now, entries, has_ranks, request = server_millis(), read_slots(term_key)
   local own, free = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
   local keeps_expired = is_ranked and caller.after_outage
@@ -40,7 +40,7 @@ local function record_standby(term_key, caller, left)
   local field = own or free
   if not field then
     local last = is_ranked and (ranked(term_key, now, keeps_expired) or {})[SLOTS]
-    if not last or last.rank >= caller.rank then return end
+    if not last or last.rank >= caller.rank then return request end
     field = last.field
   end
   -- A Go leader records no name, and the dashboard needs it.
@@ -53,4 +53,5 @@ local function record_standby(term_key, caller, left)
   if caller.rank ~= DEFAULT_RANK then
     redis.call('HSET', term_key, 'ranked', '1', field .. ':rank', caller.rank .. ' ' .. seen .. ' ' .. caller.id)
   end
+  return request
 end

@@ -1,0 +1,77 @@
+//! How a standby shows a leader that is locked out that it can connect. `leadership/lockout.rs` has the steps.
+
+use redis::{FromRedisValue, Value, cmd};
+
+use crate::base::log;
+use crate::election::model::LeaseOperation;
+use crate::redis::{CallError, Connection, Deadline, Request};
+
+/// Answers each of the leader's requests once.
+#[derive(Debug, Default)]
+pub(super) struct Volunteer {
+    /// The last request that this standby has tried to answer. An unanswered one stays, even after the leader has recovered.
+    last_request: String,
+    /// Whether that attempt has failed.
+    is_locked_out: bool,
+}
+
+impl Volunteer {
+    /// `follow.lua` wraps the reply to an acquire with any request of the leader. Replaces such a `reply` with the
+    /// acquire's own, and answers the request. Any other reply stays as it is.
+    pub(super) fn unwrap_and_answer(
+        &mut self,
+        acquire: &LeaseOperation,
+        reply: &mut Value,
+        connection: &Connection,
+        deadline: &Deadline,
+    ) {
+        let Some(request) = take_request(reply) else { return };
+        if request == self.last_request {
+            return;
+        }
+
+        let (_time, key) = request.split_once(' ').unwrap_or_default();
+        // The acquire must not time out because the new connection hangs.
+        let result = answer(acquire, key, connection.another(), &deadline.share(2));
+        if !self.is_locked_out
+            && let Err(error) = &result
+        {
+            let group = acquire.group.name();
+            log::warn!(
+                "group {group:?}: the leader has asked for a standby that can connect, but this one cannot: {error}"
+            );
+        }
+        self.is_locked_out = result.is_err();
+        self.last_request = request;
+    }
+}
+
+/// Takes the leader's request out of a reply.
+fn take_request(reply: &mut Value) -> Option<String> {
+    let [Value::BulkString(tag), request, inner_reply] = reply.as_sequence()? else { return None };
+    if tag != b"locked_out" {
+        return None;
+    }
+    let request = String::from_redis_value_ref(request).ok();
+    *reply = inner_reply.clone();
+    request
+}
+
+/// Reaches the cluster node with this key, unless the key is empty, and then records this instance as the volunteer.
+fn answer(
+    acquire: &LeaseOperation,
+    key: &str,
+    mut connection: Connection,
+    deadline: &Deadline,
+) -> Result<(), CallError> {
+    let mut run = |script: &str, keys: &[&str], arguments: &[&str]| {
+        let request = Request::one(keys[0], cmd("EVAL").arg(script).arg(keys.len()).arg(keys).arg(arguments));
+        connection.call(&request, deadline).remove(0)
+    };
+    if !key.is_empty() {
+        run("return 1", &[key], &[])?;
+    }
+    let LeaseOperation { group, id, .. } = acquire;
+    run(script!("volunteer.lua"), &[group.lease(), group.term()], &[id.as_str(), key])?;
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The request of a leader that is locked out, and a standby's answer, on a real server.
+
+use super::*;
+use crate::server::Server;
+
+struct Pair {
+    leader: Box<dyn Session>,
+    standby: Box<dyn Session>,
+    token: u64,
+    server: Server,
+}
+
+const ACQUIRE: Action =
+    Action::Acquire { attempt: 1, floor: 0, wait: CAP, rank: Rank::DEFAULT, after_outage: false };
+
+fn send(session: &mut dyn Session, operation: LeaseOperation) -> Answer {
+    let deadline = Deadline::new(Instant::now() + CAP, &session.waker());
+    let operation = LeaseOperation { ttl: Duration::from_secs(3600), ..operation };
+    session.execute(&[operation], &deadline).remove(0).expect("an answer")
+}
+
+impl Pair {
+    fn start() -> Self {
+        let server = Server::start();
+        let store = RedisStore::open(&server.url()).expect("a good URL");
+        let mut leader = store.open().expect("descriptors");
+        let Answer::Won { token, .. } = send(&mut *leader, operation(ACQUIRE)) else { panic!("no win") };
+        Self { leader, standby: store.open().expect("descriptors"), token, server }
+    }
+
+    fn finds_volunteer(&mut self, lockout_seconds: u64, key: &str) -> bool {
+        let action =
+            Action::SeekVolunteer { token: self.token, lasted: Duration::from_secs(lockout_seconds) };
+        let request = LeaseOperation { unreachable_key: Some(key.into()), ..operation(action) };
+        send(&mut *self.leader, request) == Answer::Volunteered
+    }
+
+    fn let_standby_try(&mut self) {
+        let answer =
+            send(&mut *self.standby, LeaseOperation { id: "the other".into(), ..operation(ACQUIRE) });
+        assert!(matches!(answer, Answer::Held(lease) if lease.token == Some(self.token)));
+    }
+
+    fn field(&self, name: &str) -> String {
+        self.server.command(&["HGET", example().term(), name]).text().to_owned()
+    }
+
+    fn set_age_of_answer(&self, seconds: i64) {
+        let now: i64 = self.server.command(&["TIME"]).list()[0].text().parse().expect("a number");
+        let answer = self.field("volunteer");
+        let (_, rest) = answer.split_once(' ').expect("a time");
+        self.server.command(&[
+            "HSET",
+            example().term(),
+            "volunteer",
+            &format!("{}000000 {rest}", now - seconds),
+        ]);
+    }
+}
+
+#[test]
+fn an_answer_counts_after_ten_seconds_for_its_own_lockout_and_key() {
+    let mut pair = Pair::start();
+    let key = "a key\nof two lines";
+    assert!(!pair.finds_volunteer(100, key));
+    pair.let_standby_try();
+
+    for (age, lockout, key) in [(0, 100, key), (61, 100, key), (-20, 100, key), (20, 15, key), (20, 100, "")]
+    {
+        pair.set_age_of_answer(age);
+        assert!(!pair.finds_volunteer(lockout, key), "{age} s, {lockout} s, {key:?}");
+    }
+    pair.set_age_of_answer(10);
+    assert!(pair.finds_volunteer(100, key));
+    assert_eq!(pair.field("successor"), format!("{} the other", pair.token));
+
+    let operators_choice = format!("{} third", pair.token);
+    pair.server.command(&["HSET", example().term(), "successor", &operators_choice]);
+    assert!(pair.finds_volunteer(100, key));
+    assert_eq!(pair.field("successor"), operators_choice);
+}
+
+#[test]
+fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
+    let mut pair = Pair::start();
+    pair.finds_volunteer(100, "first");
+    pair.let_standby_try();
+
+    for (age, reached) in [(0, "first"), (21, "second")] {
+        pair.set_age_of_answer(age);
+        assert!(!pair.finds_volunteer(100, "second"));
+        pair.let_standby_try();
+        assert!(pair.field("volunteer").ends_with(reached), "after {age} s");
+    }
+}
+
+#[test]
+fn a_standby_that_is_locked_out_too_tries_once_for_each_request() {
+    let mut pair = Pair::start();
+    pair.let_standby_try();
+    let mut admin = pair.server.admin();
+    admin.command(&["CONFIG", "SET", "maxclients", "1"]);
+
+    for requests in 1..=2 {
+        assert!(!pair.finds_volunteer(100, ""));
+        pair.let_standby_try();
+        pair.let_standby_try();
+        let stats = admin.command(&["INFO", "stats"]);
+        assert!(stats.text().contains(&format!("rejected_connections:{requests}\r")), "{stats:?}");
+    }
+    assert_eq!(admin.command(&["HEXISTS", example().term(), "volunteer"]).int(), 0);
+}
