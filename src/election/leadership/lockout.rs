@@ -40,7 +40,7 @@ struct Lockout {
 
 impl LockoutWatch {
     /// What to tell the user, before the job's error.
-    pub(crate) const MESSAGE: &str = "this instance steps down, because a standby can use Redis while it cannot connect or is denied access";
+    pub(crate) const MESSAGE: &str = "this instance steps down, because its work cannot connect to Redis or lacks a permission, and a standby can take over";
 
     /// Notes an attempt, and returns whether the leader should make way. `cause` is the attempt's error if it was locked out.
     ///

@@ -1,4 +1,4 @@
--- Answers the request of seek_volunteer.lua, unless another standby has.
+-- Answers the request of seek_volunteer.lua, unless another standby has, or the leader now asks about another key.
 -- KEYS: lease, term.
 -- ARGV: id, the key that the request named.
 --#include "../../../../lua/time.lua"
@@ -11,6 +11,7 @@ redis.call('GET', lease)
 redis.call('PTTL', lease)
 
 local answer = digits(server_micros()) .. ' ' .. id .. '\n' .. key
-if not redis.call('HMGET', term_key, 'locked_out')[1] then return end
+local request = redis.call('HMGET', term_key, 'locked_out')[1]
+if not request or request:match(' (.*)') ~= key then return end
 redis.call('HSET', term_key, 'volunteer', answer)
 redis.call('HDEL', term_key, 'locked_out')

@@ -1,15 +1,18 @@
 //! How a standby shows a leader that is locked out that it can connect. `leadership/lockout.rs` has the steps.
 
+use std::time::Duration;
+
 use redis::{FromRedisValue, Value, cmd};
 
 use crate::base::log;
-use crate::election::model::LeaseOperation;
+use crate::election::model::{Answer, LeaseOperation};
+use crate::election::store::redis::codec::parse_reply;
 use crate::redis::{CallError, Connection, Deadline, Request};
 
 /// Answers each of the leader's requests once.
 #[derive(Debug, Default)]
 pub(super) struct Volunteer {
-    /// The last request that this standby has tried to answer. An unanswered one stays, even after the leader has recovered.
+    /// The last request that this standby has tried to answer.
     last_request: String,
     /// Whether that attempt has failed.
     is_locked_out: bool,
@@ -31,8 +34,9 @@ impl Volunteer {
         }
 
         let (_time, key) = request.split_once(' ').unwrap_or_default();
-        // The acquire must not time out because the new connection hangs.
-        let result = answer(acquire, key, connection.another(), &deadline.share(2));
+        // If the new connection hangs, that must neither time the acquire out, nor delay a takeover after a crash.
+        let deadline = deadline.share(2).at_most(time_left_on_lease(acquire, reply).unwrap_or(Duration::MAX));
+        let result = answer(acquire, key, connection.another(), &deadline);
         if !self.is_locked_out
             && let Err(error) = &result
         {
@@ -55,6 +59,13 @@ fn take_request(reply: &mut Value) -> Option<String> {
     let request = String::from_redis_value_ref(request).ok();
     *reply = inner_reply.clone();
     request
+}
+
+fn time_left_on_lease(acquire: &LeaseOperation, reply: &Value) -> Option<Duration> {
+    match parse_reply(acquire, reply)?.answer {
+        Answer::Held(lease) => lease.remaining,
+        _ => None,
+    }
 }
 
 /// Reaches the cluster node with this key, unless the key is empty, and then records this instance as the volunteer.

@@ -95,6 +95,16 @@ fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
 }
 
 #[test]
+fn a_standby_ignores_an_old_or_damaged_request() {
+    let mut pair = Pair::start();
+    for request in ["1700000000000000 ", "no time", ""] {
+        pair.server.command(&["HSET", example().term(), "locked_out", request]);
+        pair.let_standby_try();
+        assert_eq!(pair.server.command(&["HEXISTS", example().term(), "volunteer"]).int(), 0, "{request:?}");
+    }
+}
+
+#[test]
 fn a_standby_that_is_locked_out_too_tries_once_for_each_request() {
     let mut pair = Pair::start();
     pair.let_standby_try();

@@ -27,6 +27,8 @@ end
 local function record_standby(term_key, caller, left)
   if caller.kind == 'shards' then return end
   local now, entries, has_ranks, request = server_millis(), read_slots(term_key)
+  -- The leader repeats its request, so one that is a minute old is left from a lockout that has ended.
+  request = request and now - (request:match('^%d+') or 0) / 1000 < 60000 and request
   local own, free = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
   local keeps_expired = is_ranked and caller.after_outage
