@@ -33,9 +33,13 @@ impl Volunteer {
             return;
         }
 
-        let (_time, key) = request.split_once(' ').unwrap_or_default();
         // If the new connection hangs, that must neither time the acquire out, nor delay a takeover after a crash.
-        let deadline = deadline.share(2).at_most(time_left_on_lease(acquire, reply).unwrap_or(Duration::MAX));
+        let deadline = deadline.share(2);
+        if time_left_on_lease(acquire, reply).is_some_and(|left| left < deadline.at().time_left()) {
+            return;
+        }
+
+        let (_time, key) = request.split_once(' ').unwrap_or_default();
         let result = answer(acquire, key, connection.another(), &deadline);
         if !self.is_locked_out
             && let Err(error) = &result

@@ -97,11 +97,39 @@ fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
 #[test]
 fn a_standby_ignores_an_old_or_damaged_request() {
     let mut pair = Pair::start();
-    for request in ["1700000000000000 ", "no time", ""] {
+    for request in ["1700000000000000 ", "9000000000000000 ", "no time"] {
         pair.server.command(&["HSET", example().term(), "locked_out", request]);
         pair.let_standby_try();
         assert_eq!(pair.server.command(&["HEXISTS", example().term(), "volunteer"]).int(), 0, "{request:?}");
     }
+}
+
+#[test]
+fn a_standby_does_not_answer_if_the_lease_could_expire_meanwhile() {
+    let mut pair = Pair::start();
+    pair.finds_volunteer(100, "");
+    for (time_left, answers) in [(CAP / 4, 0), (CAP, 1)] {
+        pair.server.command(&["PEXPIRE", example().lease(), &time_left.as_millis().to_string()]);
+        pair.let_standby_try();
+        assert_eq!(pair.server.command(&["HEXISTS", example().term(), "volunteer"]).int(), answers);
+    }
+}
+
+#[test]
+fn a_late_answer_leaves_a_request_about_another_key() {
+    let mut pair = Pair::start();
+    pair.finds_volunteer(100, "second");
+    let group = example();
+    pair.server.command(&[
+        "EVAL",
+        script!("volunteer.lua"),
+        "2",
+        group.lease(),
+        group.term(),
+        "late",
+        "first",
+    ]);
+    assert!(pair.field("locked_out").ends_with(" second"));
 }
 
 #[test]

@@ -23,12 +23,12 @@ local function clear_slots(term_key, fields)
 end
 
 -- Writes the caller's entry to its own slot, to a free one, or else in place of the last standby if that ranks lower.
--- `left` is the lease's PTTL. Returns any request of a leader that is locked out.
+-- `left` is the lease's PTTL. Returns any recent request of a leader that is locked out.
 local function record_standby(term_key, caller, left)
   if caller.kind == 'shards' then return end
   local now, entries, has_ranks, request = server_millis(), read_slots(term_key)
   -- The leader repeats its request, so one that is a minute old is left from a lockout that has ended.
-  request = request and now - (request:match('^%d+') or 0) / 1000 < 60000 and request
+  if request and math.abs(now - (request:match('^%d+') or 0) / 1000) > 60000 then request = nil end
   local own, free = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
   local keeps_expired = is_ranked and caller.after_outage
