@@ -292,7 +292,7 @@ impl<'a> Pair<'a> {
                     self.model.keys.standbys = Default::default();
                     for field in self.real_fields().keys() {
                         if field.contains(':')
-                            || ["terms", "since", "ranked", "runs", "reserved", "successor"]
+                            || ["terms", "since", "ranked", "runs", "reserved", "successor", "unconfirmed"]
                                 .contains(&&**field)
                         {
                             self.admin.command(&["HDEL", self.group.term(), field]);
