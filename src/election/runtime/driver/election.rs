@@ -351,7 +351,7 @@ impl Election {
         self.timing.wait
     }
 
-    /// Gives another thread's question to the store its deadline. The answer goes to `done`.
+    /// Adds a deadline to an operation that another thread has asked for. The answer goes to `done`.
     pub(super) fn question(
         &self,
         operation: LeaseOperation,
