@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-if ! type -P chromedriver >/dev/null && ! tests/apt.sh chromium-driver chromium-headless-shell; then
+if ! type -P chromedriver >/dev/null && ! tests/scripts/install_packages.sh chromium-driver chromium-headless-shell; then
     echo "$0: install Chromium or Chrome, and put its chromedriver on the PATH" >&2
     exit 1
 fi

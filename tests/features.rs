@@ -1,4 +1,4 @@
-//! The library in a program that turns on other features of its dependencies. `tests/features.sh` builds and runs this.
+//! The library in a program that turns on other features of its dependencies. `tests/scripts/check_features.sh` builds and runs this.
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -23,7 +23,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn write_zones() {
     let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
     let zone = [&b"TZif"[..], &[0; 16], &counts, &(9 * 3600_u32).to_be_bytes(), b"\0\0JST\0"].concat();
-    let directory = env::var("TZDIR").expect("tests/features.sh sets it");
+    let directory = env::var("TZDIR").expect("tests/scripts/check_features.sh sets it");
     for name in ["Europe/Berlin", "Mars/Olympus"] {
         let path = Path::new(&directory).join(name);
         fs::create_dir_all(path.parent().expect("a region")).expect("a writable directory");
@@ -91,7 +91,7 @@ impl Server {
     fn start() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let socket = directory.path().join("socket");
-        let mut command = Command::new(env::var("REDIS_SERVER").expect("tests/features.sh sets it"));
+        let mut command = Command::new(env::var("REDIS_SERVER").expect("tests/scripts/check_features.sh sets it"));
         command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
         let process = command.current_dir(&directory).stdout(Stdio::null()).spawn().expect("it starts");
         let server = Self { process, url: format!("unix://{}", socket.display()), _directory: directory };

@@ -37,7 +37,7 @@ one() {
 
 # Debian's redis-tools have the server, too, under another name; the package redis-server would start a service.
 install_debians() {
-    tests/apt.sh redis-tools || fail "no server: install redis-server or valkey-server, or set REDIS_SERVER"
+    tests/scripts/install_packages.sh redis-tools || fail "no server: install redis-server or valkey-server, or set REDIS_SERVER"
     ln -sf /usr/bin/redis-check-rdb "$1"
 }
 

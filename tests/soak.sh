@@ -49,6 +49,8 @@ tools        1  tests of the test tools
 loops       15  `tests/run.sh --all` with all rounds of its loops, and new random cases
 speed        4  tasks a second, beside what plain Redis commands reach
 benchmarks   8  builds every benchmark, and runs none
+shop         2  the application of the guide (lints, tests and a deploy of two instances), and the tokio example
+platforms    5  type checks with Rust 1.88, and for macOS, musl and Windows; needs rustup and micromamba
 features     6  a program that turns on other features of the dependencies; needs a network
 static       5  `demo`, `run`, `cron` and TLS in a static binary; needs x86-64, and installs musl-tools and a Rust target
 lowest       2  builds with the lowest version that Cargo.toml allows of each dependency; needs a network
@@ -70,7 +72,7 @@ upgrade_from() {
     local instance
     # The README's program is built only against the last release.
     [ "$1" = "$release" ] || set -- "$@" --skip readme::
-    instance=$(tests/release.sh "$1" "tests/soak/upgrade/$3.rs")
+    instance=$(tests/scripts/build_against_release.sh "$1" "tests/soak/upgrade/$3.rs")
     # These tests mostly wait and measure no time, so they run side by side.
     UPGRADE_RELEASE=$1 UPGRADE_FORMAT=$2 UPGRADE_INSTANCE=$instance \
         cargo test --test soak -- --test-threads=3 --show-output upgrade:: "${@:4}"
@@ -93,21 +95,21 @@ run() {
         ;;
     endings) cargo test --test server tasks::endings:: ;;
     dispatch)
-        type -P sqlite3 >/dev/null || tests/apt.sh sqlite3
+        type -P sqlite3 >/dev/null || tests/scripts/install_packages.sh sqlite3
         soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers)
         ;;
     fenced) soak fenced_writes:: ;;
     every)
-        type -P faketime >/dev/null || tests/apt.sh faketime
+        type -P faketime >/dev/null || tests/scripts/install_packages.sh faketime
         soak every::
         ;;
     timing | tasks | limits | lockouts | logins | shards | problems) soak "$1::" ;;
     # The three set-ups run side by side.
     chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: ;;
-    chaos-bugs) tests/soak/chaos/planted.sh ;;
+    chaos-bugs) tests/scripts/plant_chaos_bugs.sh ;;
     cron)
         if ((!short)); then
-            CRON_RELEASE=$(tests/release.sh "$release" taskrunner)
+            CRON_RELEASE=$(tests/scripts/build_against_release.sh "$release" taskrunner)
             export CRON_RELEASE
         fi
         soak cron::
@@ -122,7 +124,7 @@ run() {
     upgrade)
         # Each skipped test is about a feature that only some of the releases lack.
         local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
-        UPGRADE_README=$(tests/release.sh "$release" src/guide/examples/election.rs)
+        UPGRADE_README=$(tests/scripts/build_against_release.sh "$release" src/guide/examples/election.rs)
         export UPGRADE_README
         upgrade_from "$release" "$format" "$program" "${skip[@]}"
         ((!short)) || return 0
@@ -138,7 +140,7 @@ run() {
         local tested status=0
         cargo test --test server formats:: || status=1
         for tested in "$release" "$previous"; do
-            SOAK_FULL=0 tests/released/run.sh "$tested" || status=1
+            SOAK_FULL=0 tests/scripts/run_old_tests.sh "$tested" || status=1
         done
         return "$status"
         ;;
@@ -184,10 +186,12 @@ run() {
         cargo bench --no-run --bench '*'
         cargo check --locked --manifest-path benches/peers/Cargo.toml --target-dir target/peers
         ;;
-    windows) SOAK_FULL=0 tests/windows/run.sh ;;
-    features) tests/features.sh ;;
-    static) tests/static.sh ;;
-    lowest) tests/lowest_versions.sh ;;
+    windows) SOAK_FULL=0 tests/scripts/run_under_wine.sh ;;
+    features) tests/scripts/check_features.sh ;;
+    static) tests/scripts/check_static_binary.sh ;;
+    shop) tests/scripts/check_shop.sh ;;
+    platforms) tests/scripts/check_platforms.sh ;;
+    lowest) tests/scripts/check_lowest_versions.sh ;;
     *) fail "there is no $1; tests/soak.sh --list has the names" ;;
     esac
 }

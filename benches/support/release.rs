@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 /// Returns the executable, which is optimized if the benchmark is. Needs the git history.
 pub(crate) fn build(commit: &str, source: &str) -> PathBuf {
-    let mut build = Command::new("tests/release.sh");
+    let mut build = Command::new("tests/scripts/build_against_release.sh");
     // With the variables that cargo sets for this program, the nested build would compile some dependencies again.
     let is_inherited = |name: &str| {
         name == "OUT_DIR" || name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")

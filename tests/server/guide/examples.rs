@@ -100,7 +100,7 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
     }
 }
 
-/// `tests/shop.sh` runs that program, since this crate does not depend on tokio.
+/// `tests/scripts/check_shop.sh` runs that program, since this crate does not depend on tokio.
 #[test]
 fn the_guides_tokio_code_is_part_of_a_program() {
     let guide = include_str!("../../../src/guide/election.md");

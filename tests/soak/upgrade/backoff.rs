@@ -1,6 +1,6 @@
 //! The instance with a job of `every`, plus one that always fails and backs off.
 //!
-//! `tests/release.sh` also builds this file against 0.1.4, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.4, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "every.rs"]

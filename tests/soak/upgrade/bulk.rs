@@ -1,6 +1,6 @@
 //! The instance with priorities, plus bulk dispatches of maps and dead letters that a success supersedes.
 //!
-//! `tests/release.sh` also builds this file against 0.1.1, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.1, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "priorities.rs"]

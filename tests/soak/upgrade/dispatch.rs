@@ -1,6 +1,6 @@
 //! The instance with workflows, plus coalescing, idempotency keys, expiry, and delays within a batch.
 //!
-//! `tests/release.sh` also builds this file against e903b6a8, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against e903b6a8, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "workflows.rs"]

@@ -1,6 +1,6 @@
 //! The instance with a service, plus a job of `every` that spawns its work.
 //!
-//! `tests/release.sh` also builds this file against 0.1.3, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.3, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "services.rs"]

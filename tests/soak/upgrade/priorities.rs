@@ -1,6 +1,6 @@
 //! The instance with all options of a dispatch, plus priorities and finished tasks.
 //!
-//! `tests/release.sh` also builds this file against aed8c8dc, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against aed8c8dc, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "dispatch.rs"]

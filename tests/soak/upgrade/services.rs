@@ -1,6 +1,6 @@
 //! The instance with bulk dispatches, plus a service and a task that becomes a suspect.
 //!
-//! `tests/release.sh` also builds this file against 0.1.2, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.2, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "bulk.rs"]

@@ -1,6 +1,6 @@
 //! The basic instance, with limits and workflows.
 //!
-//! `tests/release.sh` also builds this file against 9215a0f, so it can use only what that release has.
+//! `tests/scripts/build_against_release.sh` also builds this file against 9215a0f, so it can use only what that release has.
 
 #[allow(dead_code, reason = "it is a program, too")]
 #[path = "basic.rs"]

@@ -4,7 +4,7 @@
 # Needs rustup for the targets, and micromamba for the old compiler.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # With a directory of its own, it can run beside other builds.
 export CARGO_TARGET_DIR=$PWD/target/platforms
@@ -39,6 +39,6 @@ done
 check "$windows" --features runner,tls --test windows "${readme[@]}"
 output=$(check "$windows" --lib --features cli 2>&1) || true
 [[ $output = *'the command line needs Linux or macOS'*'due to 1 previous error'* ]] || {
-    printf '%s\ntests/platforms.sh: expected a single error for Windows\n' "$output" >&2
+    printf '%s\ntests/scripts/check_platforms.sh: expected a single error for Windows\n' "$output" >&2
     exit 1
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the tests of this folder and the README's programs for Windows, and runs them under Wine. It installs Wine and
+# Builds tests/windows and the README's programs for Windows, and runs them under Wine. It installs Wine and
 # MinGW if they are missing. Arguments go to the tests.
 
 set -euo pipefail
@@ -12,8 +12,8 @@ export REDIS_SERVER WINDOWS_PROGRAMS=$target/windows/programs
 # A Wine installation of its own, which downloads neither Mono nor Gecko and adds no menu entries.
 export WINEPREFIX=$target/windows/wine WINEDEBUG=-all WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
 
-type -P wine >/dev/null || tests/apt.sh wine wine64
-type -P x86_64-w64-mingw32-gcc >/dev/null || tests/apt.sh gcc-mingw-w64-x86-64-win32
+type -P wine >/dev/null || tests/scripts/install_packages.sh wine wine64
+type -P x86_64-w64-mingw32-gcc >/dev/null || tests/scripts/install_packages.sh gcc-mingw-w64-x86-64-win32
 rustup target add "$windows"
 
 mkdir -p "$WINDOWS_PROGRAMS" "$WINEPREFIX"

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Plants bugs in a copy of the crate, one at a time, and checks that the chaos run's judge notices each.
 #
-#   tests/soak/chaos/planted.sh [NAME...]
+#   tests/scripts/plant_chaos_bugs.sh [NAME...]
 #
 # Each bug gets up to half an hour of faults. The verdicts and histories stay in target/planted.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 fail() {
-    printf 'planted.sh: %s\n' "$*" >&2
+    printf 'tests/scripts/plant_chaos_bugs.sh: %s\n' "$*" >&2
     exit 1
 }
 

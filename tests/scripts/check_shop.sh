@@ -3,7 +3,7 @@
 # Then hands the job of the tokio example over.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 server=$(tests/servers.sh)
 export CARGO_TARGET_DIR=$PWD/target

@@ -3,7 +3,7 @@
 # It needs a network. Arguments go to the tests.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs Debian packages for the tests, with sudo if necessary.
 #
-#   tests/apt.sh PACKAGE...
+#   tests/scripts/install_packages.sh PACKAGE...
 
 set -euo pipefail
 

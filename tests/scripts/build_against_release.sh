@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # Builds a program against an earlier release from the git history, and prints the path of the executable.
 #
-#   tests/release.sh RELEASE PROGRAM.rs [release]
+#   tests/scripts/build_against_release.sh RELEASE PROGRAM.rs [release]
 #
 # RELEASE is a version or a commit. The program is built as an example of it, so it can use its dependencies. With
 # `release` it is optimized. The program `taskrunner` is the release's own command line.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 fail() {
-    printf 'tests/release.sh: %s\n' "$*" >&2
+    printf 'tests/scripts/build_against_release.sh: %s\n' "$*" >&2
     exit 2
 }
 

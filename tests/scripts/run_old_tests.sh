@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs a release's own tests/local and tests/server, from the git history, on the current library and command line.
 #
-#   tests/released/run.sh RELEASE             all of them
-#   tests/released/run.sh RELEASE FILTER...   those whose path contains one of the filters
+#   tests/scripts/run_old_tests.sh RELEASE             all of them
+#   tests/scripts/run_old_tests.sh RELEASE FILTER...   those whose path contains one of the filters
 #
 # It passes if the failures are exactly those that exceptions.txt lists for this release.
 
@@ -10,7 +10,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 fail() {
-    printf 'tests/released/run.sh: %s\n' "$*" >&2
+    printf 'tests/scripts/run_old_tests.sh: %s\n' "$*" >&2
     exit 2
 }
 

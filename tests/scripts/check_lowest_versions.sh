@@ -3,7 +3,7 @@
 # It needs a network.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # A copy without the tests, since their dependencies would raise the versions.
 copy=target/lowest
