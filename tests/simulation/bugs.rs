@@ -101,6 +101,16 @@ pub(super) enum Bug {
     /// The lease expires a little before its ttl.
     LeaseExpiresEarly,
 
+    // Lockouts.
+    /// A leader that is locked out never makes way.
+    VolunteerIgnored,
+    /// It makes way as soon as it has asked.
+    RequestCountsAsAnswer,
+    /// An answer from before the lockout counts.
+    EarlierAnswerCounts,
+    /// The volunteer does not go before standbys that are locked out too.
+    VolunteerNotNamed,
+
     // What strict mode adds.
     /// A win counts that too few replicas have acknowledged.
     UnacknowledgedWinCounts,
@@ -275,6 +285,10 @@ impl Bug {
             ) => {
                 *answer = Answer::Renewed { left: ttl, resign: false };
             }
+            (Self::VolunteerIgnored, Action::SeekVolunteer { .. }, answer) => *answer = Answer::Recorded,
+            (Self::RequestCountsAsAnswer, Action::SeekVolunteer { .. }, answer) => {
+                *answer = Answer::Volunteered
+            }
             (Self::OnlyAttachedReplicasCount, ..) => {
                 said.counted = Some(CountedReplicas { replicas: server.replicas, missing_since: None });
             }
@@ -322,6 +336,8 @@ impl Bug {
         match (self, &mut call.action) {
             (Self::AcquireTakesAnyLease, Action::Acquire { .. })
             | (Self::ReleaseIgnoresHolder, Action::Release { .. }) => *lease = None,
+            (Self::EarlierAnswerCounts, Action::SeekVolunteer { lasted, .. }) => *lasted = Duration::MAX,
+            (Self::VolunteerNotNamed, Action::SeekVolunteer { token, .. }) => *token = 0,
             (Self::ShortTermsIgnored, _) => server.keys.standbys.terms.has_runs = true,
             (Self::RenewalCreatesLease, Action::Renew { .. }) => {
                 lease.get_or_insert_with(|| Lease { holder: id.clone(), expires });
@@ -418,6 +434,11 @@ fn every_planted_bug_breaks_its_promise() {
         (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),
         (CallbackJobNotWatched, Within, "its job is Hung"),
+        (VolunteerIgnored, Within, "the leader is locked out"),
+        (VolunteerNotNamed, Within, "the leader is locked out"),
+        // Only a fact ends a term.
+        (RequestCountsAsAnswer, Within, "makes way without a volunteer"),
+        (EarlierAnswerCounts, Within, "makes way without a volunteer"),
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),
         (NotificationsIgnored, Calm, "the takeover came"),

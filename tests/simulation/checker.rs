@@ -19,6 +19,8 @@ pub(super) struct Checker {
     /// Tokens may repeat if the term key was lost and the server's clock was set back.
     pub(super) term_lost: bool,
     pub(super) clock_back: bool,
+    /// How far a token may fall in a failover, since the servers' clocks differ.
+    clock_spread_us: u64,
     /// How each term's lease ended, by token.
     ended: HashMap<u64, Ended>,
     /// When the last lease ended, if nobody has won since.
@@ -42,6 +44,8 @@ pub(super) struct Figures {
     pub(super) faults: u64,
     /// How many jobs failed or hung.
     pub(super) broken_jobs: u64,
+    /// How many leaders made way because they were locked out.
+    pub(super) made_way: u64,
     /// How often a primary was replaced.
     pub(super) failovers: u64,
     /// How many replicas were added.
@@ -92,6 +96,7 @@ impl Checker {
             last_term: 0,
             term_lost: false,
             clock_back: false,
+            clock_spread_us: plan.clock_spread().div_ceil(1000),
             ended: HashMap::new(),
             vacant_since: None,
             expiries_in_a_row: 0,
@@ -121,8 +126,10 @@ impl Checker {
         let last = self.last_token;
         let excused = self.term_lost && self.clock_back;
         // Two primaries can give the same token in one microsecond. Who leads shows that only one of them counts.
-        let tied = self.conditions == Conditions::Failover && token == last;
-        self.holds(now, token > last || tied || excused, || format!("token {token} was given after {last}"));
+        let follows_clock = self.conditions == Conditions::Failover && token + self.clock_spread_us >= last;
+        self.holds(now, token > last || follows_clock || excused, || {
+            format!("token {token} was given after {last}")
+        });
         self.last_token = last.max(token);
         self.ended.remove(&token);
     }
@@ -155,7 +162,7 @@ impl Checker {
     pub(super) fn promoted(&mut self, now: Nanos, token: u64) {
         self.figures.promotions += 1;
         let last = std::mem::replace(&mut self.last_term, token);
-        let holds = token > last || !self.exact;
+        let holds = token + self.clock_spread_us > last || !self.exact;
         self.holds(now, holds, || format!("the term of token {token} begins after that of {last}"));
     }
 
@@ -201,6 +208,7 @@ impl Figures {
         self.commands += other.commands;
         self.faults += other.faults;
         self.broken_jobs += other.broken_jobs;
+        self.made_way += other.made_way;
         self.failovers += other.failovers;
         self.replacements += other.replacements;
         self.counted_failovers += other.counted_failovers;
@@ -222,6 +230,9 @@ impl fmt::Display for Figures {
         write!(f, "longest proof without a lease {} ‰ of ttl", self.worst_leftover)?;
         if self.broken_jobs > 0 {
             write!(f, "; {} jobs failed or hung", self.broken_jobs)?;
+        }
+        if self.made_way > 0 {
+            write!(f, "; {} leaders made way", self.made_way)?;
         }
         if self.failovers > 0 {
             write!(f, "; {} failovers, {} holds", self.failovers, self.holds)?;

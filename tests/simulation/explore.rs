@@ -148,7 +148,7 @@ fn small_world(renew_error: RenewErrorPolicy, ppm: [i64; 2], works: bool, story:
         replicas: 0,
         faults,
         quiet_at: HORIZON,
-        bug: None,
+        ..Plan::default()
     }
 }
 

@@ -58,6 +58,7 @@ pub(super) struct Instance {
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
     pub(super) jobs_hang: bool,
+    pub(super) locked_out_until: Nanos,
     pub(super) packet_faults: PacketFaults,
     pub(super) hole_out: Nanos,
     pub(super) hole_in: Nanos,
@@ -186,6 +187,7 @@ impl Instance {
             clean_ups_panic_until: 0,
             jobs_broken_until: 0,
             jobs_hang: false,
+            locked_out_until: 0,
             packet_faults: PacketFaults::default(),
             hole_out: 0,
             hole_in: 0,
@@ -215,6 +217,10 @@ impl Instance {
             now += 1;
         }
         now
+    }
+
+    pub(super) fn is_old_release(&self) -> bool {
+        self.settings.priority.is_none()
     }
 
     pub(super) fn ttl(&self) -> Duration {

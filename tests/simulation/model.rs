@@ -133,6 +133,24 @@ impl<'a> Pair<'a> {
         real
     }
 
+    /// After an attempt, the real session has answered any request for a volunteer. This does the same in the model.
+    fn volunteer_if_asked(&mut self, id: &InstanceId) {
+        let now = self.model.time(self.now);
+        if self.model.keys.asks_to_volunteer(id, now) {
+            self.model.keys.volunteer(id, now);
+            let fields = self.real_fields();
+            assert!(!fields.contains_key("locked_out"), "{id} has not answered");
+            // That script has read the real clock.
+            let (_time, rest) = fields["volunteer"].split_once(' ').expect("a time");
+            self.admin.command(&[
+                "HSET",
+                self.group.term(),
+                "volunteer",
+                &format!("{} {rest}", now.as_micros()),
+            ]);
+        }
+    }
+
     /// Executes a command of the Go version on both.
     fn go(&mut self, id: &str, ask: GoAsk) {
         let (lease, ttl) = (self.group.lease(), TTL.as_millis().to_string());
@@ -444,6 +462,35 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     ];
     println!("{:?}", kinds.iter().zip(answers).collect::<Vec<_>>());
     assert!(answers.iter().all(|count| *count > 0), "some answer has never come");
+}
+
+/// The same for leaders that are locked out. Who wins after a release shows whom they have named.
+#[test]
+#[ignore = "needs a Redis server: tests/run.sh"]
+fn the_model_finds_volunteers_as_the_scripts_do() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let mut pair = Pair::new(&server, &mut admin, "volunteers");
+    let ids = ["a", "b", "c"].map(InstanceId::from);
+    let mut dice = Seed::new(1);
+    let (mut token, mut volunteers) = (0, 0);
+    for attempt in 1..600 {
+        pair.advance(Duration::from_millis(*dice.pick(&[1, 1, 1, 5000, 9999, 10_000, 50_000])));
+        let id = dice.pick(&ids);
+        let action = match dice.below(12) {
+            0 => Action::Resign,
+            1..4 => Action::Release { token },
+            4..8 => Action::SeekVolunteer { token, lasted: Duration::from_secs(*dice.pick(&[12, 100])) },
+            _ => Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false },
+        };
+        match pair.act(Manner { id, ttl: TTL, strict: None, ending: "stopped" }, action).expect("an answer") {
+            Answer::Won { token: won, .. } => token = won,
+            Answer::Held(_) if matches!(action, Action::Acquire { .. }) => pair.volunteer_if_asked(id),
+            Answer::Volunteered => volunteers += 1,
+            _ => {}
+        }
+    }
+    assert!(volunteers > 0);
 }
 
 /// The same on a server with three replicas, for each state of the count.

@@ -16,7 +16,7 @@ pub(super) const MS: Nanos = 1_000_000;
 pub(super) const LONGEST_RESERVATION: Duration = Duration::from_millis(550);
 
 /// The plan of a world.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) conditions: Conditions,
@@ -25,7 +25,11 @@ pub(super) struct Plan {
     pub(super) go: bool,
     /// How many replicas the primary has.
     pub(super) replicas: usize,
+    /// How far each server's clock is ahead. Empty if they agree.
+    pub(super) clocks: Vec<Nanos>,
     pub(super) faults: Vec<Fault>,
+    /// Whether the last leader is then locked out for good, and which other instances are, one bit for each.
+    pub(super) final_lockout: Option<u8>,
     /// When the last fault is over.
     pub(super) quiet_at: Nanos,
     /// A mistake that the code makes in this world.
@@ -33,11 +37,12 @@ pub(super) struct Plan {
 }
 
 /// The kinds of faults in a world.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(super) enum Conditions {
     /// Only crashes and stops, on a good network. Takeovers must be fast.
     Calm,
     /// Everything that the promises cover.
+    #[default]
     Within,
     /// Also faults that the promises exclude: lost data, deleted keys, a jumping wall clock.
     Outside,
@@ -104,6 +109,8 @@ pub(super) enum FaultKind {
     WorkEnds(usize),
     /// Its jobs fail, or hang under a heartbeat. A permanent fault outlasts all others.
     BrokenJobs { who: usize, hangs: bool, is_permanent: bool },
+    /// Its election works, but it can open no connection for its job, or as a volunteer.
+    Lockout(usize),
     /// Requests and replies are lost, late or doubled.
     PacketFaults(usize, PacketFaults),
     /// What it sends arrives after the end, if at all.
@@ -250,14 +257,45 @@ impl Plan {
             let (kind, lasts) = fault;
             faults.push(Fault { at, lasts, kind });
         }
-        let mut plan: Self =
-            Self { seed, conditions, instances, go, replicas, quiet_at: 0, faults, bug: None };
+        let mut plan: Self = Self { seed, conditions, instances, go, replicas, faults, ..Self::default() };
         if is_strict && replicas > 0 && dice.below(2) == 0 {
             plan.add_maintenance(dice, span);
         } else if is_strict {
             plan.add_returns(dice);
         }
+        if replicas > 0 && dice.below(2) == 0 {
+            let most = *dice.pick(&[ttl / 100, ttl, 120_000]) * MS;
+            plan.clocks = (0..=replicas + plan.spares()).map(|_| dice.below(most)).collect();
+        }
+        // A lockout takes as long whatever the ttl, so it costs many renewals of a short lease. Fewer such worlds get one.
+        if conditions != Conditions::Calm && dice.below(15_000) < ttl.min(5_000) {
+            plan.add_lockouts(dice);
+        }
         plan.settled()
+    }
+
+    /// Locks instances out during the other faults, and after them.
+    fn add_lockouts(&mut self, dice: &mut Seed) {
+        let end = self.faults.last().map_or(0, |fault| fault.at);
+        for who in 0..self.instances.len() {
+            if dice.below(2) == 0 {
+                let at = dice.below(end / 2);
+                self.faults.push(Fault { at, lasts: dice.below(end), kind: FaultKind::Lockout(who) });
+            }
+        }
+        self.faults.sort_by_key(|fault| fault.at);
+
+        // An instance whose jobs stay broken would volunteer in vain.
+        let stays_broken =
+            |fault: &Fault| matches!(fault.kind, FaultKind::BrokenJobs { is_permanent: true, .. });
+        if !self.faults.iter().any(stays_broken) {
+            self.final_lockout = Some(dice.below(16) as u8);
+        }
+    }
+
+    /// The largest difference between two servers' clocks.
+    pub(super) fn clock_spread(&self) -> Nanos {
+        self.clocks.iter().max().unwrap_or(&0) - self.clocks.iter().min().unwrap_or(&0)
     }
 
     /// Sends a replica back to the old primary during some failovers.
@@ -391,6 +429,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, conditions, go, replicas, .. } = self;
         writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
+        writeln!(f, "  clocks ahead: {:?} ns, final lockout: {:?}", self.clocks, self.final_lockout)?;
         for (who, it) in self.instances.iter().enumerate() {
             let Settings { timing, ppm, works, is_guarded, has_callbacks, priority, .. } = it;
             writeln!(

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use super::plan::{MS, Nanos};
-use crate::election::model::{Answer, DataSetId, InstanceId, LeaseOperation, PARKED_PREFIX, ScriptReply};
+use crate::election::model::{
+    Action, Answer, DataSetId, InstanceId, LeaseOperation, PARKED_PREFIX, ScriptReply,
+};
 use crate::election::store::{GroupKeys, Lease, ServerState, StoredTerm};
 use crate::redis::{CallError, ErrorClass, Outcome};
 
@@ -120,6 +122,9 @@ impl Server {
         self.expire(now);
         let time = self.time(now);
         match ask {
+            Ask::Ours(LeaseOperation { action: Action::SeekVolunteer { token, lasted }, .. }) => {
+                Ok(self.keys.seek_volunteer(*token, *lasted, time).into())
+            }
             Ask::Ours(call) => {
                 let time_us = (self.wall + now) / 1000;
                 // The worst case: the server has not noticed that a subscriber is dead.

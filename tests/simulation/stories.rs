@@ -98,6 +98,7 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
         faults,
         quiet_at,
         bug,
+        ..Plan::default()
     }
 }
 

@@ -31,6 +31,7 @@ fn preferred_leaders(priorities: &[i64], faults: &[Fault], bug: Option<Bug>) -> 
             faults: faults.to_vec(),
             quiet_at: faults.iter().map(|fault| fault.at + fault.lasts).max().expect("a fault"),
             bug,
+            ..Plan::default()
         };
         let result = run(&plan, &mut Random::new(*seed), false);
         assert_eq!(result.broken, None, "{plan}");

@@ -4,7 +4,7 @@ use super::bugs::Bug;
 use super::chance::{Random, Seed};
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, OldPrimary, Plan, Settings};
 use super::world::{RunResult, run};
-use crate::election::model::Options;
+use crate::election::model::{Options, Strict};
 
 /// From the promotion until every instance has left the old primary: 1.3 s for the Sentinels, and 500 ms for us.
 const SWITCH: Nanos = 1800 * MS;
@@ -40,7 +40,17 @@ fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
         faults.extend([restart(1, at, dice.below(SWITCH)), restart(2, at, dice.below(DEMOTION))]);
     }
     let (conditions, quiet_at) = (Conditions::Failover, (FAILOVERS + 1) * 3 * DEMOTION);
-    let plan = Plan { seed, conditions, instances, go: false, replicas: 2, faults, quiet_at, bug };
+    let plan = Plan {
+        seed,
+        conditions,
+        instances,
+        go: false,
+        replicas: 2,
+        faults,
+        quiet_at,
+        bug,
+        ..Plan::default()
+    };
     run(&plan, &mut Random::new(seed), false)
 }
 
@@ -66,4 +76,44 @@ fn two_lead_if_instances_stay_with_the_old_primary() {
 #[test]
 fn two_lead_if_the_leader_does_not_renew_after_the_switch() {
     assert!(some_world_has_two_leaders(SWITCH, Some(Bug::ReconnectIgnored)));
+}
+
+/// Whether two instances lead after a failover that loses nothing, while the leader is cut off.
+fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>) -> bool {
+    let timing = Options { strict, ..Options::default() }.check().expect("the defaults are valid");
+    let instance = Settings {
+        timing,
+        ppm: 0,
+        origin: 1 << 40,
+        works: false,
+        priority: Some(0),
+        is_guarded: false,
+        has_callbacks: false,
+    };
+    let failover = FaultKind::Failover { to: 0, old: OldPrimary::Retired { left_within: 0 }, cut: None };
+    let plan = Plan {
+        conditions: Conditions::Failover,
+        instances: vec![instance; 2],
+        replicas: 2,
+        clocks: vec![0, ahead, ahead],
+        // Instance 0 leads after 5 s at the latest, and renews its lease at 7.5 s.
+        faults: vec![
+            Fault { at: 0, lasts: 6000 * MS, kind: FaultKind::Crash(1) },
+            Fault { at: 8000 * MS, lasts: DEMOTION, kind: FaultKind::HoleOut(0) },
+            Fault { at: 8100 * MS, lasts: 100 * MS, kind: failover },
+        ],
+        quiet_at: 8000 * MS + DEMOTION,
+        ..Plan::default()
+    };
+    let Some(broken) = run(&plan, &mut Random::new(0), false).broken else { return false };
+    assert!(broken.contains("is promoted while"), "{broken}");
+    true
+}
+
+/// An expiry is replicated as an absolute time. The safety margin is 250 ms.
+#[test]
+fn the_clocks_of_servers_must_agree_within_the_safety_margin_unless_the_group_is_strict() {
+    assert!(!two_lead_on_a_replica_that_is_ahead(200 * MS, None));
+    assert!(two_lead_on_a_replica_that_is_ahead(300 * MS, None));
+    assert!(!two_lead_on_a_replica_that_is_ahead(120_000 * MS, Some(Strict::replicas(2))));
 }

@@ -53,21 +53,7 @@ impl LockoutWatch {
             self.reset();
             return false;
         };
-        let pause = rand::random_range(ASK_EVERY - JITTER..ASK_EVERY + JITTER);
-        let Some(lasted) = self.note_failure(Instant::now(), pause) else { return false };
-        let Some(group) = leadership.group() else { return false };
-        // The only shards with such a job are those of a crontab, whose machines all poll one record.
-        let group = if group.is_shard() { &group.crontab_record() } else { group };
-
-        // Every volunteer reaches the node with the group's own keys.
-        let key = calls_in(cause)
-            .find_map(CallError::unreachable_key)
-            .filter(|key| !key.contains(group.hash_tag()));
-        let request = LeaseOperation {
-            unreachable_key: key.map(Box::from),
-            ..LeaseOperation::new(group, Action::SeekVolunteer { token: leadership.token(), lasted })
-        };
-        leadership.is_valid() && leadership.ask_store(request) == Some(Answer::Volunteered)
+        self.note_failure(Instant::now(), rand::random(), |lasted| seek_volunteer(leadership, cause, lasted))
     }
 
     /// Notes that the job is not locked out.
@@ -75,15 +61,43 @@ impl LockoutWatch {
         self.lockout = None;
     }
 
-    /// If it is time to ask for a volunteer, returns how long the lockout has lasted.
-    fn note_failure(&mut self, now: Instant, pause: Duration) -> Option<Duration> {
+    /// Notes an attempt that was locked out, and returns whether the leader should make way.
+    ///
+    /// If it is time to ask for a volunteer, calls `ask` with the lockout's duration. `dice` is a random number from 0 to 1.
+    pub(in crate::election) fn note_failure(
+        &mut self,
+        now: Instant,
+        dice: f64,
+        ask: impl FnOnce(Duration) -> Option<Answer>,
+    ) -> bool {
+        let pause = ASK_EVERY - JITTER + JITTER.mul_f64(2.0 * dice);
         let lockout = self.lockout.get_or_insert(Lockout { since: now, ask_at: now + pause });
         if now < lockout.ask_at {
-            return None;
+            return false;
         }
         lockout.ask_at = now + pause;
-        Some(now.saturating_duration_since(lockout.since))
+        ask(now.saturating_duration_since(lockout.since)) == Some(Answer::Volunteered)
     }
+}
+
+/// Asks the store for a volunteer. `None` if the term has ended, or the store does not answer.
+fn seek_volunteer(
+    leadership: &Leadership,
+    cause: &(dyn Error + 'static),
+    lasted: Duration,
+) -> Option<Answer> {
+    let group = leadership.group()?;
+    // The only shards with such a job are those of a crontab, whose machines all poll one record.
+    let group = if group.is_shard() { &group.crontab_record() } else { group };
+
+    // Every volunteer reaches the node with the group's own keys.
+    let key =
+        calls_in(cause).find_map(CallError::unreachable_key).filter(|key| !key.contains(group.hash_tag()));
+    let request = LeaseOperation {
+        unreachable_key: key.map(Box::from),
+        ..LeaseOperation::new(group, Action::SeekVolunteer { token: leadership.token(), lasted })
+    };
+    if leadership.is_valid() { leadership.ask_store(request) } else { None }
 }
 
 /// Whether a call has failed to connect or to log in.
@@ -114,20 +128,4 @@ fn calls_in<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a Ca
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_leader_asks_every_four_seconds_and_a_success_restarts_the_lockout() {
-        let mut watch = LockoutWatch::default();
-        let mut requests = Vec::new();
-        for second in 0..16 {
-            if second == 10 {
-                watch.reset();
-            } else if let Some(lasted) = watch.note_failure(Instant::from_millis(1000 * second), ASK_EVERY) {
-                requests.push((second, lasted.as_secs()));
-            }
-        }
-        assert_eq!(requests, [(4, 4), (8, 8), (15, 4)]);
-    }
-}
+mod tests;

@@ -9,6 +9,8 @@ mod keys;
 mod record;
 mod standbys;
 mod terms;
+#[cfg(test)]
+mod volunteers;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -62,6 +62,7 @@ impl<C: Chance> World<'_, C> {
             FaultKind::BrokenJobs { who, hangs, is_permanent } => {
                 self.break_jobs(who, hangs, if is_permanent { Nanos::MAX } else { fault_ends });
             }
+            FaultKind::Lockout(who) => self.lock_out(who, fault_ends),
             FaultKind::PacketFaults(who, packet_faults) => self.instances[who].packet_faults = packet_faults,
             FaultKind::HoleOut(who) => {
                 let it = &mut self.instances[who];

@@ -34,6 +34,13 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
+    /// Deletes the lease if its time is over.
+    pub(super) fn expire_lease(&mut self, node: usize) {
+        if self.servers.nodes[node].server.lease_ends().is_some_and(|at| at <= self.now) {
+            self.serve(node, Cause::Expired, |server, now| server.expire(now));
+        }
+    }
+
     pub(super) fn lease_ended(&mut self, before: Held, cause: Cause, after: &Held) {
         let now = self.now;
         let Some((holder, token)) = before else { return };

@@ -6,6 +6,7 @@ mod faults;
 mod go;
 mod jobs;
 mod lease;
+mod lockouts;
 mod maintenance;
 mod network;
 mod replication;
@@ -16,7 +17,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::chance::Chance;
-use super::checker::{Cause, Checker, Figures};
+use super::checker::{Checker, Figures};
 use super::instance::Instance;
 use super::plan::{Nanos, Plan, millis};
 use super::replicas::Servers;
@@ -27,6 +28,7 @@ use crate::election::store::GroupKeys;
 use crate::election::store::strict::ReplicaWait;
 use crate::redis::{CallError, ErrorClass, Outcome};
 use go::Go;
+use lockouts::LockedOutJob;
 use replication::Waiting;
 
 /// The number of the Go instance in events.
@@ -136,6 +138,8 @@ enum Event {
         life: u64,
         token: u64,
     },
+    /// A job that was locked out tries to connect again.
+    JobConnects(LockedOutJob),
     /// The lease may have expired.
     LeaseEnds {
         node: usize,
@@ -219,6 +223,8 @@ pub(super) struct World<'a, C> {
     struck: Vec<Option<usize>>,
     instances: Vec<Instance>,
     go: Option<Go>,
+    /// When standbys have answered a leader that was locked out.
+    volunteered_at: Vec<Nanos>,
     checker: Checker,
     /// A line for each event, if they are recorded.
     trace: Option<Vec<String>>,
@@ -249,14 +255,18 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         struck: vec![None; plan.faults.len()],
         instances,
         go,
+        volunteered_at: Vec::new(),
         checker: Checker::new(plan),
         trace: traced.then(Vec::new),
     };
     world.begin();
     let mut end = plan.pauses_end_at() + plan.patience();
+    let mut final_lockout = plan.final_lockout;
     while world.runs_to(end) {
         world.conclude();
-        if !world.deposes() {
+        if let Some(others) = final_lockout.take() {
+            end += world.lock_out_for_good(others);
+        } else if !world.deposes() {
             break;
         }
         end += plan.patience();
@@ -271,6 +281,9 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
 
 impl<C: Chance> World<'_, C> {
     fn begin(&mut self) {
+        for (node, ahead) in self.servers.nodes.iter_mut().zip(&self.plan.clocks) {
+            node.server.jump(*ahead as i64);
+        }
         for who in 0..self.instances.len() {
             self.start_process(who);
         }
@@ -307,6 +320,7 @@ impl<C: Chance> World<'_, C> {
         let go_leads = self.go.as_ref().is_some_and(|go| go.alive && go.leads);
         self.checker.holds(now, leads || go_leads, || "nobody leads, long after the last fault".to_owned());
         self.check_job_runs();
+        self.conclude_final_lockout();
     }
 
     /// In a group with a Go instance, each instance must get its turn: kills the leader, so that another one has to follow.
@@ -409,9 +423,8 @@ impl<C: Chance> World<'_, C> {
             Event::Returned { who, life, token } => self.returned(who, life, token),
             Event::CallbacksReturned { who, life, token } => self.callbacks_returned(who, life, token),
             Event::ServiceStarted { who, life, token } => self.service_started(who, life, token),
-            Event::LeaseEnds { node } => {
-                self.serve(node, Cause::Expired, |server, now| server.expire(now));
-            }
+            Event::JobConnects(job) => self.job_connects(job),
+            Event::LeaseEnds { node } => self.expire_lease(node),
             Event::GoTurn { life } => self.go_turn(life),
             Event::Exit { who, stops } => self.exit(who, stops),
             Event::Restart { who } => self.start_process(who),

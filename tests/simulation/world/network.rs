@@ -107,7 +107,7 @@ impl<C: Chance> World<'_, C> {
         };
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
         // First expire the lease, so that its end does not count as an effect of this request.
-        self.serve(node, Cause::Expired, |server, now| server.expire(now));
+        self.expire_lease(node);
         let is_old = self.instances.get(packet.who).is_some_and(|it| it.settings.priority.is_none());
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
@@ -189,6 +189,10 @@ impl<C: Chance> World<'_, C> {
         if let Some(concluded) = it.concluded.take() {
             return self.answered(who, op, after_follow_up(concluded.result, result));
         }
+        if matches!(request.action, Action::Acquire { .. }) && result.is_ok() {
+            self.volunteer_if_asked(who, node);
+        }
+        let it = &mut self.instances[who];
         let acknowledged = self.plan.bug.map_or(acknowledged, |bug| bug.acknowledged(&result, acknowledged));
         let operation = it.operation(request.action);
         let forget = self.plan.bug.and_then(|bug| bug.follow_up(&result));

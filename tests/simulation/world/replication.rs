@@ -202,7 +202,7 @@ impl<C: Chance> World<'_, C> {
         self.checker.figures.counted_failovers += u64::from(self.relies_on_count());
         self.note(|| format!("server {chosen} becomes the primary"));
         self.servers.promote(chosen);
-        self.serve(chosen, super::Cause::Expired, |server, now| server.expire(now));
+        self.expire_lease(chosen);
         let plan = &self.plan.faults[fault];
         let rest = (plan.at + plan.lasts).saturating_sub(self.now);
         for node in 0..self.servers.nodes.len() {

@@ -185,6 +185,7 @@ impl<C: Chance> World<'_, C> {
                 Effect::Promoted { token, deadline, .. } => {
                     follow_ups.extend(self.promoted(who, token, deadline));
                     self.plan_exit(who);
+                    self.watch_lockout(who);
                 }
                 Effect::Renewed { deadline, .. } => {
                     let slip = match now < self.plan.quiet_at {

@@ -23,12 +23,14 @@ pub(crate) type WakeFunction<'a> = &'a dyn Fn(&InstanceId, u64) -> bool;
 pub(crate) struct StoredStandbys {
     pub(crate) entries: Vec<StoredStandby>,
     /// Whom a resignation or a turn has named as the successor of the latest term.
-    requested: Option<InstanceId>,
+    pub(super) requested: Option<InstanceId>,
     /// When an attempt first gave way after the latest term.
     reserved_at: Option<Duration>,
     pub(crate) terms: PastTerms,
     /// Whether any instance has had a rank other than the default, or was requested. Until then all standbys are equal.
     is_ranked: bool,
+    #[cfg(test)]
+    pub(super) lockout: super::volunteers::StoredLockout,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
