@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::model::{Answer, Error, ErrorKind, Group, LeaseOperation, look};
-use crate::base::Instant;
+use super::model::{Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, look};
+use crate::base::{Instant, log};
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;
@@ -45,7 +45,8 @@ const ASK_LIMIT: Duration = Duration::from_millis(4500);
 ///
 /// Every call compares the term's deadline with the clock, so no thread has to run for the term to end. The term can
 /// still end between a check and the effect of what you do after it: pass the [`token`](Self::token) to the resource that
-/// you change, and have that refuse older tokens. For Redis, [`Fence`](super::Fence) does that.
+/// you change, and have that refuse older tokens. For Redis, [`Fence`](super::Fence) does that. For any other database, see
+/// [`check_token`](Self::check_token).
 ///
 /// Clones are cheap.
 #[derive(Clone)]
@@ -104,6 +105,49 @@ impl Leadership {
     /// [`NotLeading`](super::ErrorKind::NotLeading) once the term has ended.
     pub fn check(&self) -> Result<(), Error> {
         if self.is_valid() { Ok(()) } else { Err(Error::not_leading(self.token)) }
+    }
+
+    /// Fails if your database has seen a larger token than this term's, and then ends the term.
+    ///
+    /// Begin each transaction by raising a stored token to [`token`](Self::token), and pass the result as `highest`. Roll back if
+    /// this call fails. Each group or shard needs a stored token of its own. [The guide](crate::guide::fenced_writes) has the SQL.
+    ///
+    /// If `highest` is not above this term's token, the call returns `Ok`, even after the term. So a clean-up can save its
+    /// position, and a loop still needs [`check`](Self::check) or [`sleep`](Self::sleep) to notice a handover.
+    ///
+    /// A larger token usually belongs to a successor, which is not disturbed. But after a failover or a loss of data in Redis,
+    /// the only leader can be behind its database. The group then recovers by itself:
+    ///
+    /// - The term is invalid when this call returns, and ends as [`SteppedDown`](super::Reason::SteppedDown). The log says why.
+    /// - The elector stores `highest` before it releases the lease. The next term gets a larger token, whichever instance wins.
+    /// - This instance contends again at once. If its terms keep being rejected, it pauses for 50 ms, doubling up to `wait`.
+    ///
+    /// The call never waits for I/O. If the elector has stopped, or cannot reach Redis before its lease expires, another instance
+    /// may still get a smaller token. That term's own call then ends it in the same way.
+    ///
+    /// # Errors
+    ///
+    /// - [`NotLeading`](super::ErrorKind::NotLeading) if `highest` is larger than this term's token. Leader work can pass that
+    ///   on with `?`, and does not count as failed.
+    /// - [`Permanent`](super::ErrorKind::Permanent) if it is also above 9 × 10<sup>15</sup>, and so would use up the group's
+    ///   tokens. The elector ignores such a number, and the term goes on. Correct the number in your database.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let leadership = elector.wait_for_leadership(None)?;
+    /// leadership.check_token(leadership.token())?;
+    ///
+    /// let highest = leadership.token() + 120_000_000;
+    /// assert!(leadership.check_token(highest).is_err());
+    /// assert!(elector.wait_for_leadership(None)?.token() > highest);
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn check_token(&self, highest: u64) -> Result<(), Error> {
+        if highest <= self.token { Ok(()) } else { Err(self.yield_to_fence("the database", highest)) }
     }
 
     /// Tells the [`heartbeat`](super::Builder::heartbeat) that your job is making progress. Costs next to nothing.
@@ -275,6 +319,43 @@ impl Leadership {
         self.shared.link.as_ref().map(|link| &link.group)
     }
 
+    /// The id of this term's instance. `None` for a term that was made for a test.
+    fn instance_id(&self) -> Option<&InstanceId> {
+        self.shared.link.as_ref().map(|link| &link.id)
+    }
+
+    /// Ends this term because `fence` has seen the larger token `highest`, and returns the error for the rejected write.
+    fn yield_to_fence(&self, fence: &str, highest: u64) -> Error {
+        let token = self.token;
+        if highest > HIGHEST_FLOOR {
+            return Error::options(format!(
+                "the write with token {token} was rejected: {fence} has the token {highest}, which is too large, because a \
+                 number above {HIGHEST_FLOOR} would use up the group's tokens; store only Leadership::token() there, and \
+                 set it back to the leader's token"
+            ));
+        }
+
+        let was_valid = self.is_valid();
+        match &self.shared.link {
+            Some(link) => (link.fence_ahead)(highest),
+            None => self.step_down(),
+        }
+        self.shared.give_up(token);
+
+        let cause = format!(
+            "{fence} has a higher token, {highest}, from a later term, from before a failover or a loss of data, \
+             or from another group or shard"
+        );
+        if was_valid {
+            let group = self.group().map_or("test", Group::name);
+            log::warn!(
+                "group {group:?}: stepping down because a fenced write with token {token} was rejected: {cause}; \
+                 the next term gets a larger token"
+            );
+        }
+        Error::fence_rejected(token, &cause)
+    }
+
     /// Changes the term's heartbeat, unless the term has ended.
     pub(crate) fn with_heartbeat(&self, change: impl FnOnce(&mut Heartbeat)) {
         if let Some(term) = self.shared.lock().term_with(self.token) {
@@ -355,8 +436,12 @@ impl Leadership {
     /// Asks the elector's store whether this term holds the lease. A fenced write uses this to tell a lost lease from a
     /// connection to the wrong server.
     fn look_up_lease(&self) -> LeaseLookup {
-        match self.group().and_then(|group| self.ask_store(look(group))) {
-            Some(Answer::Held(lease)) if lease.token == Some(self.token) => LeaseLookup::Held,
+        let Some(DriverLink { group, id, .. }) = &self.shared.link else { return LeaseLookup::NoAnswer };
+        // An answer shortens a long id, unless it is the operation's own.
+        match self.ask_store(LeaseOperation { id: id.clone(), ..look(group) }) {
+            Some(Answer::Held(lease)) if lease.holder == *id && lease.token == Some(self.token) => {
+                LeaseLookup::Held
+            }
             Some(_) => LeaseLookup::Lost,
             None => LeaseLookup::NoAnswer,
         }

@@ -30,4 +30,4 @@ pub(crate) use request::{Action, EndReason, LeaseOperation, UNUSED, look};
 pub use status::{Counters, Inspection, Leader, Role, Status};
 pub(crate) use status::{INSPECT_LIMIT, inspection};
 pub(crate) use strictness::{CountedReplicas, DataSetId, Strictness, most_replicas};
-pub(crate) use term::{LONGEST_TOKEN, next_token, parse_token};
+pub(crate) use term::{HIGHEST_FLOOR, LONGEST_TOKEN, next_token, parse_token};

@@ -197,8 +197,13 @@ impl Runtime {
         let number = self.next_election.fetch_add(1, Ordering::Relaxed);
         let commands = self.driver.commands(number);
         let threads = WorkThreads::new(self.owner);
-        let shared =
-            new_shared_state(setup.group.clone(), &commands, threads.clone(), Arc::clone(&self.common));
+        let shared = new_shared_state(
+            setup.group.clone(),
+            self.id.clone(),
+            &commands,
+            threads.clone(),
+            Arc::clone(&self.common),
+        );
 
         // If there is an `on_promote`, the leader work begins only after it has returned.
         let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);

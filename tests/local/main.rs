@@ -11,6 +11,7 @@ mod demo;
 mod ended;
 mod every;
 mod failing_jobs;
+mod fence_tokens;
 mod following;
 mod handover;
 mod leader_work;

@@ -6,7 +6,7 @@ use redis::{Arg, Cmd, ConnectionLike, FromRedisValue, Pipeline, RedisResult, Val
 
 use super::{Leadership, LeaseLookup};
 use crate::base::{Instant, log};
-use crate::election::model::Error;
+use crate::election::model::{Error, InstanceId};
 use crate::lua::lua;
 
 const SCRIPT: &str = lua!("election/store/redis/scripts/fenced_write.lua");
@@ -34,7 +34,7 @@ pub struct Fence {
 impl Fence {
     /// A fence for data in the lease's database, and in a cluster also in its slot.
     ///
-    /// No command runs after the term has lost the lease.
+    /// No command runs unless this instance holds the lease, with this term's token.
     ///
     /// A term from [`Leadership::for_test`] or a [`MemoryStore`](crate::election::MemoryStore) has no lease in Redis. Its fence
     /// checks the term in this process, and then sends the commands as a plain pipeline, so the two are not atomic; see
@@ -85,6 +85,9 @@ impl Fence {
     ///
     /// No command runs after a later term has used the same key. The key must be in the data's slot, and must belong to
     /// one group or shard alone.
+    ///
+    /// A larger token in the key has the same effect as in [`Leadership::check_token`]: the term ends, and the group's next term
+    /// gets a larger token still.
     #[must_use]
     pub fn by_key(leadership: &Leadership, key: impl Into<String>) -> Self {
         Self { leadership: leadership.clone(), key: Some(key.into()) }
@@ -107,7 +110,8 @@ impl Fence {
     ///   the primary [after a failover](crate::guide::fenced_writes#after-a-failover). The term goes on, so reconnect.
     ///   The commands may have run.
     /// - [`Permanent`](crate::election::ErrorKind::Permanent) if a command is invalid, or the replies do not convert to `T`. The
-    ///   first command that fails ends the script, and Redis does not undo the ones before it.
+    ///   first command that fails ends the script, and Redis does not undo the ones before it. Also if the key of `by_key` holds
+    ///   no token, or one that is too large. No command has run then, and the term goes on.
     ///
     /// An error of the `redis` crate is available as the [`source`](std::error::Error::source).
     pub fn query<T: FromRedisValue>(
@@ -126,7 +130,13 @@ impl Fence {
         let reply = if let Some(key) = &self.key {
             // The token in that key decides, so the lease's remaining time does not matter.
             let call = self.script_call("key", &[key], ANY_TIME_LEFT, keys, &words);
-            call.query(connection).map_err(Error::fenced_write)?
+            let reply = call.query(connection).map_err(Error::fenced_write)?;
+            if let Value::BulkString(digits) = &reply {
+                // The script has checked the digits, so only an overflow fails here.
+                let highest = String::from_utf8_lossy(digits).parse().unwrap_or(u64::MAX);
+                return Err(self.leadership.yield_to_fence(&format!("{key:?}"), highest));
+            }
+            reply
         } else if let Some(group) = group_in_redis {
             // The script checks that the lease still belongs to this term.
             self.run_by_lease(|remaining| {
@@ -166,7 +176,8 @@ impl Fence {
     ) -> Cmd {
         let mut call = redis::cmd("EVAL");
         call.arg(SCRIPT).arg(fence_keys.len() + data_keys.len()).arg(fence_keys).arg(data_keys);
-        call.arg(mode).arg(self.leadership.token()).arg(lease_remaining.as_millis());
+        let id = self.leadership.instance_id().map_or("", InstanceId::as_str);
+        call.arg(mode).arg(id).arg(self.leadership.token()).arg(lease_remaining.as_millis());
         // The arguments are one flat list, so each command begins with its length.
         for words in commands {
             call.arg(words.len()).arg(words);
@@ -256,20 +267,13 @@ impl Fence {
     /// leading with no work running.
     fn step_down_after_rejection(&self) -> Error {
         let token = self.leadership.token();
-        let cause = match &self.key {
-            Some(key) => {
-                format!("{key:?} has a higher token, from a later term or from another group or shard")
-            }
-            None => {
-                "the server does not have its lease, which has expired, was deleted or was lost in a failover"
-                    .to_owned()
-            }
-        };
+        let cause =
+            "the server does not have its lease, which has expired, was deleted or was lost in a failover";
         if self.leadership.is_valid() {
             self.leadership.step_down();
             log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
         }
-        Error::fence_rejected(token, &cause)
+        Error::fence_rejected(token, cause)
     }
 }
 

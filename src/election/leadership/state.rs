@@ -31,7 +31,7 @@ use crate::base::Instant;
 use crate::base::caught;
 use crate::base::log;
 use crate::election::model::{
-    Answer, Error, ErrorKind, Group, LeaseOperation, Measurements, Reason, Role, Status,
+    Answer, Error, ErrorKind, Group, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
 };
 use crate::redis::CallError;
 
@@ -77,9 +77,13 @@ pub(crate) enum LeaseUse {
 pub(crate) struct DriverLink {
     /// The keys that fenced writes check.
     pub(crate) group: Group,
+    /// The lease's value while this instance holds it.
+    pub(crate) id: InstanceId,
     pub(crate) ask: Box<AskFunction>,
     /// Reports that the job of the term with this token has failed.
     pub(crate) fail: Box<dyn Fn(u64, Error, IfEnded) + Send + Sync>,
+    /// Reports a fence's token. The driver ends the present term if its token is smaller.
+    pub(crate) fence_ahead: Box<dyn Fn(u64) + Send + Sync>,
     /// Reports an error that does not end the term.
     pub(crate) report: Box<dyn Fn(Error) + Send + Sync>,
     pub(crate) renew_now: Box<dyn Fn() + Send + Sync>,

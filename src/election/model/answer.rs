@@ -40,7 +40,7 @@ pub enum Answer {
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
     /// failure: a later term has begun.
     Outdated,
-    /// To a failure, or a request for a volunteer: it was recorded.
+    /// To a failure, a floor, or a request for a volunteer: it was recorded.
     Recorded,
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,

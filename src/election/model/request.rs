@@ -98,6 +98,8 @@ pub(crate) enum Action {
     /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
     /// successor, or is empty.
     Resign,
+    /// Make the group's next token larger than `floor`, and ask a leader with a smaller token to resign.
+    RaiseFloor { floor: u64 },
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64 },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.

@@ -3,6 +3,9 @@
 /// The largest token, 2^53 - 2. Lua and many JSON readers are exact up to there.
 pub(crate) const LONGEST_TOKEN: u64 = (1 << 53) - 2;
 
+/// The largest token that a group agrees to skip to: the year 2255 in microseconds. It leaves tokens for 7 × 10^12 terms.
+pub(crate) const HIGHEST_FLOOR: u64 = 9_000_000_000_000_000;
+
 /// The token of a new term, or `None` if no token is left.
 ///
 /// It is larger than the last one and than every one that this instance has seen (`floor`). It is at least the time in

@@ -24,10 +24,11 @@
 //! A method that can end its phase takes it by value, and returns the next [`Phase`]. Everything else is in the [`Step`].
 //!
 //! You can skip the other files at first. [`messages`] declares the inputs and effects, and [`commands`] carries out a
-//! step-down or a stop. [`requests`], [`candidacy`] and [`known_leader`] have the state that outlasts a phase.
+//! step-down or a stop. [`requests`], [`candidacy`], [`known_leader`] and [`floor`] have the state that outlasts a phase.
 
 mod candidacy;
 mod commands;
+mod floor;
 mod following;
 mod known_leader;
 mod leading;
@@ -45,9 +46,10 @@ use std::time::Duration;
 
 use super::succession::Ranking;
 use crate::base::Instant;
-use crate::election::model::{Answer, InstanceId, Timing};
+use crate::election::model::{Action, Answer, InstanceId, Timing};
 use crate::redis::CallError;
 use candidacy::Candidacy;
+use floor::Floor;
 use following::Following;
 use known_leader::KnownLeader;
 use leading::Leading;
@@ -69,6 +71,7 @@ pub(crate) struct Machine {
     candidacy: Candidacy,
     ranking: Ranking,
     leader: KnownLeader,
+    floor: Floor,
 }
 
 #[derive(Debug)]
@@ -94,6 +97,7 @@ impl Machine {
             candidacy: Candidacy::new(participant.starts_as_candidate(), now.at),
             ranking: Ranking::new(participant.priority()),
             leader: KnownLeader::default(),
+            floor: Floor::default(),
         }
     }
 
@@ -123,6 +127,7 @@ impl Machine {
         }
 
         // Any input may have made a request due.
+        phase.raise_floor_if_due(step);
         self.phase = phase.advance(step);
     }
 
@@ -201,6 +206,7 @@ impl Phase {
             Input::StepDownFailed { pause } => self.step_down_failed(pause, step),
             Input::SetCandidate(is_candidate) => self.set_candidate(is_candidate, step),
             Input::SetBlocked(is_blocked) => self.set_blocked(is_blocked, step),
+            Input::FenceAhead { highest } => self.fence_ahead(highest, step),
             Input::Stop => self.stop(step),
             // The other inputs concern only the present phase.
             input => match self {
@@ -229,6 +235,13 @@ impl Phase {
         match result {
             Ok(_) => step.ranking.last_outage.call_succeeded(step.now),
             Err(_) => step.ranking.last_outage.call_failed(request.sent_at, step.timing),
+        }
+
+        if matches!(request.action, Action::RaiseFloor { .. }) {
+            return self.raise_answered(result, step);
+        }
+        if let Ok(Answer::Held(lease)) = &result {
+            step.compare_with_floor(lease, request.sent_at);
         }
 
         match self {

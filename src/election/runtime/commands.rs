@@ -29,6 +29,8 @@ pub(crate) enum Command {
     DoneWithTerm { token: u64 },
     /// The job of this term has failed.
     Fail { token: u64, error: Error, if_ended: IfEnded },
+    /// A fence has rejected a term, because it has seen this larger token.
+    FenceAhead { highest: u64 },
     /// Ask for permission to run leader work for this term on the caller's thread.
     StartWork { token: u64, reply: Sender<Result<(), Error>> },
     /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.

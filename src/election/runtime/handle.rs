@@ -10,7 +10,7 @@ use super::work::LeaderWork;
 use super::work::threads::WorkThreads;
 use crate::base::{Instant, log};
 use crate::election::leadership::{CommonState, DriverLink, SharedState};
-use crate::election::model::{Error, Group};
+use crate::election::model::{Error, Group, InstanceId};
 
 /// The parts of an election that the driver shares with other threads.
 pub(crate) struct ElectionHandle {
@@ -71,10 +71,11 @@ impl ElectionHandle {
 /// Creates the state behind an election's `Leadership` values. The `leadership` module cannot import the runtime, so it
 /// gets a function for each command that it sends, and one that spawns a job's threads.
 ///
-/// The two commands that end a term use `send_surely`. If one were lost, the driver would keep renewing a lease that
+/// The commands that end a term use `send_surely`. If one were lost, the driver would keep renewing a lease that
 /// the job has given up. The other commands are dropped if the driver is held up.
 pub(super) fn new_shared_state(
     group: Group,
+    id: InstanceId,
     commands: &Commands,
     threads: WorkThreads,
     common: Arc<CommonState>,
@@ -87,6 +88,9 @@ pub(super) fn new_shared_state(
         Box::new(move |token, error, if_ended| driver.send_surely(Command::Fail { token, error, if_ended }));
 
     let driver = commands.clone();
+    let fence_ahead = Box::new(move |highest| driver.send_surely(Command::FenceAhead { highest }));
+
+    let driver = commands.clone();
     let ask = Box::new(move |operation, done| driver.send(Command::Ask { operation, done }));
 
     let driver = commands.clone();
@@ -96,6 +100,6 @@ pub(super) fn new_shared_state(
     let renew_now = Box::new(move || driver.send(Command::RenewNow));
 
     let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
-    let link = DriverLink { group, ask, fail, report, renew_now, spawn, common };
+    let link = DriverLink { group, id, ask, fail, fence_ahead, report, renew_now, spawn, common };
     Arc::new(SharedState::new(done_with_term).with_link(link))
 }

@@ -26,6 +26,7 @@ pub(super) enum Topic {
         by_job: bool,
     },
     TokenFarAhead,
+    LeaderBelowFloor,
     FailedJob(ErrorKind),
     /// Leader work waits for `on_promote`, or for its record.
     WorkHeldUp,

@@ -1,5 +1,6 @@
 //! Every term has a token greater than all earlier ones, even after a loss of data.
 
+mod recovery;
 pub(crate) mod writes;
 
 use taskrunner::election::{Event, Reason};

@@ -222,6 +222,7 @@ impl<C: Chance> World<'_, C> {
                 Effect::Failed { .. }
                 | Effect::LeaseWithoutExpiry { .. }
                 | Effect::StrictMismatch { .. }
+                | Effect::LeaderBelowFloor { .. }
                 | Effect::TokenFarAhead { .. } => {}
             }
         }

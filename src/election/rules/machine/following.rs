@@ -60,7 +60,7 @@ impl Following {
     pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
         // A stop waits, up to its deadline, while an attempt may have won a lease that must be released.
         let may_hold_lease = self.may_have_won || step.requests.is_acquiring();
-        let can_stop = step.candidacy.is_stopping() && !may_hold_lease;
+        let can_stop = step.candidacy.is_stopping() && !may_hold_lease && !step.floor.is_being_raised();
         if can_stop || step.candidacy.is_stop_overdue(step.now) {
             return step.finish_stop(None);
         }
@@ -133,11 +133,13 @@ impl Following {
         step.candidacy.reset_backoff();
 
         let is_too_late = step.now >= step.timing.deadline(sent_at);
-        if is_too_late || !step.candidacy.wants_lease(step.now) {
+        let is_above_floor = step.floor.admit_win(token);
+        if is_too_late || !is_above_floor || !step.candidacy.wants_lease(step.now) {
             let expires_at = sent_at + step.timing.ttl;
             return Phase::Releasing(Releasing::without_term(token, step.now, expires_at));
         }
 
+        step.floor.note_term(token);
         let mut leading = Leading::begin(token, sent_at, step);
         // A reconnect can mean a failover, and the new primary may lack this win. An early renewal finds out.
         if meanwhile.has_reconnected {

@@ -33,6 +33,8 @@ pub(crate) enum Input {
     CleanUpFailed,
     /// The driver has carried out [`Effect::Renewed`] too late: the deadline before it had passed.
     RenewedTooLate,
+    /// A fence has seen this token, which is above that of one of this instance's terms, and at most `HIGHEST_FLOOR`.
+    FenceAhead { highest: u64 },
     /// The user gives up leadership and does not contend for `pause`.
     StepDown { pause: Duration },
     /// The same because the job has failed. The pause may be shorter than `wait`.
@@ -68,6 +70,8 @@ pub(crate) enum Effect {
     StrictMismatch { operation: Operation, holder: InstanceId, strict: Option<Strictness> },
     /// A token is this far ahead of the store's time.
     TokenFarAhead { token: u64, by: Duration },
+    /// Another instance leads with a token below that of an earlier term, and will be asked to resign.
+    LeaderBelowFloor { token: u64, floor: u64 },
     /// The job still runs at the end of its grace period, or a further `wait` later.
     WorkOverran { token: u64, ended_at: Instant },
     /// A lease changed hands without a release notification. The connection for them may be dead: open a new one.

@@ -127,6 +127,7 @@ fn step() -> impl Strategy<Value = RandomStep> {
         2 => token().prop_map(|token| Input::ReleaseNotified { token }),
         1 => Just(Input::NotificationsLost),
         1 => Just(Input::RenewNow),
+        1 => (0..30_u64).prop_map(|highest| Input::FenceAhead { highest }),
         1 => Just(Input::NotificationsRestored),
         2 => token().prop_map(|token| Input::WorkStarted { token }),
         1 => token().prop_map(|token| Input::JobFailed { token }),

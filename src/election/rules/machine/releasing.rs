@@ -124,6 +124,10 @@ impl Releasing {
     /// The step after the clean-up: sends the release if it is due, or leaves this phase if the lease is gone.
     fn release_or_finish(mut self, step: &mut Step<'_>) -> Phase {
         match self.lease {
+            // The store must have the floor before another instance can win.
+            OwnLease::MayBeHeld if step.now >= self.send_at && step.floor.has_raise_failed() => {
+                step.raise_floor(step.timing.call_limit);
+            }
             OwnLease::MayBeHeld if step.now >= self.send_at => self.release(step),
             // A release has failed, and its retry is not due yet.
             OwnLease::MayBeHeld => {}
@@ -171,11 +175,11 @@ impl Releasing {
         }
         self.lease = OwnLease::Gone;
         step.note_holder(Operation::Release, answer);
-        self.finish(step)
+        if step.floor.is_being_raised() { Phase::Releasing(self) } else { self.finish(step) }
     }
 
     /// Plans a retry. After a permanent error it gives up, since the lease expires before anybody can fix the cause.
-    fn release_failed(mut self, error: CallError, step: &mut Step<'_>) -> Phase {
+    pub(super) fn release_failed(mut self, error: CallError, step: &mut Step<'_>) -> Phase {
         let is_permanent = error.class() == ErrorClass::Permanent;
         self.error = Some(error);
         if is_permanent {
@@ -234,6 +238,10 @@ impl Releasing {
             work_runs: self.clean_up.is_job_stuck(),
             error: self.error.clone(),
         })
+    }
+
+    pub(super) fn may_hold_lease(&self) -> bool {
+        self.lease == OwnLease::MayBeHeld
     }
 
     /// What this phase reports to the shards' balancer.

@@ -12,8 +12,8 @@ pub(super) struct Requests {
     pub(super) last_op: u64,
     /// The number of the latest acquire.
     last_attempt: u64,
-    /// The highest token that any answer had. Each acquire asks for a higher one, so tokens grow even if the store loses
-    /// its data.
+    /// The highest token that any answer or fence had. Each acquire asks for a higher one, so tokens grow even if the store
+    /// loses its data.
     pub(super) highest_token: u64,
     /// Tells which release notifications are outdated. 0 before the first win.
     pub(super) last_won_token: u64,
@@ -76,6 +76,11 @@ impl Requests {
     pub(super) fn note_win(&mut self, token: u64) {
         self.highest_token = self.highest_token.max(token);
         self.last_won_token = token;
+    }
+
+    /// Keeps the release of the present leader from looking outdated, although this instance has won a larger token.
+    pub(super) fn expect_release_of(&mut self, token: u64) {
+        self.last_won_token = self.last_won_token.min(token.saturating_sub(1));
     }
 
     /// Whether this instance has won the term with this token, or a later one.

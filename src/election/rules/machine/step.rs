@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    Candidacy, Effect, KnownLeader, Machine, Moment, Phase, Ranking, Requests, UnreleasedLease, UserCodeState,
+    Candidacy, Effect, Floor, KnownLeader, Machine, Moment, Phase, Ranking, Requests, UnreleasedLease,
+    UserCodeState,
 };
 use crate::base::Instant;
 use crate::election::model::{Action, InstanceId, Operation, Timing};
@@ -24,6 +25,7 @@ pub(super) struct Step<'a> {
     pub(super) candidacy: &'a mut Candidacy,
     pub(super) ranking: &'a mut Ranking,
     pub(super) leader: &'a mut KnownLeader,
+    pub(super) floor: &'a mut Floor,
 }
 
 impl<'a> Step<'a> {
@@ -45,6 +47,7 @@ impl<'a> Step<'a> {
             candidacy: &mut machine.candidacy,
             ranking: &mut machine.ranking,
             leader: &mut machine.leader,
+            floor: &mut machine.floor,
         }
     }
 

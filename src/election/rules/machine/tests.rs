@@ -123,6 +123,7 @@ fn shown(output: &Effect) -> String {
             }
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
+            Action::RaiseFloor { floor } => format!("raise to {floor} by {}", until(by)),
             Action::Look => "look".into(),
             _ => {
                 panic!("an election never does this")
@@ -146,6 +147,7 @@ fn shown(output: &Effect) -> String {
             format!("no expiry: {holder} seen by {operation}")
         }
         Effect::TokenFarAhead { token, by } => format!("token {token} ahead by {by:?}"),
+        Effect::LeaderBelowFloor { token, floor } => format!("{token} is below {floor}"),
         Effect::Resubscribe => "resubscribe".into(),
         Effect::WorkOverran { token, ended_at } => format!("overrun {token} since {}", until(ended_at)),
         Effect::ReleaseFinished { unreleased: None } => "done".into(),
@@ -236,6 +238,7 @@ fn following(timing: Timing) -> Scene {
 mod callbacks;
 mod candidacy;
 mod crowd;
+mod floor;
 mod guards;
 mod shard;
 

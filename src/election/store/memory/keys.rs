@@ -32,6 +32,8 @@ pub(crate) struct GroupKeys {
     pub(crate) term: Option<StoredTerm>,
     /// The token whose leader was asked to step down, a field of the term key.
     pub(crate) resign: Option<u64>,
+    /// The token that the next term must exceed, a field of the term key.
+    pub(crate) floor: Option<u64>,
     pub(crate) standbys: StoredStandbys,
 }
 
@@ -126,6 +128,7 @@ impl GroupKeys {
             Action::Look => Ok(self.look(server.now).into()),
             // Here the id names the successor, not the caller.
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
+            Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
             Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
             // A job needs no connection to this store, so no standby could do better than the leader.
             Action::SeekVolunteer { .. } => Ok(self.look(server.now).into()),
@@ -153,8 +156,9 @@ impl GroupKeys {
         if request.is_outdated_by(&last_term) {
             return Ok(Answer::Outdated.into());
         }
-        let token = next_token(last_term.token, server.time_us, request.floor)
-            .ok_or_else(|| no_token_left(last_term.token, request.floor))?;
+        let floor = request.floor.max(self.floor.unwrap_or(0));
+        let token = next_token(last_term.token, server.time_us, floor)
+            .ok_or_else(|| no_token_left(last_term.token, floor))?;
 
         let counted_replicas = match self.park_if_needed(request, server)? {
             Parking::Parked(reply) => return Ok(reply),
@@ -277,13 +281,41 @@ impl GroupKeys {
             // Leaders that keep stepping down may be unable to work, so a standby with a lower priority may go next.
             self.standbys.give_turn_if_due(token, server.time());
         }
-        if operation.notifies()
-            && let Some(wake) = server.wake
-            && self.standbys.wake_successor(token, server.time(), wake)
+        let has_woken = operation.notifies()
+            && server.wake.is_some_and(|wake| self.standbys.wake_successor(token, server.time(), wake));
+        if let Some(floor) = self.floor.take()
+            && floor > token
         {
-            return Answer::HandedOver;
+            self.skip_tokens(floor);
         }
-        Answer::Released
+        if has_woken { Answer::HandedOver } else { Answer::Released }
+    }
+
+    /// Makes the next token larger than `floor`, and asks a leader with a smaller token to resign.
+    fn raise_floor(&mut self, floor: u64, now: Duration) -> Answer {
+        if self.term.as_ref().map_or(0, |term| term.token) >= floor {
+            return Answer::Recorded;
+        }
+        let floor = floor.max(self.floor.unwrap_or(0));
+        if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
+            // The leader still needs its token to renew during its clean-up.
+            self.floor = Some(floor);
+            self.resign = Some(token);
+        } else {
+            self.skip_tokens(floor);
+        }
+        Answer::Recorded
+    }
+
+    /// Makes `floor` the last token, and marks the last holder as one that has not led with it.
+    fn skip_tokens(&mut self, floor: u64) {
+        let term = self.term.get_or_insert_default();
+        term.token = floor;
+        let holder = term.holder.as_str();
+        if !holder.is_empty() && !holder.starts_with(PARKED_PREFIX) {
+            term.holder = parked_by(&term.holder);
+        }
+        self.standbys.restart_succession();
     }
 
     /// Asks the leader to step down with its next renewal, and says who holds the lease. `successor` is the standby

@@ -86,9 +86,14 @@ impl StoredStandbys {
     pub(super) fn term_began(&mut self, leader: &StoredStandby) {
         self.is_ranked |= leader.rank != Rank::DEFAULT;
         self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
+        self.restart_succession();
+        self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
+    }
+
+    /// Forgets the successor and the reservation, because both belong to a token that is no longer the last.
+    pub(super) fn restart_succession(&mut self) {
         self.requested = None;
         self.reserved_at = None;
-        self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
     }
 
     /// Sets or clears the standby that should lead next, whatever its rank.

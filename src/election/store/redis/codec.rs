@@ -31,6 +31,7 @@ fn script_of(operation: &LeaseOperation) -> &'static str {
         (Action::Announce { .. }, _) => script!("announce.lua"),
         (Action::Look, _) => script!("look.lua"),
         (Action::Resign, _) => script!("resign.lua"),
+        (Action::RaiseFloor { .. }, _) => script!("raise_floor.lua"),
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
         (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
 
@@ -88,6 +89,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
         Action::Look => &mut command,
         // Here the id names the successor, or is empty.
         Action::Resign => command.arg(id),
+        Action::RaiseFloor { floor } => command.arg(floor),
         Action::RecordFailure { token } => {
             command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
         }
@@ -162,7 +164,7 @@ fn parse_single_word(action: Action, word: &str) -> Option<Answer> {
         ("handed", Action::Release { .. }) => Some(Answer::HandedOver),
         ("released", Action::Release { .. } | Action::Withdraw { .. }) => Some(Answer::Released),
         ("recorded", Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => Some(Answer::Recorded),
-        ("recorded", Action::SeekVolunteer { .. }) => Some(Answer::Recorded),
+        ("recorded", Action::SeekVolunteer { .. } | Action::RaiseFloor { .. }) => Some(Answer::Recorded),
         ("volunteered", Action::SeekVolunteer { .. }) => Some(Answer::Volunteered),
         // The request arrived too late to apply.
         ("ghost", Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => {

@@ -64,6 +64,7 @@ impl Election {
                 Effect::StrictMismatch { operation, holder, strict } => {
                     self.report_strict_mismatch(operation, &holder, strict);
                 }
+                Effect::LeaderBelowFloor { token, floor } => self.log_leader_below_floor(token, floor),
                 Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
             }
         }
@@ -407,8 +408,18 @@ impl Election {
         self.report_store_error(Error::misconfigured(operation, message));
     }
 
+    fn log_leader_below_floor(&self, token: u64, floor: u64) {
+        let message = format!(
+            "asking the leader to resign, because its token {token} is below an earlier term's {floor}, so a fence may \
+             reject its writes; a failover or a loss of data can cause that, and the next term gets a larger token"
+        );
+        self.handle.log_counted(Topic::LeaderBelowFloor, &message);
+    }
+
     fn log_token_far_ahead(&self, token: u64, by: Duration) {
-        let message = format!("token {token} is {by:?} ahead of the store's time; a clock was wrong once");
+        let message = format!(
+            "token {token} is {by:?} ahead of the store's time; a clock was wrong once, or a fence had such a token"
+        );
         self.handle.log_counted(Topic::TokenFarAhead, &message);
     }
 }

@@ -27,6 +27,7 @@ impl Election {
         match command {
             Command::Stop => Some(Input::Stop),
             Command::RenewNow => Some(Input::RenewNow),
+            Command::FenceAhead { highest } => Some(Input::FenceAhead { highest }),
             Command::StepDown { pause, failure, done } => Some(self.step_down(pause, failure, done)),
             Command::SetCandidate { is_candidate, done } => Some(self.set_candidate(is_candidate, done)),
             Command::Rebalance { longest_start } => Some(self.rebalance(longest_start)),
@@ -273,6 +274,8 @@ impl Election {
                 self.shared.update_status(|status| status.renewed_at = Some(self.sent_at));
                 self.shared.set_lease_until(Some(protected_until));
             }
+            // Raising the floor leaves the lease alone.
+            Answer::Recorded => {}
             // Any other answer, even a newly acquired lease, means that the latest term's lease is gone. `Vanished`
             // is recorded only if a clean-up still relied on that lease, so never after this instance's own release.
             _ => self.note_lease_end(LeaseEnd::Vanished),

@@ -9,7 +9,7 @@
 
 -- The term key before this attempt, by field name. A missing field is false.
 local function read_last(term_key)
-  local names = {'token', 'holder', 'since', 'attempt', 'terms', 'runs', 'ranked', 'unstable',
+  local names = {'token', 'holder', 'since', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
     'lineage', 'until', 'replicas', 'longest'}
   local last = {}
   for at, value in ipairs(redis.call('HMGET', term_key, unpack(names))) do last[names[at]] = value end
@@ -100,7 +100,8 @@ local function acquire(lease, term_key, caller, holder, park)
 
   local now_us = server_micros()
   local now_ms = math.floor(now_us / 1000)
-  local token, problem = next_token(term_key, last.token or '0', caller.floor, now_us)
+  local floor = math.max(caller.floor, tonumber(last.floor) or 0)
+  local token, problem = next_token(term_key, last.token or '0', floor, now_us)
   if not token then return redis.error_reply('INVALID ' .. problem) end
 
   local refusal, data_set

@@ -1,0 +1,27 @@
+-- Makes the group's next token larger than the floor, and asks a leader with a smaller token to resign.
+-- KEYS: lease, term.
+-- ARGV: the floor.
+-- Returns 'recorded'.
+--#include "includes/check_write.lua"
+--#include "includes/held.lua"
+--#include "includes/skip_tokens.lua"
+
+local lease, term_key = unpack(KEYS)
+local floor = unpack(ARGV)
+
+local refused = check_write(term_key)
+if refused then return refused end
+
+local holder = redis.call('GET', lease)
+local token, last_holder, recorded = unpack(redis.call('HMGET', term_key, 'token', 'holder', 'floor'))
+-- Usually a former leader has only seen its successor's token.
+if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
+if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
+
+if token and holder and holder == last_holder and not is_parked(holder) then
+  -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.
+  redis.call('HSET', term_key, 'floor', floor, 'resign', token)
+else
+  skip_tokens(term_key, floor, last_holder)
+end
+return {'recorded'}

@@ -1,0 +1,166 @@
+//! A group whose token has fallen behind a fence gets a larger one.
+
+use redis::pipe;
+use taskrunner::election::{Elector, ErrorKind, Fence, Reason, RedisStore, Strict, history};
+
+use super::writes::connect;
+use crate::connections::logins::{rights, set_user};
+use crate::support::electors::{
+    LONG, MS, demotion, follows, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
+};
+use crate::support::{CAP, Proxy, Reply, Server, wait_until};
+
+/// An hour of tokens, so the clock does not catch up during a test.
+const HOUR: u64 = 3_600_000_000;
+
+fn start(url: &str) -> Elector {
+    long_lease(url, "group").start().expect("good options")
+}
+
+/// A number in the term hash.
+fn field(server: &Server, elector: &Elector, name: &str) -> Option<u64> {
+    match server.command(&["HGET", &term_of(elector.key()), name]) {
+        Reply::Text(text) => Some(text.parse().expect("a number")),
+        _ => None,
+    }
+}
+
+#[test]
+fn the_next_term_passes_a_fence_key_that_was_ahead_under_the_documented_acl() {
+    let server = Server::start();
+    set_user(&server, "svc", &rights());
+    let elector = start(&server.url().replace("//", "//svc:svc@"));
+    let mut connection = connect(&server.url());
+    let mut write = || {
+        let fence = Fence::by_key(&leads(&elector), "fence");
+        fence.exec(&mut connection, &["n"], pipe().incr("n", 1)).map_err(|error| error.kind())
+    };
+    for too_large in ["9000000000000001", &"9".repeat(400)] {
+        server.command(&["SET", "fence", too_large]);
+        assert_eq!(write(), Err(ErrorKind::Permanent));
+    }
+    server.command(&["SET", "fence", "9000000000000000"]);
+    assert_eq!([write(), write()], [Err(ErrorKind::NotLeading), Ok(())]);
+    assert_eq!(leads(&elector).token(), 9_000_000_000_000_001);
+    assert_eq!(server.command(&["GET", "n"]).text(), "1");
+    assert_eq!(elector.status().counters.errors, 0);
+}
+
+#[test]
+fn a_release_leaves_the_floor_where_older_releases_read_it_and_invents_no_term() {
+    let server = Server::start();
+    let elector = start(&server.url());
+    let term = leads(&elector);
+    let guard = term.hold_release().expect("it leads");
+    term.step_down();
+    let highest = term.token() + HOUR;
+    term.check_token(highest).expect_err("a larger token");
+    wait_until(|| field(&server, &elector, "floor") == Some(highest));
+    Fence::by_lease(&term)
+        .exec(&mut connect(&server.url()), &[], &pipe())
+        .expect("the clean-up has its lease");
+    drop(guard);
+    elector.stop().expect("released");
+    assert_eq!(["token", "floor"].map(|name| field(&server, &elector, name)), [Some(highest), None]);
+
+    assert_eq!(leads(&start(&server.url())).token(), highest + 1);
+    let terms =
+        history(&RedisStore::open(&server.url()).expect("a good URL"), "group").expect("it answers").terms;
+    assert_eq!(Vec::from_iter(terms.iter().map(|term| term.token)), [highest + 1, term.token()]);
+}
+
+#[test]
+fn the_floor_holds_if_the_lease_is_never_released() {
+    let server = Server::start();
+    let elector = start(&server.url());
+    let term = leads(&elector);
+    let _hanging_job = term.hold_release().expect("it leads");
+    let highest = term.token() + HOUR;
+    term.check_token(highest).expect_err("a larger token");
+    wait_until(|| field(&server, &elector, "floor").is_some());
+    server.command(&["DEL", elector.key()]);
+    assert!(leads(&start(&server.url())).token() > highest);
+}
+
+#[test]
+fn a_former_leader_that_sees_its_successors_token_disturbs_nobody() {
+    let server = Server::start();
+    let former = start(&server.url());
+    let old = leads(&former);
+    let guard = old.hold_release().expect("it leads");
+    server.command(&["DEL", former.key()]);
+    let successor = start(&server.url());
+    let new = leads(&successor);
+    old.check_token(new.token()).expect_err("a later term");
+    drop(guard);
+    former.stop().expect("it holds nothing");
+    let fields = ["token", "resign", "floor"].map(|name| field(&server, &former, name));
+    assert_eq!(fields, [Some(new.token()), None, None]);
+}
+
+#[test]
+fn a_go_leader_keeps_its_lease_and_the_term_after_it_is_above_the_fence() {
+    let server = Server::start();
+    let elector = start(&server.url());
+    let term = leads(&elector);
+    server.command(&["SET", elector.key(), "GO", "PX", &LONG.as_millis().to_string()]);
+    let highest = term.token() + HOUR;
+    term.check_token(highest).expect_err("a larger token");
+    elector.stop().expect("it holds nothing");
+    assert_eq!(field(&server, &elector, "resign"), None);
+    assert_eq!(server.command(&["GETDEL", elector.key()]).text(), "GO");
+    assert!(leads(&start(&server.url())).token() > highest);
+}
+
+#[test]
+fn a_strict_group_recovers_too() {
+    let server = Server::start();
+    let store = RedisStore::open(&server.url()).expect("a good URL");
+    let elector = strict_builder(store, Strict::replicas(0)).start().expect("good options");
+    let term = leads(&elector);
+    let highest = term.token() + HOUR;
+    term.check_token(highest).expect_err("a larger token");
+    wait_until(|| leads(&elector).token() > highest);
+}
+
+/// Nobody calls `check_token`, and the instance that knew the larger token is gone before the next term.
+#[test]
+fn an_instance_that_has_led_or_followed_on_an_old_primary_has_the_leader_resign() {
+    for has_led in [true, false] {
+        let (primary, old_primary) = (Server::start(), Server::start());
+        let leader = start(&primary.url());
+        let (events, behind) = (leader.events(), leads(&leader).token());
+        old_primary.command(&["HSET", &term_of(leader.key()), "token", &(behind + HOUR).to_string()]);
+        let proxy = Proxy::to(&old_primary);
+        let through_proxy =
+            || long_lease(&proxy.url(), "group").wait(100 * MS).start().expect("good options");
+        let winner = if has_led { through_proxy() } else { start(&old_primary.url()) };
+        let highest = leads(&winner).token();
+        let witness = if has_led { winner } else { through_proxy() };
+        wait_until(|| witness.status().leader.is_some());
+
+        proxy.retarget(primary.address());
+        proxy.reset_all();
+        wait_until(|| field(&primary, &leader, "resign") == Some(behind));
+        witness.stop().expect("it holds nothing");
+        let standby = start(&primary.url());
+        follows(&standby);
+        prompt_renewal(&mut primary.admin(), leader.key(), 2);
+        assert_eq!(next(&events, "demoted", demotion), (behind, Reason::Resigned));
+        assert!(standby.wait_for_leadership(CAP).expect("it takes over").token() > highest);
+    }
+}
+
+#[test]
+fn a_fence_by_lease_rejects_a_term_whose_token_another_instance_has_got_too() {
+    let server = Server::start();
+    let elector = start(&server.url());
+    let term = leads(&elector);
+    let reissue =
+        "redis.call('SET', KEYS[1], 'other', 'KEEPTTL') redis.call('HSET', KEYS[2], 'holder', 'other')";
+    server.command(&["EVAL", reissue, "2", elector.key(), &term_of(elector.key())]);
+    let result = Fence::by_lease(&term).exec(&mut connect(&server.url()), &["n"], pipe().set("n", 1));
+    assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::NotLeading));
+    assert_eq!(server.command(&["EXISTS", "n"]), Reply::Int(0));
+    assert!(!term.is_valid());
+}
