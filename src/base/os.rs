@@ -13,7 +13,7 @@ mod windows;
 
 pub(crate) use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 pub(crate) use socket::{
-    Connecting, Interest, connect_result, poll, receive, send, shut_down, start_connect,
+    Connecting, Interest, connect_result, poll, receive, send, set_reset_on_close, shut_down, start_connect,
 };
 #[cfg(unix)]
 pub(crate) use unix::*;

@@ -443,6 +443,10 @@ impl Connection {
         connected.stream.pack_lists_at(request.packed_depth);
         let results = receive_all(&mut connected, pending.len(), route.is_asking, deadline);
         connected.stream.pack_lists_at(None);
+        if request.is_discarded_if_abandoned && results.last().is_some_and(Result::is_ok) {
+            // All of it has arrived, so later requests and an ordinary close are not affected.
+            connected.stream.discard_on_close(false);
+        }
 
         // If the ACL has refused everything, the credentials may name another user by now.
         connected.was_denied |= results.iter().any(is_denied);
@@ -698,6 +702,10 @@ fn write(
 ) -> Result<(), (usize, io::Error)> {
     let packed = pipeline
         .pack(route.is_asking, |text| if route.needs_text { None } else { connected.scripts.shorten(text) });
+    if pipeline.request.is_discarded_if_abandoned {
+        // This comes first, because the process may be killed at any time.
+        connected.stream.discard_on_close(true);
+    }
     let sent = connected.stream.send(&packed.bytes, deadline);
     sent.map_err(|(bytes, error)| (packed.starts.partition_point(|start| *start < bytes), error))
 }

@@ -19,6 +19,7 @@ pub(crate) struct Request {
     bytes: Vec<u8>,
     commands: Vec<CommandSpan>,
     is_ordered: bool,
+    pub(super) is_discarded_if_abandoned: bool,
     pub(super) packed_depth: Option<usize>,
 }
 
@@ -62,6 +63,7 @@ impl Request {
             bytes: Vec::new(),
             commands: Vec::new(),
             is_ordered: true,
+            is_discarded_if_abandoned: false,
             packed_depth: None,
         }
     }
@@ -77,6 +79,12 @@ impl Request {
     /// last command can, because a refused digest is repeated after the commands that followed it.
     pub(crate) fn in_any_order(self) -> Self {
         Self { is_ordered: false, ..self }
+    }
+
+    /// Keeps the system from delivering the request after its call has failed or the process has ended. What has already left
+    /// this machine may still arrive.
+    pub(crate) fn discard_if_abandoned(self) -> Self {
+        Self { is_discarded_if_abandoned: true, ..self }
     }
 
     pub(crate) fn add(&mut self, command: &Cmd) {

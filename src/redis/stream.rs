@@ -18,6 +18,7 @@ use super::error::Misconfigured;
 use super::resp::{ReplyReader, TLS_RECORD};
 #[cfg(feature = "tls")]
 use super::tls::TlsStream;
+use crate::base::log;
 use crate::base::os::{self, AsFd, Connecting, Interest, OwnedFd};
 
 /// How long after a Unix socket's full backlog to try again: such a connect is refused instead of queued, and nothing
@@ -77,6 +78,17 @@ impl Stream {
 
     pub(super) fn closer(&mut self) -> Closer {
         Closer(Arc::downgrade(&self.socket().descriptor))
+    }
+
+    /// Sets whether the system discards undelivered bytes when the stream is dropped, or the process ends.
+    pub(super) fn discard_on_close(&mut self, discards: bool) {
+        let socket = self.socket();
+        // A Unix socket delivers at once.
+        let Some(peer) = socket.peer else { return };
+        // If the connection has failed, the next read or write reports that.
+        if let Err(error) = os::set_reset_on_close(&socket.descriptor.fd, discards) {
+            log::debug!("could not set SO_LINGER on the connection to {peer}: {error}");
+        }
     }
 
     /// Sends all of it. With an error comes how many bytes the system took: of zero bytes nothing can arrive.

@@ -3,6 +3,8 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+#[cfg(target_os = "linux")]
+mod abandoned_attempts;
 mod bad_input;
 mod callbacks;
 mod command_line;

@@ -50,6 +50,12 @@ pub(crate) fn send(socket: &OwnedFd, bytes: &[u8]) -> io::Result<usize> {
     net::send(socket, bytes, SEND_FLAGS).map_err(transfer_error)
 }
 
+/// Sets whether closing a TCP socket resets its connection, and discards what the peer has not acknowledged. Otherwise the
+/// system keeps sending that, even after the process has ended.
+pub(crate) fn set_reset_on_close(socket: &OwnedFd, resets: bool) -> io::Result<()> {
+    Ok(net::sockopt::set_socket_linger(socket, resets.then_some(Duration::ZERO))?)
+}
+
 pub(crate) fn shut_down(socket: &OwnedFd) -> io::Result<()> {
     Ok(net::shutdown(socket, Shutdown::Both)?)
 }

@@ -84,6 +84,11 @@ impl RedisSession {
         // A request uses the keys of one hash slot, so the first lease stands for all. Allowing any order lets every
         // script be sent as its digest: one that the server does not know is repeated after the others.
         let mut request = Request::about(first.group.lease()).in_any_order();
+        if batch.iter().any(is_acquire) {
+            // A late attempt could win a lease that nobody uses. A shard's release in the same batch is discarded too, but
+            // it is repeated, and its lease expires anyway.
+            request = request.discard_if_abandoned();
+        }
         for (position, operation) in batch.iter().enumerate() {
             if first_acquire == Some(position) {
                 request.add(&first_acquire_command(operation));

@@ -1,5 +1,7 @@
 //! Tests of the Redis store with a fake server, except in `volunteers`.
 
+#[cfg(target_os = "linux")]
+mod abandoned;
 mod answers;
 mod regressions;
 mod scripts;
