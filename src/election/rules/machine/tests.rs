@@ -388,7 +388,12 @@ mod contending {
     fn the_floor_is_the_highest_token_seen() {
         let mut scene = following(TIMING);
         scene.wakes(401, &["acquire attempt 2 floor 5 by 901"]);
-        scene.answer(410, held("third", 3, 100), &["resubscribe", "leader third 3"]);
+        scene.answer(
+            410,
+            held("third", 3, 100),
+            &["3 is below 5", "resubscribe", "leader third 3", "raise to 5 by 910"],
+        );
+        scene.answer(420, Ok(Answer::Recorded), &[]);
         scene.wakes(502, &["acquire attempt 3 floor 5 by 1002"]);
         scene.answer(510, won(6), &["promoted 6 until 1452", "resubscribe", "leader me 6"]);
     }
