@@ -5,18 +5,12 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use report::{Goal, STAGE_LIMIT, number};
-use server::Server;
-use server::wait::eventually;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, number};
+use harness::{Server, eventually};
 use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
 
 const SLOTS_PER_NODE: i64 = 5462;

@@ -8,20 +8,13 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::collections::BTreeSet;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
-use report::{Goal, STAGE_LIMIT, field, number};
-use server::Server;
-use server::process::Process;
-use server::wait::eventually;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, field, number};
+use harness::{Process, Server, eventually};
 use taskrunner::election::{RedisStore, inspect_shards};
 
 const GROUP: &str = "bench";

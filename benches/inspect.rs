@@ -8,21 +8,14 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 use std::{iter, thread};
 
-use report::{Goal, median, number};
-use server::Server;
+use harness::Server;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number};
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{Client, Context, Retry, Stats, TaskQuery, TaskRunner, TaskState};
-
-use crate::report::STAGE_LIMIT;
 
 const GOAL_MS: Goal = Goal::AtMost(20.0);
 const SAMPLES: usize = 50;

@@ -8,11 +8,6 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::convert::Infallible;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -20,8 +15,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
-use report::{Goal, median, number};
-use server::{Reply, Server};
+use harness::bench::report::{self, Goal, median, number};
+use harness::{Reply, Server};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
 
 const GROUP: &str = "bench";

@@ -8,21 +8,14 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/proxy.rs"]
-#[allow(dead_code, reason = "the round trip need not be exact")]
-mod proxy;
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use report::{Goal, STAGE_LIMIT, is_quick, number};
-use server::{Reply, Server};
+use harness::bench::proxy;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, is_quick, number};
+use harness::{Reply, Server};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
     Builder, Client, Completion, Context, ErrorKind, Retention, Retry, Schedule, Stats, Task, TaskQuery,
@@ -341,7 +334,7 @@ impl Trial {
         let electors = Vec::from_iter((0..8).map(|group| elector(group).expect("it starts")));
         let terms =
             Vec::from_iter(electors.iter().map(|it| it.wait_for_leadership(STAGE_LIMIT).expect("it leads")));
-        let proxy = delay.map(|delay| proxy::Proxy::start(&self.server, delay).expect("it listens"));
+        let proxy = delay.map(|delay| proxy::start(&self.server, delay));
         let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(self.server.port(), |it| it.port));
         let before = megabytes("used_memory");
         let runner =

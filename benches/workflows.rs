@@ -5,20 +5,13 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "support/report.rs"]
-mod report;
-#[path = "../tests/support/server.rs"]
-mod server;
-
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use report::{Goal, median, number, percentile};
-use server::Server;
+use harness::Server;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number, percentile};
 use taskrunner::runner::{Client, Completion, Context, Task, TaskRunner};
-
-use crate::report::STAGE_LIMIT;
 
 const GROUP: &str = "bench";
 

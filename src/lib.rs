@@ -33,18 +33,3 @@ pub mod cli;
 
 /// The crate of the channels in this API, for its `Receiver` and `select!`.
 pub use crossbeam_channel;
-
-// Starts Redis servers for unit tests. The integration tests use the same file.
-#[cfg(test)]
-#[path = "../tests/support/server.rs"]
-mod server;
-
-// How many cases the property tests run.
-#[cfg(test)]
-#[path = "../tests/support/cases.rs"]
-mod cases;
-
-// How many rounds the long tests run.
-#[cfg(test)]
-#[path = "../tests/support/rounds.rs"]
-mod rounds;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use harness::bench::proxy;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, number};
+use harness::{Server, http};
 use taskrunner::election::{RedisStore, group_status, once_per};
 use taskrunner::runner::{Context, Monitor, TaskResult, TaskRunner};
 
-use crate::proxy::{self, Proxy};
-use crate::report::{self, Goal, STAGE_LIMIT, number};
-use crate::server::Server;
-use crate::{Dashboard, http, print_times};
+use crate::{Dashboard, print_times};
 
 const LIVE: usize = 20;
 const RUNS: usize = 50;
@@ -25,8 +25,8 @@ pub(crate) fn measure() {
     let runners = Vec::from_iter((0..LIVE).map(|number| paused_queue(&server, &format!("shop-{number}"))));
 
     let delay = proxy::calibrate(&server, ROUND_TRIP).expect("the proxy works");
-    let proxy = Proxy::start(&server, delay).expect("a free port");
-    let dashboard = Dashboard::start(&format!("redis://127.0.0.1:{}", proxy.port));
+    let proxy = proxy::start(&server, delay);
+    let dashboard = Dashboard::start(&format!("redis://127.0.0.1:{}", proxy.address.port()));
     let title = format!("{} finished groups, {ROUND_TRIP:?} away (ms)", number(finished.into()));
     report::header(&[&title, "median of 5", "first", "slowest"]);
     for (label, path) in [("overview", "/"), ("metrics", "/metrics")] {

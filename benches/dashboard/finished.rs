@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number};
 use taskrunner::runner::{Context, Queue, Retention, TaskRunner};
 
-use crate::report::{self, Goal, STAGE_LIMIT, median, number};
-use crate::server::Server;
 use crate::system;
 
 const TASKS: u32 = 20_000;

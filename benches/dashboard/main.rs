@@ -9,14 +9,6 @@
 
 mod crowded;
 mod finished;
-#[path = "../../tests/support/http.rs"]
-mod http;
-#[path = "../support/proxy.rs"]
-mod proxy;
-#[path = "../support/report.rs"]
-mod report;
-#[path = "../../tests/support/server.rs"]
-mod server;
 mod system;
 
 use std::convert::Infallible;
@@ -27,13 +19,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use report::{Goal, median, number, percentile};
-use server::Server;
-use server::process::Process;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number, percentile};
+use harness::{Process, Server, http};
 use system::System;
 use taskrunner::runner::{Context, TaskRunner, TaskState};
-
-use crate::report::STAGE_LIMIT;
 
 const PAGE_MS: Goal = Goal::AtMost(200.0);
 const MEMORY_MB: Goal = Goal::AtMost(50.0);

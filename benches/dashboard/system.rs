@@ -4,11 +4,10 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use std::{iter, thread};
 
+use harness::Server;
+use harness::bench::report::STAGE_LIMIT;
 use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards, groups};
 use taskrunner::runner::{Client, Context, Retry, TaskRunner};
-
-use crate::report::STAGE_LIMIT;
-use crate::server::Server;
 
 /// Adds 1,000 letters with the fields and index entries that a runner writes, spread over 20 causes.
 const ADD_LETTERS: &str = r#"for i = ARGV[1], ARGV[1] + 999 do

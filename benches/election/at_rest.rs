@@ -6,10 +6,11 @@
 use std::time::Duration;
 use std::{fs, thread};
 
+use harness::Server;
+use harness::bench::report::{self, Goal, field, number};
+
 use crate::candidate::{Kind, TTL};
 use crate::group::Group;
-use crate::report::{self, Goal, field, number};
-use crate::server::Server;
 
 /// By then, every instance has sent its scripts. It ends halfway between two renewals, so that none falls on an edge of the
 /// window.

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Instant;
 
+use harness::bench::report::{self, median, number};
+use harness::{Reply, Server};
+
 use crate::at_rest::{WARM_UP, cpu_us};
 use crate::candidate::Kind;
 use crate::group::{Group, TIMEOUT};
-use crate::report::{self, median, number};
-use crate::server::{Reply, Server};
 
 const ATTEMPTS: usize = 300;
 

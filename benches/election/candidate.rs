@@ -9,10 +9,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use std::{env, process};
 
+use harness::Admin;
+use harness::bench::release;
+use harness::go::GoInstance;
+
 use crate::elector::{self, announce_promotion, termination, wait_for_input};
-use crate::go::GoInstance;
-use crate::release;
-use crate::server::Admin;
 
 pub(crate) const FLAG: &str = "--candidate";
 

@@ -6,14 +6,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
+use harness::{Process, free_port, run, wait_until};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::elector::unix_ms;
 use crate::group::TIMEOUT;
-use crate::server::free_port;
-use crate::server::process::{Process, run};
-use crate::server::wait::wait_until;
 
 pub(crate) struct EtcdGroup {
     /// In the order in which they get the lock.

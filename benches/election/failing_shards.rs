@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, number};
 use taskrunner::election::{Leadership, Shards, WorkResult};
-
-use crate::report::{self, Goal, STAGE_LIMIT, number};
-use crate::server::Server;
 
 const SHARDS: usize = 1_000;
 const INSTANCES: usize = 3;

@@ -7,12 +7,11 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use harness::{Process, Server};
 use rustix::process::Signal;
 
 use crate::candidate::{self, Kind};
 use crate::elector::unix_ms;
-use crate::server::Server;
-use crate::server::process::Process;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 

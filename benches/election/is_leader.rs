@@ -5,11 +5,10 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
+use harness::Server;
+use harness::bench::report::{self, median, number};
 use rustix::time::{ClockId, clock_gettime};
 use taskrunner::election::{Elector, Instant, RedisStore};
-
-use crate::report::{self, median, number};
-use crate::server::Server;
 
 const ROUNDS: usize = 5;
 

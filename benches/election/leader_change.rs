@@ -7,11 +7,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+use harness::bench::report::{self, median, number, percentile};
+
 use crate::candidate::{Kind, TTL};
 use crate::etcd::EtcdGroup;
 use crate::group::Group;
-use crate::report::{self, median, number, percentile};
-use crate::server::Server;
 
 /// Followers per group, groups side by side, and leader changes per group.
 const FULL: [(usize, u32, u32); 3] = [(1, 100, 1), (10, 25, 4), (100, 5, 20)];

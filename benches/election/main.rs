@@ -12,24 +12,16 @@ mod candidate;
 mod elector;
 mod etcd;
 mod failing_shards;
-#[allow(dead_code, reason = "only the lease commands are needed")]
-#[path = "../../tests/support/go.rs"]
-mod go;
 mod group;
 mod is_leader;
 mod leader_change;
-#[path = "../support/release.rs"]
-mod release;
-#[path = "../support/report.rs"]
-mod report;
-#[path = "../../tests/support/server.rs"]
-mod server;
 mod shards;
 
 use std::process::ExitCode;
 
+use harness::bench::report;
+use harness::{Admin, Reply, Server};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use server::{Admin, Reply, Server};
 
 type Measure = fn(quick: bool);
 

@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use harness::Server;
+use harness::bench::report::{self, Goal, field, number};
 use taskrunner::election::Shards;
 
 use crate::at_rest::{cpu_us, memory_kb};
 use crate::candidate::TTL;
-use crate::report::{self, Goal, field, number};
-use crate::server::Server;
 
 pub(crate) const FLAG: &str = "--shards-instance";
 /// Per second: a quarter of what a shard needs if each renewal sends its script.

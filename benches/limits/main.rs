@@ -5,21 +5,14 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "../support/report.rs"]
-mod report;
-#[path = "../../tests/support/server.rs"]
-mod server;
-
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use report::{Goal, median, number, percentile};
-use server::Server;
+use harness::Server;
+use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number, percentile};
 use taskrunner::runner::{Builder, Client, Context, Task, TaskRunner};
-
-use crate::report::STAGE_LIMIT;
 
 const KEYS: u64 = 1000;
 

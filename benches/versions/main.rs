@@ -5,15 +5,6 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
-#[path = "../support/proxy.rs"]
-#[allow(dead_code, reason = "both builds get the same delay, so it needs no calibration")]
-mod proxy;
-#[path = "../support/release.rs"]
-mod release;
-#[path = "../support/report.rs"]
-mod report;
-#[path = "../../tests/support/server.rs"]
-mod server;
 mod trial;
 
 use std::path::Path;
@@ -21,10 +12,11 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use proxy::Proxy;
-use report::Goal::{self, AtLeast, AtMost};
-use report::{median, number, percentile};
-use server::Server;
+use harness::Server;
+use harness::bench::proxy;
+use harness::bench::release;
+use harness::bench::report::Goal::{self, AtLeast, AtMost};
+use harness::bench::report::{self, median, number, percentile};
 use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
@@ -172,10 +164,10 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     };
     tenths.iter().for_each(|(stream, tenths)| fill(server, stream, tasks / 10 * tenths));
     let per_task = (used() - empty) / f64::from(tasks);
-    let proxy = (kind == "pickup-remote")
-        .then(|| Proxy::start(server, Duration::from_micros(500)).expect("it starts"));
-    let url =
-        proxy.as_ref().map_or_else(|| server.url(), |proxy| format!("redis://127.0.0.1:{}", proxy.port));
+    let proxy = (kind == "pickup-remote").then(|| proxy::start(server, Duration::from_micros(500)));
+    let url = proxy
+        .as_ref()
+        .map_or_else(|| server.url(), |proxy| format!("redis://127.0.0.1:{}", proxy.address.port()));
     let printed = output(Command::new(program).args(["trial", kind, &url, &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
     [figures[0], figures[1], per_task, figures[2]]

@@ -132,7 +132,7 @@ mod tests {
     use crossbeam_channel::{bounded, unbounded};
 
     use super::*;
-    use crate::server::wait::{CAP, wait_until};
+    use servers::{CAP, wait_until};
 
     #[test]
     fn calls_behind_a_blocked_one_are_bounded_and_run_in_order() {

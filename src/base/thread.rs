@@ -46,7 +46,7 @@ impl JoinableThread {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::wait::CAP;
+    use servers::CAP;
 
     #[test]
     fn the_end_of_a_thread_shows_also_if_it_panics() {

@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_node_that_names_ever_more_others_fills_no_memory() {
         let map = ClusterMap::new(vec![node("seed", 1)]);
-        for number in 0..crate::rounds::rounds(1_000_000_u32, 1000) {
+        for number in 0..servers::rounds(1_000_000_u32, 1000) {
             map.learn((number % 7) as u16, &node(&number.to_string(), 1));
         }
         assert_eq!(map.nodes().len(), 1 + MAX_NAMED);

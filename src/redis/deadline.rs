@@ -181,7 +181,7 @@ mod tests {
     fn a_waker_that_nobody_waits_with_never_blocks() {
         let waker = Waker::new().expect("a socket pair");
         // Far more than a socket's buffer takes.
-        (0..crate::rounds::rounds(1_000_000, 20_000)).for_each(|_| waker.wake());
+        (0..servers::rounds(1_000_000, 20_000)).for_each(|_| waker.wake());
         waker.reset();
         assert!(!is_woken(&waker));
     }

@@ -472,7 +472,7 @@ mod tests {
             b"\r\n", b"\r", b"\n", b"x", b"\xff",
         ];
         // Sequences of four of them, behind each of these beginnings. The full run has every one.
-        let (mut read, step) = (0, crate::rounds::rounds(1, 13));
+        let (mut read, step) = (0, servers::rounds(1, 13));
         for beginning in [&b""[..], b"*1\r\n", b"*2\r\n:1\r\n", b"%1\r\n"] {
             for number in (0..alphabet.len().pow(4)).step_by(step) {
                 let words = [1, 20, 400, 8000].map(|place| alphabet[number / place % alphabet.len()]);

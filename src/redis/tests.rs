@@ -23,11 +23,11 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use redis::{Cmd, Parser, Value, cmd};
 use rustix::net::{self as sys, AddressFamily, SocketAddrUnix, SocketType};
+pub(crate) use servers::CAP;
 
 pub(crate) use super::subscription::message;
 use super::*;
 use crate::base::Instant;
-pub(crate) use crate::server::wait::CAP;
 
 /// What a bounded wait may take beyond its time limit on a machine that is busy with the other tests. The
 /// peers hold still for longer, so a wait without a bound shows.

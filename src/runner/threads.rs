@@ -218,7 +218,7 @@ pub(crate) fn run_in_parallel<A: Send, B>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::wait::CAP;
+    use servers::CAP;
 
     const SHORT: Duration = Duration::from_millis(20);
 

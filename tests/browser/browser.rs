@@ -1,8 +1,8 @@
 //! What a visitor does and sees.
 
+use harness::{CAP, eventually};
 use serde_json::{Value, json};
 
-use crate::support::{CAP, eventually};
 use crate::webdriver::Session;
 
 pub(crate) const TAB: &str = "\u{e004}";

@@ -1,11 +1,11 @@
 //! The pages of elections, jobs and shards.
 
+use harness::dashboard::Dashboard;
+use harness::{CAP, Server, eventually};
 use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards};
 
 use crate::browser::Browser;
 use crate::marked;
-use crate::process::Dashboard;
-use crate::support::{CAP, Server, eventually};
 
 #[test]
 fn terms_runs_and_shards_are_shown_and_only_the_confirmed_leader_resigns() {

@@ -1,13 +1,13 @@
 //! An open page stays current, or says that it cannot.
 
+use harness::command_line::taskrunner;
+use harness::dashboard::Dashboard;
+use harness::{CAP, Server, run};
 use taskrunner::election::Elector;
 use taskrunner::runner::TaskRunner;
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
-use crate::process::Dashboard;
-use crate::support::command_line::taskrunner;
-use crate::support::{CAP, Server, run};
 
 #[test]
 fn an_open_page_follows_changes_and_outages_and_keeps_the_keyboard_focus() {

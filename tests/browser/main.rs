@@ -1,10 +1,5 @@
 //! The dashboard in headless Chromium. `tests/browser.sh` runs these tests.
 
-#[path = "../server/monitoring/dashboard/process.rs"]
-mod process;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod access;
 mod browser;
 mod elections;

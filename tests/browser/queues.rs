@@ -1,12 +1,12 @@
 //! A queue's pages and actions. The actions are tested without JavaScript.
 
+use harness::CAP;
 use serde_json::json;
 use taskrunner::runner::{Context, Task};
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
 use crate::shop::{Shop, YEAR};
-use crate::support::CAP;
 
 #[test]
 fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {

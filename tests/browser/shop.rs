@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::dashboard::Dashboard;
+use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Builder, Context, Queue, Schedule, Stats, Task, TaskRunner};
 
 use crate::marked;
-use crate::process::Dashboard;
-use crate::support::{CAP, Server, eventually};
 
 pub(crate) const YEAR: Duration = Duration::from_secs(365 * 86400);
 

@@ -6,13 +6,12 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
+use harness::server::free_port;
+use harness::{CAP, Process, eventually};
 use rustix::process::{Signal, geteuid};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::support::server::free_port;
-use crate::support::{CAP, Process, eventually};
 
 pub(crate) struct Session {
     driver: Process,

@@ -7,8 +7,6 @@
 
 mod checksums;
 mod harness;
-#[path = "../support/mod.rs"]
-mod support;
 
 // Frozen files cannot follow new formatting rules, lints or deprecations.
 #[rustfmt::skip]

@@ -3,12 +3,11 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use harness::electors::{MS, leads};
+use harness::tls::{Authority, Validity};
 use taskrunner::election::{Elector, ErrorKind, MemoryStore, RedisStore, Tls};
 use taskrunner::runner;
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
-
-use crate::support::electors::{MS, leads};
-use crate::support::tls::{Authority, Validity};
 
 /// Seen in other libraries: with an empty id, every instance considered itself the holder of a free lease.
 #[test]

@@ -9,14 +9,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded, unbounded};
+use harness::electors::{
+    MS, SAFE_TTL, leads, patient, promoted, renews, renews_when_due, side_by_side, steady, wait_for_errors,
+};
+use harness::{CAP, eventually, rounds, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Builder, Demotion, Elector, ErrorKind, Event, Leadership, MemoryStore, Reason};
-
-use crate::support::electors::{
-    MS, SAFE_TTL, leads, patient, promoted, renews, renews_when_due, side_by_side, steady, wait_for_errors,
-};
-use crate::support::{CAP, eventually, rounds, wait_until};
 
 /// What the user's code does until the flag says that the test is over.
 type Behaviour = fn(&AtomicBool);

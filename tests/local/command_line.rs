@@ -5,8 +5,9 @@ mod run;
 
 use std::process::{Command, Output};
 
-use crate::support::command_line::{self, queue_fails, refused};
-use crate::support::{CAP, Campaign, run};
+use harness::command_line::{self, queue_fails, refused};
+use harness::{CAP, Campaign, run};
+
 use crate::typed_input::nowhere;
 
 /// The program, kept away from the default Redis in case it accepts what it should reject.

@@ -14,14 +14,13 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{MS, SAFE_TTL, side_by_side};
+use harness::warnings::warnings;
+use harness::{CAP, Gate, eventually, in_own_process, wait_until};
 use taskrunner::election::{
     Elector, Error, ErrorKind, Leadership, MemoryStore, Reason, Role, Shards, WorkResult, inspect,
     inspect_shards,
 };
-
-use crate::support::electors::{MS, SAFE_TTL, side_by_side};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Gate, eventually, in_own_process, wait_until};
 
 /// As a ttl, it makes even the safety margin longer than any test.
 const HOUR: Duration = Duration::from_secs(3600);

@@ -3,9 +3,8 @@
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, Stdio};
 
+use harness::{Process, run};
 use rustix::process::Signal;
-
-use crate::support::{Process, run};
 
 fn demo() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::CAP;
+use harness::electors::{leads, steady};
 use taskrunner::election::{Elector, Leadership, MemoryStore};
-
-use crate::support::CAP;
-use crate::support::electors::{leads, steady};
 
 struct OnWake<F>(F);
 

@@ -8,15 +8,14 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{LONG, MS, SAFE_TTL, follows, leads, side_by_side};
+use harness::{CAP, Gate, eventually, wait_until};
 use taskrunner::election::RunOutcome::{Failed, Interrupted, Succeeded};
 use taskrunner::election::{
     Builder, Elector, ErrorKind, JobControl, Leadership, MemoryStore, Reason, RunOutcome, WorkResult,
     control_job, group_status, history, once_per,
 };
 use taskrunner::runner::TaskRunner;
-
-use crate::support::electors::{LONG, MS, SAFE_TTL, follows, leads, side_by_side};
-use crate::support::{CAP, Gate, eventually, wait_until};
 
 /// As a period, it does not end during a test.
 const DECADE: Duration = Duration::from_secs(3650 * 86400);

@@ -5,11 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::electors::{MS, demotion, leads, next, slow, steady};
+use harness::warnings::warnings;
+use harness::{CAP, in_own_process, wait_until};
 use taskrunner::election::{Elector, Leadership, MemoryStore, Reason, Shards, TermEnd, history, inspect};
-
-use crate::support::electors::{MS, demotion, leads, next, slow, steady};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, in_own_process, wait_until};
 
 /// Waits until the elector has handled all earlier calls.
 fn settle(elector: &Elector) {

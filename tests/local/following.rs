@@ -1,10 +1,9 @@
 //! Metadata, observers and draining, on the embedded store.
 
 use crossbeam_channel::unbounded;
+use harness::electors::{LONG, MS, follows, leads};
+use harness::{CAP, eventually, wait_until};
 use taskrunner::election::{Builder, Elector, ErrorKind, MemoryStore, inspect};
-
-use crate::support::electors::{LONG, MS, follows, leads};
-use crate::support::{CAP, eventually, wait_until};
 
 fn api(store: &MemoryStore) -> Builder {
     Elector::builder(store.clone(), "api").ttl(LONG).wait(LONG)

@@ -5,12 +5,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{LONG, MS, SAFE_TTL, follows, leads, next, side_by_side};
+use harness::{CAP, Gate, eventually, wait_until};
 use taskrunner::election::{
     Builder, Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role, Shards, inspect, resign,
 };
-
-use crate::support::electors::{LONG, MS, SAFE_TTL, follows, leads, next, side_by_side};
-use crate::support::{CAP, Gate, eventually, wait_until};
 
 type Ending = fn(&Elector) -> Result<(), Error>;
 

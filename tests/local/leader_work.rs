@@ -7,14 +7,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
+use harness::electors::{
+    MS, SAFE_TTL, demotion, follows, leads, next, renews_when_due, side_by_side, slow, steady,
+};
+use harness::{CAP, eventually};
 use taskrunner::election::{
     Builder, Elector, ErrorKind, Leadership, MemoryStore, Reason, Role, WorkResult, once_per,
 };
-
-use crate::support::electors::{
-    MS, SAFE_TTL, demotion, follows, leads, next, renews_when_due, side_by_side, slow, steady,
-};
-use crate::support::{CAP, eventually};
 
 /// The token, beginning and end of each run of the leader work.
 type WorkLog = Arc<Mutex<Vec<(u64, Instant, Instant)>>>;

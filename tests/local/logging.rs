@@ -5,14 +5,13 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use log::{Level, LevelFilter, Log, Metadata, Record};
-use taskrunner::election::{Elector, Leadership, MemoryStore, Shards};
-
-use crate::support::electors::{
+use harness::electors::{
     LONG, MS, SAFE_TTL, demotion, follows, leads, next, patient, renews, renews_when_due, steady,
 };
-use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process, wait_until};
+use harness::warnings::warnings;
+use harness::{CAP, eventually, in_own_process, wait_until};
+use log::{Level, LevelFilter, Log, Metadata, Record};
+use taskrunner::election::{Elector, Leadership, MemoryStore, Shards};
 
 /// Records what the library logs.
 struct Kept(Mutex<Vec<(Level, String)>>);

@@ -8,10 +8,12 @@ use std::path::Path;
 use std::process::Command;
 
 use assemble::{Files, assemble_all};
+use harness::run;
+use harness::scripts::lua_files;
+use harness::tools::luacheck;
 
-use crate::support::run;
-use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::tools::luacheck;
+/// The folder with the scripts as they are sent.
+const ASSEMBLED: &str = concat!(env!("OUT_DIR"), "/lua");
 
 fn files(files: &[(&str, &str)]) -> Files {
     files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect()

@@ -1,8 +1,5 @@
 //! Tests that need no server. `cargo test` runs them.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 #[cfg(target_os = "linux")]
 mod abandoned_attempts;
 mod bad_input;

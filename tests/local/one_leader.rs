@@ -9,12 +9,11 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crossbeam_channel::bounded;
+use harness::electors::{LONG, MS, attempts, follows, leads, promoted, steady, strict_builder};
+use harness::{CAP, eventually, rounds, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Elector, ErrorKind, Event, Leadership, MemoryStore, Strict};
-
-use crate::support::electors::{LONG, MS, attempts, follows, leads, promoted, steady, strict_builder};
-use crate::support::{CAP, eventually, rounds, wait_until};
 
 /// Seen in other libraries: the id was the host's name, and all instances on one host led at once.
 #[test]

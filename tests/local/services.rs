@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
 use anyhow::Context;
+use harness::electors::{LONG, leads, slow};
+use harness::{CAP, wait_until};
 use taskrunner::election::{Builder, ErrorKind, Leadership, MemoryStore, Reason, Shards};
-
-use crate::support::electors::{LONG, leads, slow};
-use crate::support::{CAP, wait_until};
 
 fn builder() -> Builder {
     slow(&MemoryStore::new())

@@ -7,10 +7,9 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::electors::{MS, side_by_side};
+use harness::{CAP, eventually, wait_until};
 use taskrunner::election::{Leadership, MemoryStore, RenewErrorPolicy, Shards, WorkResult};
-
-use crate::support::electors::{MS, side_by_side};
-use crate::support::{CAP, eventually, wait_until};
 
 const TTL: Duration = Duration::from_secs(2);
 

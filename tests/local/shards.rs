@@ -5,14 +5,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use harness::electors::MS;
+use harness::procfs::{expect_no_threads_of_ours, our_threads};
+use harness::warnings::warnings;
+use harness::{CAP, Gate, eventually, in_own_process, wait_until};
 use taskrunner::election::{
     ErrorKind, Leadership, MemoryStore, RenewErrorPolicy, Shards, ShardsBuilder, inspect_shards,
 };
-
-use crate::support::electors::MS;
-use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Gate, eventually, in_own_process, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -4,11 +4,10 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use crossbeam_channel::{Sender, bounded, unbounded};
+use harness::electors::{leads, steady};
+use harness::warnings::warnings;
+use harness::{CAP, Gate, in_own_process, wait_until};
 use taskrunner::election::{MemoryStore, Shards};
-
-use crate::support::electors::{leads, steady};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Gate, in_own_process, wait_until};
 
 #[test]
 fn a_blocked_on_new_leader_delays_no_demotion_and_learns_the_last_leader() {

@@ -3,13 +3,12 @@
 use std::fs;
 
 use crossbeam_channel::unbounded;
+use harness::electors::{LONG, leads, slow};
+use harness::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
+use harness::procfs::{expect_no_threads_of_ours, our_threads};
+use harness::{CAP, in_own_process, wait_until};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use taskrunner::election::{ErrorKind, Leadership, MemoryStore, Reason};
-
-use crate::support::electors::{LONG, leads, slow};
-use crate::support::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
-use crate::support::procfs::{expect_no_threads_of_ours, our_threads};
-use crate::support::{CAP, in_own_process, wait_until};
 
 #[test]
 fn a_term_that_was_made_for_a_test_runs_a_job_and_ends_if_that_fails() {

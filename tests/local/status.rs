@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use harness::electors::{MS, follows, leads, slow};
+use harness::{CAP, eventually};
 use taskrunner::election::{Elector, ErrorKind, MemoryStore, RenewErrorPolicy, Role, inspect, join_metrics};
-
-use crate::support::electors::{MS, follows, leads, slow};
-use crate::support::{CAP, eventually};
 
 #[test]
 fn status_tells_what_this_instance_is_doing() {

@@ -11,19 +11,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, TryRecvError, bounded, unbounded};
+use harness::electors::{MS, leads, patient, steady};
+use harness::leaks::{counts, expect_counts, expect_flat, short_lease};
+use harness::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
+use harness::procfs::expect_no_threads_of_ours;
+use harness::server::free_port;
+use harness::warnings::warnings;
+use harness::{CAP, eventually, in_own_process, rounds, unique_group, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Elector, Error, ErrorKind, Event, MemoryStore, Reason, Role};
 use taskrunner::runner;
 use taskrunner::runner::TaskRunner;
-
-use crate::support::electors::{MS, leads, patient, steady};
-use crate::support::leaks::{counts, expect_counts, expect_flat, short_lease};
-use crate::support::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
-use crate::support::procfs::expect_no_threads_of_ours;
-use crate::support::server::free_port;
-use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process, rounds, unique_group, wait_until};
 
 /// An elector that several threads stop at the same moment.
 struct Stoppable {

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use harness::electors::{MS, follows, leads, next, slow};
+use harness::{CAP, eventually};
 use taskrunner::election::{Event, MemoryStore, RenewErrorPolicy};
-
-use crate::support::electors::{MS, follows, leads, next, slow};
-use crate::support::{CAP, eventually};
 
 #[test]
 fn a_release_wakes_the_next_one_at_once() {

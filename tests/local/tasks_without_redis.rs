@@ -4,11 +4,10 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::{eventually, in_own_process};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use taskrunner::runner::{Cancellation, Client, Context, Error, ErrorKind, Retry, Task, TestClient};
-
-use crate::support::{eventually, in_own_process};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

@@ -8,12 +8,11 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::thread;
 
+use harness::command_line::{fails, refused, taskrunner};
+use harness::http::get;
+use harness::server::free_port;
+use harness::{CAP, Campaign, eventually, rounds, run};
 use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
-
-use crate::support::command_line::{fails, refused, taskrunner};
-use crate::support::http::get;
-use crate::support::server::free_port;
-use crate::support::{CAP, Campaign, eventually, rounds, run};
 
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 

@@ -1,8 +1,5 @@
 //! Tests that need a real server and make no claim about time. `tests/run.sh` runs them, many at once.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod commands;
 mod connections;
 mod election;
@@ -11,3 +8,6 @@ mod guide;
 mod monitoring;
 mod settled;
 mod tasks;
+
+/// The folder with the Lua scripts as they are sent.
+const ASSEMBLED: &str = concat!(env!("OUT_DIR"), "/lua");

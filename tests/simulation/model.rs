@@ -3,6 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant as Timer};
 
+use servers::{Admin, Reply, Server, wait_until};
+
 use super::chance::Seed;
 use super::plan::{Nanos, nanos};
 use super::server::{Ask, GoAsk, Server as Model};
@@ -18,8 +20,6 @@ use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::election::store::strict::StrictState;
 use crate::election::store::{GroupKeys, Lease, PLANTED_BUG, RedisStore, Session, StoredTerm};
 use crate::redis::{CallError, Deadline, ErrorClass};
-use crate::server::wait::wait_until;
-use crate::server::{Admin, Reply, Server};
 
 /// By how much the server's clock is set back.
 const SET_BACK: Duration = Duration::from_secs(7200);

@@ -12,12 +12,11 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs, thread};
 
+use harness::{CAP, Journal, Process, Server, eventually, rounds, unique_group};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
-
-use crate::support::{CAP, Journal, Process, Server, eventually, rounds, unique_group};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_taskrunner");

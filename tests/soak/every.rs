@@ -9,12 +9,12 @@ mod judge;
 use std::thread;
 use std::time::Duration;
 
+use harness::stalls::{now_us, us};
+use harness::{Stalls, rounds};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::fleet::Instances;
-use crate::support::stalls::{now_us, us};
-use crate::support::{Stalls, rounds};
 
 const PERIOD: Duration = Duration::from_millis(800);
 /// A takeover after a kill in the middle of a run still fits into the period.

@@ -2,11 +2,10 @@
 
 use std::thread;
 
+use harness::electors::{MS, builder, leads, long_lease};
+use harness::{CAP, Proxy, Server, rounds};
 use redis::{Connection, ConnectionLike, RedisResult, Value, pipe};
 use taskrunner::election::{ErrorKind, Fence, Leadership, RenewErrorPolicy};
-
-use crate::support::electors::{MS, builder, leads, long_lease};
-use crate::support::{CAP, Proxy, Server, rounds};
 
 /// Groups that play their rounds at the same time, since a round mostly waits for a lease to expire.
 const LANES: usize = 10;

@@ -5,19 +5,13 @@
 use std::env;
 use std::time::{Duration, Instant};
 
+use harness::leaks::GROWTH_BOUND_KB;
+use harness::procfs::{fd_count, memory_kb, thread_names};
+use harness::{Admin, CAP, Campaign, Server, eventually, in_own_process_within, median, unique_group};
 use taskrunner::election::{RedisStore, inspect};
-
-use crate::support::leaks::GROWTH_BOUND_KB;
-use crate::support::procfs::{fd_count, memory_kb, thread_names};
-use crate::support::{Admin, CAP, Campaign, Server, eventually, in_own_process_within, median, unique_group};
 
 /// How long [`soak`] runs, in seconds.
 const SOAK_SECONDS: &str = "SOAK_SECONDS";
-
-/// The number of connections that electors have to the server.
-fn our_clients(admin: &mut Admin) -> usize {
-    admin.command(&["CLIENT", "LIST"]).text().matches(" name=taskrunner ").count()
-}
 
 /// The totals of the candidates and of their server at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +30,7 @@ impl Sample {
             threads: pids().flat_map(thread_names).filter(|name| name != "tr-log").count(),
             descriptors: pids().map(fd_count).sum(),
             kilobytes: pids().map(memory_kb).sum(),
-            clients: our_clients(admin),
+            clients: admin.our_clients().len(),
         }
     }
 }
@@ -61,7 +55,7 @@ fn soak() {
             candidate.wait_for(|line| line.is("leader"), CAP);
         }
         // Each has a connection for operations, and one for release notifications that comes a little later.
-        eventually(CAP, || match our_clients(&mut admin) {
+        eventually(CAP, || match admin.our_clients().len() {
             clients if clients == 2 * candidates.len() => Ok(()),
             clients => Err(clients),
         });

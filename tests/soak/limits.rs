@@ -6,13 +6,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 use std::{io, process, thread};
 
+use harness::cluster::Cluster;
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::stalls::{Stalls, now_us, us};
+use harness::{CAP, Fleet, Journal, JournalWriter, Server, eventually, rounds};
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskResult, TaskRunner};
-
-use crate::support::cluster::Cluster;
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::stalls::{Stalls, now_us, us};
-use crate::support::{CAP, Fleet, Journal, JournalWriter, Server, eventually, rounds};
 
 const SECOND: Duration = Duration::from_secs(1);
 const PROCESSES: usize = 5;

@@ -10,16 +10,15 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
+use harness::cluster::Cluster;
+use harness::command_line::taskrunner;
+use harness::electors::{leads, side_by_side};
+use harness::tls::{self, Authority, TlsServer};
+use harness::{CAP, Gate, Process, Proxy, Server, eventually, wait_until};
 use taskrunner::election::{
     Credentials, Elector, ErrorKind, RedisStore, RenewErrorPolicy, Tls, group_status, once_per,
 };
 use taskrunner::runner::{Schedule, TaskRunner};
-
-use crate::support::cluster::Cluster;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{leads, side_by_side};
-use crate::support::tls::{self, Authority, TlsServer};
-use crate::support::{CAP, Gate, Process, Proxy, Server, eventually, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);

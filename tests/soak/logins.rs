@@ -8,13 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use harness::electors::{MS, side_by_side};
+use harness::tokens::{TOKEN_PREFIX, TOPOLOGIES, TokenServers, Topology, token};
+use harness::{BULK_CAP, eventually, in_own_process_within, rounds, wait_until};
 use log::{LevelFilter, Log, Metadata, Record};
 use taskrunner::election::{Elector, Event, RedisStore};
 use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskRunner};
-
-use crate::support::electors::{MS, side_by_side};
-use crate::support::tokens::{TOKEN_PREFIX, TOPOLOGIES, TokenServers, Topology, token};
-use crate::support::{BULK_CAP, eventually, in_own_process_within, rounds, wait_until};
 
 /// Longer than a refresh, during which no run can start.
 const PERIOD: Duration = Duration::from_secs(3);

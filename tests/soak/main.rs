@@ -1,8 +1,5 @@
 //! Tests that measure time or take minutes. `tests/soak.sh` runs them, one at a time.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod chaos;
 mod cron;
 mod dispatch;

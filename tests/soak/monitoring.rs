@@ -11,16 +11,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::candidates::{ms, next_leader, now_us, promotions, us, wait_until_following, worst};
+use harness::command_line::taskrunner;
+use harness::electors::{MS, builder, next};
+use harness::http::get;
+use harness::server::free_port;
+use harness::{CAP, Campaign, Process, Server, Stalls, eventually, median, rounds, run, unique_group};
 use serde_json::Value;
 use taskrunner::election::{Event, Reason};
 use tempfile::TempDir;
-
-use crate::support::candidates::{ms, next_leader, now_us, promotions, us, wait_until_following, worst};
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{MS, builder, next};
-use crate::support::http::get;
-use crate::support::server::free_port;
-use crate::support::{CAP, Campaign, Process, Server, Stalls, eventually, median, rounds, run, unique_group};
 
 /// Candidates of one group, each with an HTTP port.
 struct Scene {

@@ -10,12 +10,11 @@ use std::collections::VecDeque;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::command_line::taskrunner;
+use harness::rounds::rounds;
+use harness::{CAP, Process, Server, eventually};
 use taskrunner::election::{RedisStore, Shards};
 use taskrunner::runner::{Client, Context, Monitor, ProblemKind, Schedule, Task, TaskRunner};
-
-use crate::support::command_line::taskrunner;
-use crate::support::rounds::rounds;
-use crate::support::{CAP, Process, Server, eventually};
 
 const SECOND: Duration = Duration::from_secs(1);
 

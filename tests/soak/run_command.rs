@@ -18,19 +18,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
+use harness::candidates::{ms, now_us, us};
+use harness::fleet::{child_arguments, child_command};
+use harness::process::{freeze, signal, thaw};
+use harness::{
+    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, median, rounds,
+    unique_group, wait_until,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process, setsid};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGTERM;
-
-use crate::support::candidates::{ms, now_us, us};
-use crate::support::fleet::{child_arguments, child_command};
-use crate::support::process::{freeze, signal, thaw};
-use crate::support::{
-    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, median, rounds,
-    unique_group, wait_until,
-};
 
 const TTL: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_millis(200);

@@ -8,16 +8,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{env, io, process, thread};
 
+use harness::electors::MS;
+use harness::fleet::{child_arguments, child_command, this_test, wait_for_stop};
+use harness::stalls::{now_us, us};
+use harness::{CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, rounds};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::Shards;
-
-use crate::support::electors::MS;
-use crate::support::fleet::{child_arguments, child_command, this_test, wait_for_stop};
-use crate::support::stalls::{now_us, us};
-use crate::support::{
-    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, rounds,
-};
 
 const SHARDS: usize = 100;
 const TTL: Duration = Duration::from_secs(1);

@@ -4,13 +4,11 @@
 //! with `kind`, `target`, `at_us` and `until_us`, say what was done to the group meanwhile. The exit status is 0 if
 //! nothing is wrong, 1 if something is, and 2 if the lines cannot be checked.
 
-#[allow(dead_code, unused_imports, reason = "tests use it as well")]
-#[path = "../support/history/mod.rs"]
-mod history;
-
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+use harness::history;
 
 fn main() -> ExitCode {
     let files: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();

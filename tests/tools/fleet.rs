@@ -2,11 +2,11 @@
 
 use std::process::{self, Command, Stdio};
 
+use harness::fleet::{child_arguments, child_command, this_test, wait_for_stop};
+use harness::{Fleet, Journal, JournalWriter, Process};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::panic_of;
-use crate::support::fleet::{child_arguments, child_command, this_test, wait_for_stop};
-use crate::support::{Fleet, Journal, JournalWriter, Process};
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 enum Event {

@@ -12,12 +12,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, fs, process, thread};
 
-use crate::support::own_process;
-use crate::support::own_process::run_test;
-use crate::support::procfs::{fd_count, memory_kb, thread_names};
-use crate::support::{
+use harness::own_process::run_test;
+use harness::procfs::{fd_count, memory_kb, thread_names};
+use harness::{
     Admin, CAP, Campaign, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process,
-    in_own_process_within, median, unique_group,
+    in_own_process_within, median, own_process, unique_group,
 };
 
 /// How long to check that something does not happen.

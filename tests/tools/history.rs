@@ -5,13 +5,13 @@ mod files;
 mod leaderless;
 mod random;
 
+use harness::History;
+use harness::history::{
+    Disorder, Overlap, Proven, Report, assert_one_leader_at_a_time, overlaps, violations,
+};
 use serde_json::{Value, json};
 
 use crate::harness::panic_of;
-use crate::support::History;
-use crate::support::history::{
-    Disorder, Overlap, Proven, Report, assert_one_leader_at_a_time, overlaps, violations,
-};
 
 // Times are in milliseconds.
 

@@ -3,8 +3,9 @@
 use std::io::Write;
 use std::{fs, thread};
 
+use harness::Journal;
+
 use crate::harness::panic_of;
-use crate::support::Journal;
 
 /// Has a character of two bytes, and the two characters that delimit an entry.
 const TEXT: &str = "grüße\r\n";

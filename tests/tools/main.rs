@@ -1,7 +1,4 @@
-//! Tests of the test tools in `tests/support`: `tests/soak.sh tools` runs them.
-
-#[path = "../support/mod.rs"]
-mod support;
+//! Tests of the test tools in `tests/harness`: `tests/soak.sh tools` runs them.
 
 mod fleet;
 mod harness;

@@ -7,10 +7,9 @@ use std::error::Error;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use harness::CAP;
 use taskrunner::election::{Elector, RedisStore, Tls};
 use taskrunner::runner::{Client, Task, TaskRunner};
-
-use crate::support::CAP;
 
 #[test]
 #[ignore = "the entry point of a child process"]

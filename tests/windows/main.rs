@@ -3,9 +3,6 @@
 //! The Windows build runs under Wine. It has the tests that need no server, and an instance. The Linux build starts
 //! servers, and puts that instance into a group with its own.
 
-#[cfg_attr(unix, path = "../support/mod.rs")]
-mod support;
-
 #[cfg(windows)]
 mod instance;
 #[cfg(target_os = "linux")]

@@ -9,14 +9,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use taskrunner::runner::{Client, Task, TaskRunner};
-
-use crate::support::electors::{
+use harness::electors::{
     LONG, SAFE_TTL, builder, expect_listeners, follows, key_of, leads, long_lease, wait_for_renewal,
 };
-use crate::support::stalls::now_us;
-use crate::support::tls::{Authority, TlsServer};
-use crate::support::{BULK_CAP, CAP, Campaign, Process, Sentinels, Server, Stalls, eventually};
+use harness::stalls::now_us;
+use harness::tls::{Authority, TlsServer};
+use harness::{BULK_CAP, CAP, Campaign, Process, Sentinels, Server, Stalls, eventually};
+use taskrunner::runner::{Client, Task, TaskRunner};
 
 /// The group of the README's first program.
 const GROUP: &str = "invoices";

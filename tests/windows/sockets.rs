@@ -4,10 +4,10 @@ use std::io;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
+use harness::CAP;
 use taskrunner::election::{ErrorKind, RedisStore};
 
 use crate::base::os::{self, AsFd, Interest};
-use crate::support::CAP;
 
 #[test]
 fn a_unix_sockets_url_is_refused_with_the_reason() {

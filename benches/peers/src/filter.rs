@@ -1,6 +1,6 @@
 //! Which rows to measure: those whose name begins with an argument, or all if there is no argument.
 
-use crate::report;
+use harness::bench::report;
 
 pub fn includes(row: &str) -> bool {
     let prefixes = report::own_arguments();

@@ -1,7 +1,8 @@
 //! What taskrunner, the first contender, should reach. Each goal has a function that returns the mark or the cell for a row.
 
+use harness::bench::report::{Goal, mark, median, percentile, ratio_cell};
+
 use crate::queues::{CONTENDERS, FIRST_PEER};
-use crate::report::{Goal, mark, median, percentile, ratio_cell};
 use crate::tables::Results;
 use crate::trial::Figures;
 

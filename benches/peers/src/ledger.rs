@@ -1,7 +1,5 @@
 //! Records when each task ran, and checks that it ran exactly once.
 
-#![allow(dead_code, reason = "not every benchmark uses all of it")]
-
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;

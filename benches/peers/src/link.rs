@@ -6,18 +6,17 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Result;
-
-use crate::proxy::{self, Proxy};
-use crate::server::Server;
+use harness::bench::proxy;
+use harness::{Relay, Server};
 
 /// The proxy's one-way delay for each round trip. It is calibrated once, so that all contenders get the same.
 static DELAYS: Mutex<BTreeMap<u32, Duration>> = Mutex::new(BTreeMap::new());
 
-pub fn start_proxy(server: &Server, round_trip_ms: u32) -> Result<Proxy> {
+pub fn start_proxy(server: &Server, round_trip_ms: u32) -> Result<Relay> {
     let round_trip = Duration::from_millis(round_trip_ms.into());
     let delay = match DELAYS.lock().expect("a panic ends the benchmark").entry(round_trip_ms) {
         Entry::Occupied(known) => *known.get(),
         Entry::Vacant(unknown) => *unknown.insert(proxy::calibrate(server, round_trip)?),
     };
-    Ok(Proxy::start(server, delay)?)
+    Ok(proxy::start(server, delay))
 }

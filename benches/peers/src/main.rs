@@ -10,16 +10,9 @@ mod cpu;
 mod empty;
 mod filter;
 mod goals;
-mod ledger;
 mod link;
-#[path = "../../support/proxy.rs"]
-mod proxy;
 mod queues;
 mod rate_limit;
-#[path = "../../support/report.rs"]
-mod report;
-#[path = "../../../tests/support/server.rs"]
-mod server;
 mod short;
 mod tables;
 mod trial;
@@ -28,7 +21,8 @@ mod work;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
-use server::Server;
+use harness::bench::report;
+use harness::Server;
 use trial::Scenario;
 
 const ROUNDS: usize = 5;

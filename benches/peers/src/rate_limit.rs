@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
+use harness::bench::report::{self, Goal, median, percentile};
+use harness::Server;
+use peers::ledger::Ledger;
 
-use crate::ledger::Ledger;
 use crate::link::start_proxy;
-use crate::report::{self, Goal, median, percentile};
-use crate::server::Server;
 use crate::trial::{Scenario, wait_for};
 
 const RATE: u32 = 20_000;
@@ -44,7 +44,7 @@ pub fn measure(scenarios: &[Scenario], rounds: usize, _scale: f64) -> Result<()>
 fn trial(scenario: Scenario) -> Result<(f64, f64)> {
     let server = Server::start();
     let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
-    let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.port));
+    let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.address.port()));
     let task = Task::<usize>::new("record").rate_limit(RATE, Duration::from_secs(1));
     let client = Client::builder(&url, "peers").connect()?;
     task.dispatch_many(&client, 0..TASKS).into_iter().try_for_each(|sent| sent.map(drop))?;

@@ -10,11 +10,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use harness::bench::report::{self, Goal, median, number};
+use peers::ledger::Work;
 
 use crate::cpu::{CpuMeter, cores};
-use crate::ledger::Work;
 use crate::queues::CONTENDERS;
-use crate::report::{self, Goal, median, number};
 use crate::trial::{self, Scenario};
 use crate::work::{LEAST_SHARE, backlog};
 

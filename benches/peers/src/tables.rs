@@ -3,9 +3,10 @@
 
 use std::slice;
 
+use harness::bench::report::{self, median, number, percentile};
+
 use crate::goals;
 use crate::queues::CONTENDERS;
-use crate::report::{self, median, number, percentile};
 use crate::trial::{Figures, Scenario};
 
 /// The trials of one scenario, in the order of `CONTENDERS`.

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use anyhow::{Context, Result, ensure};
+use harness::bench::proxy;
+use harness::Server;
+use peers::ledger::{Ledger, Work};
 
 use crate::cpu::{CpuMeter, seconds_of};
-use crate::ledger::{Ledger, Work};
 use crate::link::start_proxy;
-use crate::proxy;
 use crate::queues::{Payload, Queue};
-use crate::server::Server;
 
 /// Tasks dispatched before timing starts, which open connections and load scripts.
 const WARM_UP: usize = 20;
@@ -98,7 +98,7 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     let server = Server::start();
     let mut admin = server.admin();
     let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
-    let port = proxy.as_ref().map_or(server.port(), |proxy| proxy.port);
+    let port = proxy.as_ref().map_or(server.port(), |proxy| proxy.address.port());
     let round_trip_ms = proxy::round_trip_ms(port)?;
     let url = format!("redis://127.0.0.1:{port}");
 

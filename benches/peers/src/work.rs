@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use harness::bench::report::{self, number};
+use peers::ledger::Work;
 
 use crate::goals::{self, medians};
-use crate::ledger::Work;
 use crate::queues::{CONTENDERS, Queue};
-use crate::report::{self, number};
 use crate::tables::{self, Results};
 use crate::trial::{self, Scenario, Sizes};
 

@@ -1,6 +1,6 @@
 //! Any command line at all.
 //!
-//! How often each is tried, and how to try more, stands in `tests/support/cases.rs`.
+//! `servers::cases` says how often each is tried, and how to try more.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -9,11 +9,11 @@ use clap::Parser;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
+use servers::cases;
 
 use super::Args;
 use super::errors::message;
 use crate::base::escape_controls;
-use crate::cases::cases;
 
 /// A part of every password here, which is part of nothing else.
 const SECRET: &str = "Zq9Xw";

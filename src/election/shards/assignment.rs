@@ -318,7 +318,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::cases::cases(2))]
+        #![proptest_config(servers::cases(2))]
 
         #[test]
         fn shares_are_even_with_the_fewest_moves_and_stay_the_same_while_shards_move(

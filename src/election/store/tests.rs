@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use servers::{CAP, Reply, Server};
+
 use super::sealed::Open;
 use crate::base::Instant;
 use crate::election::model::{
@@ -16,8 +18,6 @@ use crate::election::model::{
 };
 use crate::election::store::{Listener, ListenerEvent, MemoryStore, RedisStore, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
-use crate::server::wait::CAP;
-use crate::server::{Reply, Server};
 
 const TTL: Duration = Duration::from_secs(30);
 

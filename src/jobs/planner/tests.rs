@@ -66,7 +66,7 @@ fn search(config: Config, bug: Bug) -> Result<(), String> {
 
 #[test]
 fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice() -> Result<(), String> {
-    search(crate::cases::cases(8), |_, _| {})
+    search(servers::cases(8), |_, _| {})
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn the_search_notices_planted_bugs() {
     ];
     let verdicts = ["overlaps itself", "runs again", "not in the file", "lost its pause", "not recorded"];
     for bug in bugs {
-        let config = Config { rng_seed: RngSeed::Fixed(1), max_shrink_iters: 0, ..crate::cases::cases(8) };
+        let config = Config { rng_seed: RngSeed::Fixed(1), max_shrink_iters: 0, ..servers::cases(8) };
         let error = search(config, bug).expect_err("the bug is noticed");
         assert!(verdicts.iter().any(|verdict| error.contains(verdict)), "{error}");
     }

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use servers::wait_until;
+
 use super::fake::{Fake, SILENCE, hello, nobody};
 use super::*;
 use crate::redis::connection::MAX_REDIRECTS;
-use crate::server::wait::wait_until;
 
 /// Makes a call whose deadline comes `left` after the server has received the command `last`. Returns the replies, and
 /// the commands that the server has received until then.

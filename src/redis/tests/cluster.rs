@@ -2,11 +2,12 @@
 
 use std::sync::atomic::AtomicBool;
 
+use servers::wait_until;
+
 use super::fake::{Fake, hello, nobody};
 use super::*;
 use crate::redis::connection::MAX_REDIRECTS;
 use crate::redis::lookup::Names;
-use crate::server::wait::wait_until;
 
 /// A node that gives these replies to operations, and then that the group is vacant.
 fn node(replies: impl IntoIterator<Item = String, IntoIter: Send + 'static>) -> Fake {

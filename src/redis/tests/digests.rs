@@ -1,7 +1,8 @@
 //! When a script is sent as its digest, and what happens if that is refused.
 
+use servers::Server;
+
 use super::*;
-use crate::server::Server;
 
 const NOSCRIPT: &[u8] = b"-NOSCRIPT No matching script. Please use EVAL.\r\n";
 /// In place of a reply, the server closes the connection.

@@ -52,7 +52,7 @@ impl Fake {
 
 /// An address at which nobody listens. The system never gives its port to another test's listener.
 pub(crate) fn nobody() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, crate::server::free_port()).into()
+    (Ipv4Addr::LOCALHOST, servers::free_port()).into()
 }
 
 /// HELLO's reply.

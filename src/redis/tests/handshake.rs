@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicBool;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
+use servers::cases;
 
 use super::values::{encode, mutated, value};
 use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value, bulk};
 use crate::base::Instant;
-use crate::cases::cases;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::handshake::Handshake;
 use crate::redis::stream::{Socket, Stream};

@@ -3,9 +3,9 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
+use servers::cases;
 
 use super::values::{NILS, encode, encoded, mutated, value, without_attributes};
-use crate::cases::cases;
 use crate::redis::resp::ReplyReader;
 
 const LONGEST_REPLY: usize = 64 << 10;

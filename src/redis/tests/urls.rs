@@ -4,8 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use rustix::net::SocketAddrUnix;
+use servers::cases;
 
-use crate::cases::cases;
 use crate::redis::Endpoint;
 use crate::redis::server::{Address, Server};
 use crate::redis::url::Url;

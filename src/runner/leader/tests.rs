@@ -16,6 +16,7 @@ use std::time::Duration;
 use base32::Alphabet;
 use crossbeam_channel::Receiver;
 use redis::Value;
+use servers::{CAP, Reply, Server};
 use sha1::{Digest, Sha1};
 
 use super::capacity::{self, PublishedCapacity};
@@ -46,8 +47,6 @@ use crate::runner::store::{
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
 use crate::runner::worker::upkeep;
-use crate::server::wait::CAP;
-use crate::server::{Reply, Server};
 
 /// One leader of the group `group`, as it sees itself.
 struct Leader {

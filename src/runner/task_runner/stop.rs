@@ -316,8 +316,7 @@ impl Drop for TaskRunner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::Server;
-    use crate::server::wait::CAP;
+    use servers::{CAP, Server};
 
     #[test]
     #[ignore = "needs a Redis server: tests/run.sh"]

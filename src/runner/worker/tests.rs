@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use servers::{CAP, Server};
 
 use super::settling::settlement::{Acknowledgement, ScheduledRetry, Settlement};
 use crate::runner::client::Context;
@@ -13,8 +14,6 @@ use crate::runner::model::{Counts, Entry};
 use crate::runner::settings::Queue;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::task_runner::TaskRunner;
-use crate::server::Server;
-use crate::server::wait::CAP;
 
 #[test]
 #[ignore = "needs a Redis server: tests/run.sh"]
@@ -58,7 +57,7 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
     dead.dispatch("note", &0).expect("it is dispatched");
     assert_eq!(of_ran.recv_timeout(CAP), Ok(("dead", 0)));
     // Otherwise the other instance could reclaim this task, too.
-    crate::server::wait::wait_until(|| dead.client().stats().is_ok_and(|stats| stats.length == 0));
+    servers::wait_until(|| dead.client().stats().is_ok_and(|stats| stats.length == 0));
     // No batch has an entry that it does not have.
     let batch = EntryBatch::new(&"consumer".into(), Vec::new(), CAP);
     dead.instance.settle(
@@ -139,6 +138,6 @@ fn a_long_task_does_not_keep_the_payloads_of_its_fetch_in_memory() {
     let runner =
         TaskRunner::builder(server.url(), "group").workers(60).task("note", work).start().expect("it starts");
     let in_memory = || runner.instance.queues[0].fetched.all().iter().map(|batch| batch.len()).sum::<usize>();
-    crate::server::wait::wait_until(|| runner.activity().done == 59 && in_memory() == 1);
+    servers::wait_until(|| runner.activity().done == 59 && in_memory() == 1);
     drop(go);
 }

@@ -86,7 +86,7 @@ const ODD_ZONES: [&str; 10] = [
 ];
 
 proptest! {
-    #![proptest_config(crate::cases::cases(16))]
+    #![proptest_config(servers::cases(16))]
 
     #[test]
     fn a_fixed_time_is_due_once_when_the_clock_first_reaches_it(

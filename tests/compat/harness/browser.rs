@@ -3,9 +3,10 @@
 //! A page is named relative to the root, such as `queue?group=example`. A target, such as `delete?task=mail&pattern`,
 //! selects a link or a form that has this route and at least these parameters. One without a value may have any.
 
+use harness::eventually;
+
 use super::LIMIT;
 use super::http::{Response, http_with};
-use crate::support::eventually;
 
 pub(crate) struct Browser {
     address: String,

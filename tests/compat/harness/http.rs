@@ -3,9 +3,10 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
+use harness::eventually;
+use harness::server::free_port;
+
 use super::LIMIT;
-use crate::support::eventually;
-use crate::support::server::free_port;
 
 /// An address for `--http`. The loopback address is made of the process id, so no other test run can take the port.
 pub(crate) fn http_address() -> String {

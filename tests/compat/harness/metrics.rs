@@ -1,7 +1,8 @@
 //! Checks of a Prometheus page.
 
+use harness::eventually;
+
 use super::LIMIT;
-use crate::support::eventually;
 
 /// Scrapes until the page has every expected line, which is either a `# TYPE` line or a sample.
 ///

@@ -12,15 +12,14 @@ mod shell;
 use std::time::Duration;
 
 pub(crate) use browser::Browser;
+pub(crate) use harness::calendar::distant_interval;
+use harness::{CAP, eventually};
+pub(crate) use harness::{in_own_process, wait_until};
 pub(crate) use http::{http, http_address, http_with};
 pub(crate) use metrics::wait_for_metrics;
 pub(crate) use process::Cli;
 pub(crate) use redis::Redis;
 use serde_json::Value;
-
-pub(crate) use crate::support::calendar::distant_interval;
-use crate::support::{CAP, eventually};
-pub(crate) use crate::support::{in_own_process, wait_until};
 
 /// How long to wait for something that is certain to happen.
 pub(crate) const LIMIT: Duration = CAP;

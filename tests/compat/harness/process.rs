@@ -11,7 +11,6 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{fits, wait_for};
-use crate::support;
 
 /// A command line that has not started yet.
 pub(crate) struct Cli(Command);
@@ -20,7 +19,7 @@ impl Cli {
     pub(super) fn new(args: &str, dir: &Path) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
         if args.starts_with("cron ") {
-            command = support::command_line::with_default_signals();
+            command = harness::command_line::with_default_signals();
         }
         command.args(args.split_whitespace()).current_dir(dir).env_remove("RUST_LOG").stdin(Stdio::null());
         // On a busy machine, a debug build can spend its whole call limit reading the system's certificates.
@@ -72,7 +71,7 @@ impl Cli {
     }
 
     pub(crate) fn spawn(mut self) -> Process {
-        Process(support::Process::capture(&mut self.0))
+        Process(harness::Process::capture(&mut self.0))
     }
 
     /// Starts it with a standard output that is full until `meanwhile` returns.
@@ -81,7 +80,7 @@ impl Cli {
         writer.set_nonblocking(true).expect("a socket");
         while writer.write(b" ").is_ok() {}
         writer.set_nonblocking(false).expect("a socket");
-        let (process, mut record) = support::Process::capture_through(&mut self.0, writer.into());
+        let (process, mut record) = harness::Process::capture_through(&mut self.0, writer.into());
         meanwhile();
         thread::spawn(move || io::copy(&mut reader, &mut record));
         Process(process)
@@ -89,7 +88,7 @@ impl Cli {
 }
 
 /// A process, with the methods that the frozen programs call.
-pub(crate) struct Process(support::Process);
+pub(crate) struct Process(harness::Process);
 
 impl Process {
     /// Waits for the end, and returns the exit status as a shell shows it.

@@ -4,13 +4,13 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::{env, fs};
 
+use harness::eventually;
+use harness::server::{Reply, Server};
+use harness::tls::{self, Authority, TlsServer, Validity};
 use serde_json::Value;
 
 use super::process::Process;
 use super::{Cli, LIMIT, fits, wait_until};
-use crate::support::eventually;
-use crate::support::server::{Reply, Server};
-use crate::support::tls::{self, Authority, TlsServer, Validity};
 
 pub(crate) struct Redis {
     server: Server,

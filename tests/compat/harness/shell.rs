@@ -3,8 +3,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use harness::Process;
+
 use super::Redis;
-use crate::support::Process;
 
 pub(crate) struct Shell(Process);
 

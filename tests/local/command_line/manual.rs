@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::support::command_line::taskrunner;
-use crate::support::run;
+use harness::command_line::taskrunner;
+use harness::run;
 
 const COMMAND_LINE: &str = include_str!("../../../src/guide/command_line.md");
 const REFERENCE: &str = include_str!("../../../src/guide/command_reference.md");

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::command_line::{fails, taskrunner};
+use harness::command_line::{fails, taskrunner};
 
 #[test]
 fn bad_options_are_refused_before_redis_is_contacted() {

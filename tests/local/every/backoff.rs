@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{LONG, MS, leads};
+use harness::{CAP, wait_until};
 use taskrunner::election::RunOutcome::{Abandoned, Failed, Interrupted, Succeeded};
 use taskrunner::election::{Builder, Leadership, MemoryStore, WorkResult, group_status};
 
 use super::{DECADE, builder, expect_history, expect_no_run, millis, start, succeeds};
-use crate::support::electors::{LONG, MS, leads};
-use crate::support::{CAP, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use harness::CAP;
+use harness::electors::{MS, demotion, follows, leads, next};
 use taskrunner::election::RunOutcome::Succeeded;
 use taskrunner::election::{MemoryStore, Reason, group_status, history, once_per};
 
 use super::{DECADE, builder, expect_history, expect_no_run, start, succeeds};
-use crate::support::CAP;
-use crate::support::electors::{MS, demotion, follows, leads, next};
 
 #[test]
 fn each_advance_by_a_period_starts_the_next_run_under_a_lease() {

@@ -3,13 +3,13 @@
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use harness::electors::{LONG, MS, leads};
+use harness::warnings::warnings;
+use harness::{CAP, Gate, in_own_process, wait_until};
 use taskrunner::election::RunOutcome::{Failed, Interrupted, Succeeded};
 use taskrunner::election::{Elector, Leadership, MemoryStore, history};
 
 use super::{DECADE, builder, expect_history, start, succeeds};
-use crate::support::electors::{LONG, MS, leads};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Gate, in_own_process, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const HEARTBEAT: Duration = Duration::from_secs(1);

@@ -7,14 +7,13 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::time::Duration;
 
+use harness::command_line::{fails, nowhere, queue, queue_fails, taskrunner};
+use harness::process::signal;
+use harness::{CAP, Campaign, Process, Reply, Server, eventually, run, unique_group};
 use rustix::process::Signal;
 use serde_json::Value;
 use taskrunner::election::{self, RedisStore};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
-
-use crate::support::command_line::{fails, nowhere, queue, queue_fails, taskrunner};
-use crate::support::process::signal;
-use crate::support::{CAP, Campaign, Process, Reply, Server, eventually, run, unique_group};
 
 const GROUP: &str = "example";
 

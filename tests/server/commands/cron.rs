@@ -17,14 +17,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
+use harness::command_line::with_default_signals;
+use harness::electors::term_of;
+use harness::{CAP, Process, Server, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, RunRecord, group_status, history};
 use tempfile::TempDir;
 
 use crate::commands::run_command::schedule::rarely;
-use crate::support::command_line::with_default_signals;
-use crate::support::electors::term_of;
-use crate::support::{CAP, Process, Server, eventually, wait_until};
 
 const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> out";
 /// Waits until the test writes the file `go`.

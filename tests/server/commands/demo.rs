@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs, iter};
 
+use harness::command_line::{fails, taskrunner};
+use harness::server::Admin;
+use harness::{CAP, Process, eventually, http};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{HistorySpan, Monitor};
-
-use crate::support::command_line::{fails, taskrunner};
-use crate::support::server::Admin;
-use crate::support::{CAP, Process, eventually, http};
 
 /// The demo, with this directory for temporary files and first on the PATH.
 fn demo(directory: &Path) -> Command {

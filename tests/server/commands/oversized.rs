@@ -4,13 +4,12 @@ use std::error::Error;
 use std::fs::File;
 
 use crossbeam_channel::unbounded;
+use harness::command_line::{queue, refused, taskrunner};
+use harness::electors::{leads, steady};
+use harness::warnings::warnings;
+use harness::{CAP, Process, Server, in_own_process};
 use taskrunner::election::MemoryStore;
 use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskRunner};
-
-use crate::support::command_line::{queue, refused, taskrunner};
-use crate::support::electors::{leads, steady};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Process, Server, in_own_process};
 
 #[test]
 fn an_endless_file_is_refused_at_its_limit() {

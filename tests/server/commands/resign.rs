@@ -1,9 +1,9 @@
 //! `taskrunner resign`: the leader steps down, wherever it runs.
 
-use crate::support::candidates::{next_leader, wait_until_following};
-use crate::support::command_line::{fails, taskrunner};
-use crate::support::electors::{key_of, prompt_renewal, term_of};
-use crate::support::{CAP, Campaign, Process, Server, run, unique_group, wait_until};
+use harness::candidates::{next_leader, wait_until_following};
+use harness::command_line::{fails, taskrunner};
+use harness::electors::{key_of, prompt_renewal, term_of};
+use harness::{CAP, Campaign, Process, Server, run, unique_group, wait_until};
 
 #[test]
 fn the_leader_steps_down_and_another_instance_leads() {

@@ -15,16 +15,15 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use harness::command_line::{fails, with_default_signals};
+use harness::electors::{key_of, prompt_renewal, side_by_side};
+use harness::http::get;
+use harness::process::signal;
+use harness::server::free_port;
+use harness::{CAP, Process, Server, eventually, run, unique_group, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{GroupStatus, RedisStore, RunOutcome, group_status, resign};
 use tempfile::TempDir;
-
-use crate::support::command_line::{fails, with_default_signals};
-use crate::support::electors::{key_of, prompt_renewal, side_by_side};
-use crate::support::http::get;
-use crate::support::process::signal;
-use crate::support::server::free_port;
-use crate::support::{CAP, Process, Server, eventually, run, unique_group, wait_until};
 
 /// The end of a script that runs until it is stopped.
 const SERVE: &str = "echo leads >> $OUT; while :; do sleep 1 & wait; done";

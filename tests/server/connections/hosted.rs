@@ -7,14 +7,14 @@ mod settings;
 
 use std::time::Duration;
 
+use harness::cluster::join;
+use harness::electors::{MS, leads};
+use harness::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed};
+use harness::{CAP, Server, unique_group};
 use taskrunner::election::{Elector, ErrorKind, IntoLeaseStore, RedisStore, Tls};
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 use crate::connections::topologies::group_at;
-use crate::support::cluster::join;
-use crate::support::electors::{MS, leads};
-use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed};
-use crate::support::{CAP, Server, unique_group};
 
 fn open(url: &str) -> RedisStore {
     let store = RedisStore::open(url).expect("a good URL");

@@ -5,19 +5,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use harness::cluster::join;
+use harness::electors::{
+    MS, SAFE_TTL, builder, demotion, expect_configuration_errors, expect_listeners, expiring, follows,
+    holder, leads, long_lease, next, patient, renews, renews_now, side_by_side,
+};
+use harness::warnings::warnings;
+use harness::{Admin, CAP, Server, eventually, in_own_process, unique_group, wait_until};
 use taskrunner::election::{
     Credentials, Elector, Error, ErrorKind, Event, Operation, Reason, RedisStore, RenewErrorPolicy, Strict,
     inspect,
 };
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
-
-use crate::support::cluster::join;
-use crate::support::electors::{
-    MS, SAFE_TTL, builder, demotion, expect_configuration_errors, expect_listeners, expiring, follows,
-    holder, leads, long_lease, next, patient, renews, renews_now, side_by_side,
-};
-use crate::support::warnings::warnings;
-use crate::support::{Admin, CAP, Server, eventually, in_own_process, unique_group, wait_until};
 
 pub(crate) const OF_STRICT: [&str; 2] = ["+info", "+wait"];
 
@@ -618,14 +617,6 @@ fn a_right_that_is_taken_away_and_given_back_in_time_costs_a_leader_that_retries
     });
 }
 
-/// The connections of electors, except those that are subscribed to release notifications. One that has not
-/// subscribed yet is included.
-fn our_clients(admin: &mut Admin) -> Vec<String> {
-    let list = admin.command(&["CLIENT", "LIST"]);
-    let ours = |line: &&str| line.contains(" name=taskrunner ") && !line.contains(" cmd=subscribe ");
-    list.text().lines().filter(ours).map(str::to_owned).collect()
-}
-
 #[test]
 fn user_and_password_of_a_url_are_percent_encoded() {
     let server = Server::with(&["--requirepass", "p@ss:w/r%d#?"]);
@@ -643,12 +634,12 @@ fn user_and_password_of_a_url_are_percent_encoded() {
     ] {
         let elector = builder(&url, &unique_group("login")).start().expect("good options");
         elector.wait_for_leadership(CAP).unwrap_or_else(|error| panic!("{url}: {}", error));
-        eventually(CAP, || match &our_clients(&mut admin)[..] {
+        eventually(CAP, || match &admin.our_unsubscribed_clients()[..] {
             [client] if client.contains(&format!(" user={user} ")) => Ok(()),
             clients => Err(format!("{url}: {clients:?}")),
         });
         elector.stop().expect("released");
-        eventually(CAP, || match our_clients(&mut admin) {
+        eventually(CAP, || match admin.our_unsubscribed_clients() {
             clients if clients.is_empty() => Ok(()),
             clients => Err(clients),
         });

@@ -7,14 +7,14 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use harness::electors::{MS, leads, side_by_side};
+use harness::tokens::{TOPOLOGIES, TokenServers, Topology, token};
+use harness::warnings::warnings;
+use harness::{CAP, Server, eventually, in_own_process, wait_until};
 use taskrunner::election::{Credentials, Elector, RedisStore, Shards, inspect, once_per};
 use taskrunner::runner::{Client, Context, Error, ErrorKind, Task, TaskRunner};
 
 use super::logins::set_user;
-use crate::support::electors::{MS, leads, side_by_side};
-use crate::support::tokens::{TOPOLOGIES, TokenServers, Topology, token};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Server, eventually, in_own_process, wait_until};
 
 /// Controls a function for credentials. It returns a cached login if there is one, and otherwise waits for the test.
 struct Issuer {

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use harness::electors::{LONG, MS, builder, expect_listeners, leads, term_of};
+use harness::warnings::warnings;
+use harness::{Server, in_own_process, wait_until};
 use taskrunner::election::{Builder, Shards, ShardsBuilder};
-
-use crate::support::electors::{LONG, MS, builder, expect_listeners, leads, term_of};
-use crate::support::warnings::warnings;
-use crate::support::{Server, in_own_process, wait_until};
 
 fn feeds(url: &str, count: usize) -> ShardsBuilder {
     Shards::builder(url, "feeds", (0..count).map(|number| format!("feed {number}")))
@@ -78,7 +77,7 @@ fn a_failure_is_recorded_before_its_release_on_a_server_that_has_lost_its_script
     leads(&other);
     other.stop().expect("released");
 
-    let mut commands = server.monitor(crate::support::CAP);
+    let mut commands = server.monitor(harness::CAP);
     leads(&failing).fail("the cache is down");
     let is_write = |line: &String| line.contains("the cache is down") && line.contains("HSET");
     let first = commands.find(|line| is_write(line) || line.contains("\"DEL\"")).expect("the term ends");

@@ -4,21 +4,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, process, thread};
 
-use taskrunner::election::{
-    Elector, ErrorKind, Event, Operation, Reason, RedisStore, RenewErrorPolicy, Role, inspect,
-};
-use tempfile::TempDir;
-
-use crate::support::electors::{
+use harness::electors::{
     LONG, MS, Name, SAFE_TTL, attempts, builder, demotion, expect_configuration_errors, expect_listeners,
     expiring, follows, holder, key_of, leads, long_lease, next, promoted, prompt_renewal, renews, renews_now,
     settles, side_by_side, term_of, wait_for_errors,
 };
-use crate::support::go::others_elect;
-use crate::support::procfs::our_threads;
-use crate::support::{
+use harness::go::others_elect;
+use harness::procfs::our_threads;
+use harness::{
     Admin, CAP, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group, wait_until,
 };
+use taskrunner::election::{
+    Elector, ErrorKind, Event, Operation, Reason, RedisStore, RenewErrorPolicy, Role, inspect,
+};
+use tempfile::TempDir;
 
 /// Seen in other libraries: after its lease had expired, an elector reported for ever that it led, and stopped
 /// contending.

@@ -7,17 +7,17 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use harness::cluster::join;
+use harness::command_line::taskrunner;
+use harness::electors::{MS, expect_listeners, leads, side_by_side};
+use harness::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
+use harness::warnings::warnings;
+use harness::{CAP, Campaign, Process, Server, eventually, in_own_process, wait_until};
 use taskrunner::election::{Elector, ErrorKind, RedisStore, Tls, inspect};
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 use tempfile::TempDir;
 
 use crate::connections::topologies::group_at;
-use crate::support::cluster::join;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{MS, expect_listeners, leads, side_by_side};
-use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Campaign, Process, Server, eventually, in_own_process, wait_until};
 
 const FILE_FLAGS: [&str; 6] = ["--tls-ca", "ca.pem", "--tls-cert", "client.pem", "--tls-key", "client.key"];
 

@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{Reply, Server};
+use harness::scripts::lua_files;
+use harness::{Reply, Server};
+
+use crate::ASSEMBLED;
 
 #[test]
 fn the_server_loads_every_script() {

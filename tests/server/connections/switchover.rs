@@ -5,19 +5,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
+use harness::cluster::join;
+use harness::electors::{
+    LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,
+    side_by_side,
+};
+use harness::leaks::{counts, expect_counts};
+use harness::replicas::{ARGS, acknowledge, wait_for_replicas};
+use harness::warnings::warnings;
+use harness::{CAP, Cluster, Gate, Reply, Server, eventually, in_own_process, wait_until};
 use taskrunner::election::{Elector, Fence, Reason, RedisStore, Shards};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
 use crate::election::fencing::writes::{connect, names_failover};
-use crate::support::cluster::join;
-use crate::support::electors::{
-    LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,
-    side_by_side,
-};
-use crate::support::leaks::{counts, expect_counts};
-use crate::support::replicas::{ARGS, acknowledge, wait_for_replicas};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Cluster, Gate, Reply, Server, eventually, in_own_process, wait_until};
 use crate::tasks::noting;
 
 /// An elector, a runner and a client. Their leases and fetches outlast the test, so no timer makes them move.

@@ -5,12 +5,11 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Instant;
 use std::{process, thread};
 
+use harness::electors::{LONG, MS, expect_listeners, leads, next, patient, renews_now};
+use harness::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
+use harness::tls::{Authority, TlsServer, Validity, is_here};
+use harness::{CAP, Campaign, Server, eventually, in_own_process, rounds, run, unique_group};
 use taskrunner::election::{Builder, Elector, ErrorKind, Event, Operation, RedisStore, Tls, inspect};
-
-use crate::support::electors::{LONG, MS, expect_listeners, leads, next, patient, renews_now};
-use crate::support::procfs::{expect_no_threads_of_ours, fd_count, thread_names};
-use crate::support::tls::{Authority, TlsServer, Validity, is_here};
-use crate::support::{CAP, Campaign, Server, eventually, in_own_process, rounds, run, unique_group};
 
 fn trusting(authority: &Authority) -> Tls {
     Tls::default().with_ca(authority.pem()).expect("a good certificate")

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use harness::cluster::join;
+use harness::electors::{LONG, MS, follows, leads, patient, renews, renews_now};
+use harness::replicas::{ARGS, wait_for_replicas};
+use harness::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
+use harness::{CAP, Campaign, Replicas, Reply, Server, eventually, unique_group};
 use taskrunner::election::{
     Builder, Credentials, Elector, ErrorKind, MemoryStore, RedisStore, RenewErrorPolicy, Strict, Tls,
 };
 
 use crate::connections::logins::{OF_CLUSTER, OF_SENTINEL, OF_STRICT, expect_named, rights, set_user};
-use crate::support::cluster::join;
-use crate::support::electors::{LONG, MS, follows, leads, patient, renews, renews_now};
-use crate::support::replicas::{ARGS, wait_for_replicas};
-use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here};
-use crate::support::{CAP, Campaign, Replicas, Reply, Server, eventually, unique_group};
 
 /// A ttl so long that even a busy machine renews in time.
 const TTL: Duration = Duration::from_secs(10);

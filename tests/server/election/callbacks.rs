@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 use std::{process, thread};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use harness::electors::{
+    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, wait_for_errors,
+};
+use harness::leaks::{GROWTH_BOUND_KB, expect_growth_below};
+use harness::procfs::memory_kb;
+use harness::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group, wait_until};
 use taskrunner::election::{
     Builder, Elector, ErrorKind, Event, Inspection, Reason, RedisStore, RenewErrorPolicy, inspect,
 };
-
-use crate::support::electors::{
-    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, wait_for_errors,
-};
-use crate::support::leaks::{GROWTH_BOUND_KB, expect_growth_below};
-use crate::support::procfs::memory_kb;
-use crate::support::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group, wait_until};
 
 #[test]
 fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {

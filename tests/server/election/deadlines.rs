@@ -1,14 +1,14 @@
 //! A reply that arrives after its deadline grants nothing.
 
-use crate::support::candidates::{
+use harness::candidates::{
     end, first_reading_after_the_gap, id_and_key, lease_end_us, next_leader, renewed_after,
     wait_until_following,
 };
-use crate::support::electors::{
+use harness::electors::{
     expect_listeners, hold_winning_attempt, holder, key_of, prompt_renewal, term_field, term_of,
 };
-use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::{CAP, Campaign, Proxy, Server, unique_group, wait_until};
+use harness::history::assert_one_leader_at_a_time;
+use harness::{CAP, Campaign, Proxy, Server, unique_group, wait_until};
 
 #[test]
 fn a_renewals_reply_that_lay_there_while_the_leader_stood_still_does_not_revive_the_term() {

@@ -4,12 +4,12 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, term_of};
+use harness::warnings::warnings;
+use harness::{CAP, Gate, Proxy, Server, eventually, in_own_process, wait_until};
 use taskrunner::election::{Builder, Elector, Operation, RunOutcome, group_status, history};
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::{MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, term_of};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Gate, Proxy, Server, eventually, in_own_process, wait_until};
 
 /// As a period, it does not end during a test.
 const DECADE: Duration = Duration::from_secs(3650 * 86400);

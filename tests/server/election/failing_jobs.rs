@@ -5,13 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use harness::command_line::taskrunner;
+use harness::electors::{SAFE_TTL, leads, long_lease, side_by_side, term_of};
+use harness::{CAP, Server, eventually, run};
 use taskrunner::election::{
     Elector, Error, ErrorKind, Leadership, Reason, Shards, TermEnd, WorkResult, history, inspect_shards,
 };
-
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{SAFE_TTL, leads, long_lease, side_by_side, term_of};
-use crate::support::{CAP, Server, eventually, run};
 
 const HEARTBEAT: Duration = Duration::from_millis(300);
 

@@ -3,15 +3,14 @@
 mod recovery;
 pub(crate) mod writes;
 
-use taskrunner::election::{Event, Reason};
-
-use crate::support::electors::{
+use harness::electors::{
     LONG, Name, builder, demotion, expect_listeners, follows, holder, leads, long_lease, next,
     prompt_renewal, term_of,
 };
-use crate::support::go::GO_RELEASE;
-use crate::support::replicas::ARGS;
-use crate::support::{CAP, Reply, Server, eventually, unique_group};
+use harness::go::GO_RELEASE;
+use harness::replicas::ARGS;
+use harness::{CAP, Reply, Server, eventually, unique_group};
+use taskrunner::election::{Event, Reason};
 
 #[test]
 fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {

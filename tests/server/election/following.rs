@@ -1,11 +1,10 @@
 //! Metadata and observers on a real server.
 
+use harness::electors::{LONG, MS, builder, expect_listeners, holder, leads, long_lease, term_of};
+use harness::go::GoInstance;
+use harness::procfs::our_threads;
+use harness::{CAP, Proxy, Server, eventually, in_own_process};
 use taskrunner::election::{RedisStore, Strict, inspect};
-
-use crate::support::electors::{LONG, MS, builder, expect_listeners, holder, leads, long_lease, term_of};
-use crate::support::go::GoInstance;
-use crate::support::procfs::our_threads;
-use crate::support::{CAP, Proxy, Server, eventually, in_own_process};
 
 /// The permissions that the last release documents for an election.
 pub(crate) const RELEASED: &str =

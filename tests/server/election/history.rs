@@ -4,14 +4,14 @@ mod commands;
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::electors::{LONG, MS, key_of, leads, long_lease, renews_now, term_of};
+use harness::{CAP, Cluster, Proxy, Server, eventually};
 use taskrunner::election::{
     Elector, ErrorKind, Fence, GroupKind, LeaseStore, MemoryStore, PeriodicRun, Reason, RedisStore, RunLog,
     RunOutcome, Shards, TermEnd, group_status, groups, history, once_per,
 };
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::{LONG, MS, key_of, leads, long_lease, renews_now, term_of};
-use crate::support::{CAP, Cluster, Proxy, Server, eventually};
 
 fn open(url: &str) -> RedisStore {
     RedisStore::open(url).expect("a good URL")

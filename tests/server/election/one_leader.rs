@@ -4,22 +4,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Receiver;
-use taskrunner::election::{
-    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, Strict, inspect,
-};
-
-use crate::support::candidates::wait_until_following;
-use crate::support::electors::{
+use harness::candidates::wait_until_following;
+use harness::electors::{
     LONG, MS, attempts, builder, expire_soon, expiring, follows, hold_winning_attempt, key_of, leads,
     lease_end_us, long_lease, next, prompt_renewal, renews_now, side_by_side, strict_builder, term_field,
     term_of,
 };
-use crate::support::go::GoInstance;
-use crate::support::replicas::wait_for_replicas;
-use crate::support::warnings::warnings;
-use crate::support::{
+use harness::go::GoInstance;
+use harness::replicas::wait_for_replicas;
+use harness::warnings::warnings;
+use harness::{
     Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, in_own_process, unique_group,
     wait_until,
+};
+use taskrunner::election::{
+    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, Strict, inspect,
 };
 
 #[track_caller]
@@ -164,14 +163,6 @@ fn two_databases_elect_separately_and_a_key_appears_in_its_own_only() {
     assert_eq!(info.text().matches("keys=1,").count(), 2, "only the term keys stay: {}", info.text());
 }
 
-/// The connections of electors, except those that are subscribed to release notifications. One that has not
-/// subscribed yet is included.
-fn our_clients(admin: &mut Admin) -> Vec<String> {
-    let list = admin.command(&["CLIENT", "LIST"]);
-    let ours = |line: &&str| line.contains(" name=taskrunner ") && !line.contains(" cmd=subscribe ");
-    list.text().lines().filter(ours).map(str::to_owned).collect()
-}
-
 #[test]
 fn a_unix_socket_elects_together_with_a_port() {
     let server = Server::start();
@@ -183,7 +174,7 @@ fn a_unix_socket_elects_together_with_a_port() {
     assert_eq!(next_leader(&tcp.events(), unix.id()), Some(first));
     let (mut admin, path) = (server.admin(), server.socket().display().to_string());
     eventually(CAP, || {
-        let clients = our_clients(&mut admin);
+        let clients = admin.our_unsubscribed_clients();
         match clients.iter().filter(|client| client.contains(&path)).count() {
             1 => Ok(()),
             _ => Err(clients),

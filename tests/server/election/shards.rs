@@ -1,13 +1,13 @@
 //! Shards on real servers.
 
 use crossbeam_channel::unbounded;
+use harness::command_line::taskrunner;
+use harness::electors::{LONG, MS, SAFE_TTL, key_of, leads, long_lease};
+use harness::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};
 use serde_json::{Value, json};
 use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, ShardsBuilder, Strict};
 
 use crate::election::following::{RELEASED, login};
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{LONG, MS, SAFE_TTL, key_of, leads, long_lease};
-use crate::support::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};
 
 /// No periodic heartbeat is due within a test, so every move needs a notification.
 fn feeds(url: &str, count: usize) -> ShardsBuilder {

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::electors::{
+    LONG, MS, attempts, expect_listeners, follows, key_of, leads, patient, settles, term_of,
+};
+use harness::{Reply, Server, wait_until};
 use taskrunner::election::{
     Builder, Elector, GroupKind, GroupStatus, LeaseStore, MemoryStore, RedisStore, Standby, Strict,
     group_status, groups,
 };
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::{
-    LONG, MS, attempts, expect_listeners, follows, key_of, leads, patient, settles, term_of,
-};
-use crate::support::{Reply, Server, wait_until};
 
 const GROUP: &str = "api";
 /// Text that must not become a line, a label, markup or a terminal command.

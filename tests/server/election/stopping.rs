@@ -5,21 +5,20 @@
 use std::time::Duration;
 use std::{process, thread};
 
-use rand::RngExt;
-use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspect};
-
-use crate::support::candidates::{end, id_and_key, next_leader, promotions};
-use crate::support::electors::{
+use harness::candidates::{end, id_and_key, next_leader, promotions};
+use harness::electors::{
     MS, builder, expect_listeners, expiring, follows, hold_winning_attempt, holder, key_of, leads,
     long_lease, next, prompt_renewal, side_by_side,
 };
-use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::leaks::{counts, expect_counts, expect_flat, expect_growth_below, short_lease};
-use crate::support::procfs::{expect_no_threads_of_ours, memory_kb};
-use crate::support::{
+use harness::history::assert_one_leader_at_a_time;
+use harness::leaks::{counts, expect_counts, expect_flat, expect_growth_below, short_lease};
+use harness::procfs::{expect_no_threads_of_ours, memory_kb};
+use harness::{
     Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group,
     wait_until,
 };
+use rand::RngExt;
+use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspect};
 
 /// Seen in other libraries: a stop during a renewal did not release the lease, and the next leader had to wait until
 /// it expired.
@@ -91,11 +90,6 @@ fn a_stopped_elector_leaves_no_wake_connection_behind() {
     });
 }
 
-/// The number of connections that electors have to the server.
-fn our_clients(admin: &mut Admin) -> usize {
-    admin.command(&["CLIENT", "LIST"]).text().matches(" name=taskrunner ").count()
-}
-
 #[test]
 fn electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
     in_own_process(|| {
@@ -118,7 +112,7 @@ fn electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
             thread::sleep(Duration::from_micros(rand::rng().random_range(0..2000)));
             drop(elector);
         });
-        eventually(CAP, || match our_clients(&mut admin) {
+        eventually(CAP, || match admin.our_clients().len() {
             0 => Ok(()),
             clients => Err(clients),
         });

@@ -2,18 +2,16 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use harness::candidates::wait_until_following;
+use harness::command_line::{refused, taskrunner};
+use harness::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};
+use harness::{CAP, Campaign, Process, Proxy, Reply, Server, eventually, run, unique_group, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use taskrunner::election::{Builder, Elector, LeaseStore, MemoryStore, RedisStore, group_status, history};
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::candidates::wait_until_following;
-use crate::support::command_line::{refused, taskrunner};
-use crate::support::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};
-use crate::support::{
-    CAP, Campaign, Process, Proxy, Reply, Server, eventually, run, unique_group, wait_until,
-};
 
 const RESERVATION: Duration = Duration::from_millis(250);
 

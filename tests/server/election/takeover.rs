@@ -3,15 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use taskrunner::election::{Elector, ErrorKind, Event, Operation};
-
-use crate::support::electors::{
+use harness::electors::{
     LONG, MS, SAFE_TTL, builder, expect_listeners, follows, leads, long_lease, notify, renews_now, settles,
     side_by_side,
 };
-use crate::support::{
-    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group, wait_until,
-};
+use harness::{Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group, wait_until};
+use taskrunner::election::{Elector, ErrorKind, Event, Operation};
 
 /// Creates a user with every right except to the notification channels, and returns its URL.
 fn url_without_channels(server: &Server) -> String {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use harness::wait_until;
 use taskrunner::runner::{Cancellation, DeadLetterFilter, Task};
 
 use super::fixture::Loaded;
 use super::instance::{Instance, Listing, Run, find};
 use super::tasks::{digest, index, long_key, preview, render, sync};
 use super::{CAP, Fixture, sorted};
-use crate::support::wait_until;
 
 /// The only or the waiting task of each key, which a dispatch replaces.
 const REPLACEABLE: [&str; 13] = [

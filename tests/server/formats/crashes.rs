@@ -2,13 +2,13 @@
 
 use std::time::SystemTime;
 
+use harness::command_line::taskrunner;
+use harness::{eventually, run};
 use taskrunner::runner::{Monitor, ProblemKind, Task, TaskQuery, TaskState};
 
 use super::instance::Instance;
 use super::tasks::{SUSPECT_HOSTS, SUSPECTS};
 use super::{CAP, Fixture, sorted};
-use crate::support::command_line::taskrunner;
-use crate::support::{eventually, run};
 
 pub(super) fn suspects_run_once_and_leave_no_record(fixture: Fixture) {
     let redis = fixture.load();

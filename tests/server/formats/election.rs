@@ -2,13 +2,13 @@
 
 use std::time::SystemTime;
 
+use harness::eventually;
 use taskrunner::election::{
     Elector, GroupKind, Reason, RunLog, RunOutcome, Shards, Strict, TermEnd, group_status, groups, history,
     inspect, inspect_shards, once_per,
 };
 
 use super::{CAP, Fixture, HOUR, sorted};
-use crate::support::eventually;
 
 pub(super) fn the_lease_is_respected_and_the_next_token_is_greater(fixture: Fixture) {
     // The stored token is ahead of the server's clock, so a greater one can only come from reading it.

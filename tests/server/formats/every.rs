@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::calendar::distant_interval;
+use harness::{eventually, wait_until};
 use taskrunner::election::{Elector, History, RunOutcome, history};
 
 use super::fixture::Loaded;
 use super::tasks::{BACKOFF, DAY};
 use super::{CAP, Fixture, HOUR};
-use crate::support::calendar::distant_interval;
-use crate::support::{eventually, wait_until};
 
 /// The daily jobs, each with the outcome of its only run.
 const GROUPS: [(&str, RunOutcome); 3] = [

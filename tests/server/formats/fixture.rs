@@ -5,6 +5,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::{Server, eventually};
 use redis::{Cmd, Connection};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Client, Monitor, Problem};
@@ -13,7 +14,6 @@ use tempfile::TempDir;
 use super::tasks::DAY;
 use super::timestamps::{Shift, backdate_consumers};
 use super::{CAP, HOUR};
-use crate::support::{Server, eventually};
 
 #[derive(Clone, Copy)]
 pub(super) struct Fixture {

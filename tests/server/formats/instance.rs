@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use harness::wait_until;
 use taskrunner::runner::{
     BatchInfo, Builder, Client, Context, Task, TaskInfo, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
@@ -14,7 +15,6 @@ use taskrunner::runner::{
 use super::fixture::Loaded;
 use super::tasks::TRACE;
 use super::{CAP, sorted};
-use crate::support::wait_until;
 
 pub(super) struct Instance {
     pub(super) runner: TaskRunner,

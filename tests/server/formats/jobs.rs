@@ -3,14 +3,14 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
+use harness::command_line::taskrunner;
+use harness::{Process, eventually, wait_until};
 use taskrunner::election::{History, JobControl, RunOutcome, control_job, groups, history};
 use taskrunner::runner::ProblemKind;
 
 use super::fixture::Loaded;
 use super::tasks::{CRONTAB, renamed_job};
 use super::{CAP, Fixture};
-use crate::support::command_line::taskrunner;
-use crate::support::{Process, eventually, wait_until};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The release has derived this name from the command.

@@ -1,11 +1,11 @@
 //! Tasks that rate and concurrency limits hold back.
 
+use harness::eventually;
 use taskrunner::runner::Cancellation;
 
 use super::instance::{Instance, Listing};
 use super::tasks::{CRAWLS, crawl, export, geocode, hook, key, long_key, sms};
 use super::{CAP, Fixture, HOUR};
-use crate::support::eventually;
 
 pub(super) fn held_back_tasks_run_once_in_the_order_of_their_key(fixture: Fixture) {
     let lines = [

@@ -25,8 +25,8 @@ mod workflows;
 
 use std::time::Duration;
 
-use crate::support::CAP;
 use fixture::Fixture;
+use harness::CAP;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

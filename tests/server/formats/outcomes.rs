@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
+use harness::eventually;
 use taskrunner::election::group_status;
 use taskrunner::runner::{FinalState, HistorySpan, Monitor, ProblemKind};
 
 use super::{CAP, Fixture, HOUR};
-use crate::support::eventually;
 
 pub(super) fn finished_tasks_are_found_and_counted(fixture: Fixture) {
     let written_at = SystemTime::now() - HOUR / 2;

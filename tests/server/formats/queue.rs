@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use harness::eventually;
 use taskrunner::runner::{Client, DeadLetterFilter, ErrorKind, Queue, Schedule, Task};
 
 use super::fixture::Loaded;
 use super::instance::Instance;
 use super::{CAP, Fixture, HOUR, sorted};
-use crate::support::eventually;
 
 pub(super) fn the_default_queue_finishes_every_task_once(fixture: Fixture) {
     finish_every_task(fixture, "shop", Queue::default());

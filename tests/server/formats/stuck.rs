@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::eventually;
 use taskrunner::runner::{Monitor, ProblemKind, Severity, Task};
 
 use super::instance::Instance;
 use super::tasks::refused_task;
 use super::{CAP, Fixture};
-use crate::support::eventually;
 
 pub(super) fn a_task_that_a_purge_has_left_runs_unless_its_group_is_forgotten(fixture: Fixture) {
     let redis = fixture.load();

@@ -2,13 +2,13 @@
 
 use std::time::SystemTime;
 
+use harness::command_line::taskrunner;
+use harness::{Process, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::group_status;
 use taskrunner::runner::{ProblemKind, Severity};
 
 use super::{CAP, Fixture};
-use crate::support::command_line::taskrunner;
-use crate::support::{Process, eventually, wait_until};
 
 pub(super) fn a_job_that_an_older_crontab_dropped_is_still_a_warning(fixture: Fixture) {
     let missing = fixture.load().problem("rollback", |it| it.cause.contains("\"newer\""));

@@ -1,13 +1,13 @@
 //! Tasks whose payload the release's instance could not read. This build's instance can.
 
 use crossbeam_channel::unbounded;
+use harness::{eventually, wait_until};
 use serde_json::Value;
 use taskrunner::runner::{ErrorKind, Task, TaskQuery, TaskState};
 
 use super::instance::Instance;
 use super::tasks::{coalescing, ordered, unique};
 use super::{CAP, Fixture, HOUR};
-use crate::support::{eventually, wait_until};
 
 pub(super) fn a_delayed_task_takes_the_lock_that_it_owes(fixture: Fixture) {
     let redis = fixture.load();

@@ -3,12 +3,12 @@
 use std::error::Error;
 use std::time::Duration;
 
+use harness::eventually;
 use taskrunner::runner::{BatchInfo, Completion, Context, ErrorKind, Task};
 
 use super::instance::{Instance, Listing, Reporter, find};
 use super::tasks::{hook, invoice, label, pack, quote, ship, zip};
 use super::{CAP, Fixture, sorted};
-use crate::support::eventually;
 
 pub(super) fn batches_finish_and_results_and_checkpoints_are_read(fixture: Fixture) {
     let members = [

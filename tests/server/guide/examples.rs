@@ -25,10 +25,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::UNIX_EPOCH;
 
+use harness::electors::{expect_listeners, key_of};
+use harness::{CAP, Process, Server, eventually, test_command, wait_until};
 use rustix::process::Signal;
-
-use crate::support::electors::{expect_listeners, key_of};
-use crate::support::{CAP, Process, Server, eventually, test_command, wait_until};
 
 /// Names the program that a process of this binary must run.
 const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";

@@ -2,12 +2,11 @@
 
 use std::fs;
 
+use harness::command_line::taskrunner;
+use harness::electors::{key_of, term_of};
+use harness::{CAP, Reply, Server, eventually, run};
 use taskrunner::runner::Client;
 use tempfile::NamedTempFile;
-
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{key_of, term_of};
-use crate::support::{CAP, Reply, Server, eventually, run};
 
 const GUIDE: &str = include_str!("../../../src/guide/redis.md");
 const TASKS: usize = 50;

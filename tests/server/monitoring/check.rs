@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use harness::command_line::{fails, nowhere, taskrunner};
+use harness::electors::{MS, builder, expiring, follows, key_of, leads, long_lease, term_of};
+use harness::warnings::warnings;
+use harness::{CAP, Replicas, Reply, Server, eventually, in_own_process, rounds, run, unique_group};
 use serde_json::Value;
 use taskrunner::election::{Finding, RedisStore, Strict};
 use taskrunner::runner::TaskRunner;
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::command_line::{fails, nowhere, taskrunner};
-use crate::support::electors::{MS, builder, expiring, follows, key_of, leads, long_lease, term_of};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Replicas, Reply, Server, eventually, in_own_process, rounds, run, unique_group};
 
 /// A server that keeps leases in a restart.
 const SAFE: [&str; 2] = ["--appendonly", "yes"];

@@ -5,15 +5,15 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use harness::command_line::{fails, nowhere, refused, taskrunner};
+use harness::electors::{leads, long_lease};
+use harness::{BULK_CAP, Process, Proxy, Sentinels, Server, cluster, command_proxy, eventually, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Client, Task};
 
 use crate::connections::logins::set_user;
-use crate::support::command_line::{fails, nowhere, refused, taskrunner};
-use crate::support::electors::{leads, long_lease};
-use crate::support::{BULK_CAP, Process, Proxy, Sentinels, Server, cluster, eventually, wait_until};
 use crate::tasks::endings::lua_54;
 
 const GUIDE: &str = include_str!("../../../src/guide/redis.md");
@@ -53,31 +53,8 @@ fn runner_login(server: &Server, changes: &[&str]) -> String {
 type Words = Vec<Vec<u8>>;
 
 /// Starts a proxy that may change each command, and returns its URL.
-fn rewriting(server: &Server, rewrite: impl Fn(&mut Words) + Copy + Send + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!("redis://{}", listener.local_addr().expect("an address"));
-    let address = server.address();
-    let serve = move |client: TcpStream| -> io::Result<()> {
-        let mut server = TcpStream::connect(address)?;
-        server.set_nodelay(true)?;
-        client.set_nodelay(true)?;
-        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
-        thread::spawn(move || io::copy(&mut from, &mut to));
-
-        let mut parser = redis::Parser::new();
-        while let Ok(command) = parser.parse_value(&client) {
-            let mut words: Words = redis::from_redis_value(command).expect("a command");
-            rewrite(&mut words);
-            server.write_all(&redis::Cmd::new().arg(words).get_packed_command())?;
-        }
-        server.shutdown(Shutdown::Both)
-    };
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            thread::spawn(move || serve(client));
-        }
-    });
-    url
+fn rewriting(server: &Server, rewrite: impl Fn(&mut Words) + Send + Sync + 'static) -> String {
+    command_proxy::start(server, rewrite).detach()
 }
 
 /// A proxy that runs this Lua instead of each script whose arguments contain the text. It can call `script()`.
@@ -162,7 +139,7 @@ fn it_passes_behind_a_proxy_that_wants_auth_instead_of_hello() {
 fn it_passes_with_the_numbers_of_lua_54() {
     let server = Server::start();
     let proxy = lua_54::strict_proxy(&server);
-    exits(start(&format!("redis://{}", proxy.address), &[]), 0);
+    exits(start(&proxy.url(), &[]), 0);
     assert_eq!(lua_54::differences(&server), [""; 0]);
     assert_eq!(keys(&server), [""; 0]);
 }

@@ -3,13 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use harness::command_line::taskrunner;
+use harness::electors::LONG;
+use harness::{CAP, Process, Server, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{RedisStore, Shards, inspect_shards};
 use taskrunner::runner::{Monitor, TaskRunner};
-
-use crate::support::command_line::taskrunner;
-use crate::support::electors::LONG;
-use crate::support::{CAP, Process, Server, eventually, wait_until};
 
 const GROUPS: [&str; 6] = ["election", "shards", "command", "crontab", "crontab/backup", "queue"];
 /// Short, because a standby that has gone can be counted for two ttls.

@@ -4,14 +4,13 @@ mod guards;
 mod jobs;
 mod on_call;
 mod problems;
-mod process;
 mod standbys;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-pub(crate) use self::process::Dashboard;
-use crate::support::{CAP, eventually};
+pub(crate) use harness::dashboard::Dashboard;
+use harness::{CAP, eventually};
 
 #[derive(Debug)]
 pub(crate) struct Answer {

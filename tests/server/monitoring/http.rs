@@ -3,13 +3,12 @@
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpStream};
 
+use harness::candidates::{next_leader, wait_until_following};
+use harness::command_line::{refused, taskrunner};
+use harness::http::{get, read_answer};
+use harness::server::free_port;
+use harness::{CAP, Campaign, Server, eventually, rounds, unique_group};
 use serde_json::Value;
-
-use crate::support::candidates::{next_leader, wait_until_following};
-use crate::support::command_line::{refused, taskrunner};
-use crate::support::http::{get, read_answer};
-use crate::support::server::free_port;
-use crate::support::{CAP, Campaign, Server, eventually, rounds, unique_group};
 
 /// Starts a candidate, and returns it with its HTTP port.
 fn start(server: &Server, group: &str, args: &[&str]) -> (Campaign, u16) {

@@ -2,13 +2,13 @@
 
 use std::sync::Mutex;
 
+use harness::command_line::taskrunner;
+use harness::electors::{LONG, leads};
+use harness::{CAP, Process, Server, eventually, in_own_process};
 use log::{LevelFilter, Log, Metadata, Record};
 use taskrunner::election::Elector;
 use taskrunner::runner::{Context, Task};
 
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{LONG, leads};
-use crate::support::{CAP, Process, Server, eventually, in_own_process};
 use crate::tasks::QueueFixture;
 
 const ELECTION: &str = "taskrunner::election";

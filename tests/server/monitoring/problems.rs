@@ -19,10 +19,9 @@ use std::convert::Infallible;
 use std::process::Command;
 use std::time::Duration;
 
+use harness::{CAP, Server, eventually, run};
 use serde_json::Value;
 use taskrunner::runner::{Builder, Client, Context, Stats, TaskRunner};
-
-use crate::support::{CAP, Server, eventually, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Each look starts a process.

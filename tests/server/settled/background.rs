@@ -1,12 +1,12 @@
 //! A crontab's line ends in `&`. One program relies on its shell's trap, and the other on an alert if that command fails.
 
+use harness::electors::side_by_side;
+use harness::{CAP, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use crate::commands::cron::background::NOTIFY;
 use crate::commands::cron::{JobFixture, Mode};
-use crate::support::electors::side_by_side;
-use crate::support::{CAP, eventually, wait_until};
 
 const LOCKING: &str = "mkdir lock || exit 0; trap 'rmdir lock' EXIT; echo worked >> out; sh job.sh &";
 const SHELLS: [&str; 2] = ["sh", "bash"];

@@ -1,12 +1,12 @@
 //! A crontab's job leaves a background process, which is stopped. One program needs its shell's trap to wait until that process
 //! has saved its work. The other needs the trap to run although the process does not end.
 
+use harness::Process;
+use harness::electors::side_by_side;
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 use taskrunner::election::RunOutcome::Succeeded;
 
 use crate::commands::cron::{JobFixture, Mode};
-use crate::support::Process;
-use crate::support::electors::side_by_side;
 
 pub(super) const SHELLS: [&str; 2] = ["dash", "bash"];
 const CLEAN_UP: &str = "trap 'echo cleaned >> out' EXIT";

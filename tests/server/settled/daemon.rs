@@ -1,10 +1,9 @@
 //! A command exits with 0 and leaves a process behind, and something else starts `run` again. It may be a healthy job under
 //! cron, or a service that daemonizes under a supervisor. Both count as done, and the log names the process.
 
+use harness::command_line::taskrunner;
+use harness::{Process, Server};
 use taskrunner::election::{RunOutcome, history};
-
-use crate::support::command_line::taskrunner;
-use crate::support::{Process, Server};
 
 /// Five short runs in a row are a problem under `--restart`.
 const RUNS: usize = 6;

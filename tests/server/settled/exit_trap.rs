@@ -1,11 +1,11 @@
 //! A line has an `EXIT` trap and a background process, which is stopped first. One program's trap relies on that order, as
 //! `background_stops` shows. The other's expects a live process or more time, so the log says that it failed or was killed.
 
+use harness::electors::side_by_side;
 use rustix::process::Signal;
 use taskrunner::election::RunOutcome::Succeeded;
 
 use super::background_stops::{SHELLS, left_running};
-use crate::support::electors::side_by_side;
 
 const HELPER: &str = "echo > ready; exec sleep 600";
 const FAILED: &str = "EXIT trap ended with exit status 1";

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use harness::{CAP, Server, eventually, wait_until};
 use taskrunner::runner::{Context, Problem, ProblemKind, Severity, Task, TaskRunner};
-
-use crate::support::{CAP, Server, eventually, wait_until};
 
 const ONE_TASK: &str = "the attempts of one task";
 

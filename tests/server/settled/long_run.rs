@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use harness::electors::{MS, SAFE_TTL, leads, renews};
+use harness::{CAP, Gate, Server, wait_until};
 use taskrunner::election::{Builder, Elector, ErrorKind, Leadership, Reason, RenewErrorPolicy, group_status};
-
-use crate::support::electors::{MS, SAFE_TTL, leads, renews};
-use crate::support::{CAP, Gate, Server, wait_until};
 
 /// As a period, it does not end during a test.
 const DECADE: Duration = Duration::from_secs(3650 * 86400);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use harness::{CAP, Process, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::RunLog;
 use taskrunner::runner::{Monitor, Problem, ProblemKind, Severity};
@@ -10,7 +11,6 @@ use crate::commands::cron::stale::{
     MISSING, edited, expire_entry, newest_jobs, start, start_with, stop, two_files, wait_for_critical,
 };
 use crate::commands::cron::{CronFixture, assert_has};
-use crate::support::{CAP, Process, eventually, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

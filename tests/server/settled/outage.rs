@@ -4,10 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::electors::side_by_side;
+use harness::{Proxy, Server, wait_until};
 use taskrunner::election::{Builder, Elector, Shards};
-
-use crate::support::electors::side_by_side;
-use crate::support::{Proxy, Server, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// As a ttl, it outlasts every outage here.

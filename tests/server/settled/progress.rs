@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use harness::{CAP, Server, eventually, wait_until};
 use taskrunner::runner::{Context, Error, Task, TaskRunner};
-
-use crate::support::{CAP, Server, eventually, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STUCK: [&str; 2] = ["critical stalled", "warning hung"];

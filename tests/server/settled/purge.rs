@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use harness::command_line::taskrunner;
+use harness::electors::key_of;
+use harness::fleet::{child_arguments, child_command};
+use harness::{CAP, Gate, Process, Proxy, Server, cluster, run, wait_until};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Builder, Client, Context, Monitor, Task, TaskResult, TaskRunner, TaskState};
 
 use crate::monitoring::dashboard::Dashboard;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::key_of;
-use crate::support::fleet::{child_arguments, child_command};
-use crate::support::{CAP, Gate, Process, Proxy, Server, cluster, run, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const STREAM: &str = "shop:queue";

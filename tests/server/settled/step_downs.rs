@@ -4,12 +4,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use harness::electors::{LONG, leads};
+use harness::{CAP, Gate, Server, eventually, unique_group, wait_until};
 use taskrunner::election::{Elector, Leadership, LeaseStore, MemoryStore, RedisStore, group_status, history};
 use taskrunner::runner::Monitor;
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::{LONG, leads};
-use crate::support::{CAP, Gate, Server, eventually, unique_group, wait_until};
 
 /// How long a better standby has to answer. A machine that stalls for longer can give a term to anybody.
 const RESERVATION: Duration = Duration::from_millis(250);

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use harness::warnings::warnings;
+use harness::{CAP, Proxy, Server, eventually, in_own_process, wait_until};
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
-
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Proxy, Server, eventually, in_own_process, wait_until};
 
 const GRACE: Duration = Duration::from_secs(6);
 const MESSAGE: &str = "may have been an outage of Redis; the tasks of silent instances wait 6s";

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use harness::{CAP, Reply, Server, eventually, unique_group, wait_until};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
     Cancellation, Client, Context, DeadLetterFilter, Error, ErrorKind, Queue, Schedule, Task, TaskRunner,
 };
 
 use crate::connections::logins::set_user;
-use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
 /// What the guide names, beside what an election needs.
 const KEYS: [&str; 3] = ["~taskrunner:*", "~{taskrunner:*", "~example_tasks:default*"];

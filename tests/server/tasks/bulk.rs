@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::thread;
 use std::time::Duration;
 
+use harness::{CAP, Proxy, Server, rounds, unique_group, wait_until};
 use rand::RngExt;
 use taskrunner::runner::{Client, ErrorKind, Task};
 
 use super::hosted::nodes;
 use super::{CALL_LIMIT, QueueFixture, STREAM, noting};
-use crate::support::{CAP, Proxy, Server, rounds, unique_group, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -4,12 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::{CAP, Reply, eventually, wait_until};
 use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
 
 use super::{
     QueueFixture, Remaining, STREAM, abandon_all_entries, client_at, noting, on_server_and_cluster, runner_at,
 };
-use crate::support::{CAP, Reply, eventually, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);

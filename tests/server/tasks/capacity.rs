@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use harness::{CAP, eventually};
 use taskrunner::runner::{Builder, TaskRunner};
 
 use super::QueueFixture;
-use crate::support::{CAP, eventually};
 
 fn with_workers(fixture: &QueueFixture, workers: u32) -> Builder {
     let election = |elector: taskrunner::election::Builder| elector.wait(Duration::from_millis(200));

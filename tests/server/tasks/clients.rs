@@ -1,17 +1,17 @@
 //! What a client sends arrives unchanged and once, in commands that hosted servers accept.
 
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
+use harness::cluster::join;
+use harness::command_line::queue;
+use harness::warnings::warnings;
+use harness::{CAP, Server, eventually, in_own_process, run};
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Cancellation, Client, Context, DeadLetterFilter, Queue, Task, TaskRunner};
 
 use super::{QueueFixture, RECLAIM, Remaining};
-use crate::support::cluster::join;
-use crate::support::command_line::queue;
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Server, eventually, in_own_process, run};
-use std::sync::Mutex;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -8,6 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use harness::cluster::join;
+use harness::electors::side_by_side;
+use harness::{CAP, Cluster, Flow, Gate, Proxy, Reply, Server, eventually, unique_group, wait_until};
 use sha1::Digest;
 use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Schedule, Task, TaskRunner,
@@ -15,9 +18,6 @@ use taskrunner::runner::{
 
 use super::hosted::nodes;
 use super::{RECLAIM, noting};
-use crate::support::cluster::join;
-use crate::support::electors::side_by_side;
-use crate::support::{CAP, Cluster, Flow, Gate, Proxy, Reply, Server, eventually, unique_group, wait_until};
 
 const STREAM: &str = "cluster:queue";
 /// The payload of the unique task that waits at the gate.

@@ -5,10 +5,10 @@ mod waits;
 
 use std::time::UNIX_EPOCH;
 
+use harness::Gate;
 use taskrunner::runner::{Completion, Retry, Task, TestClient};
 
 use super::*;
-use crate::support::Gate;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use harness::fleet::{child_arguments, child_command, this_test};
+use harness::{Gate, Process, Proxy};
 use rustix::process::{Signal, getpid, kill_process};
 use taskrunner::runner::{Cancellation, DeadLetterFilter, Task};
 
 use super::*;
-use crate::support::fleet::{child_arguments, child_command, this_test};
-use crate::support::{Gate, Process, Proxy};
 
 /// The number of deliveries of each pending entry.
 fn deliveries(fixture: &QueueFixture) -> Vec<i64> {

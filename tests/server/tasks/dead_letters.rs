@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Proxy, Reply, eventually, rounds};
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Task, TaskRunner};
 
 use super::{DEAD, QueueFixture, STREAM, field, noting};
-use crate::support::{CAP, Proxy, Reply, eventually, rounds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const LOCK: &str = "taskrunner:unique:one";

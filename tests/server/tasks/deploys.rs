@@ -4,12 +4,12 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use harness::own_process::in_own_process;
+use harness::warnings::warnings;
+use harness::{BULK_CAP, CAP, eventually};
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
 
 use super::{QueueFixture, Remaining, STREAM, abandon_all_entries, field, noting};
-use crate::support::own_process::in_own_process;
-use crate::support::warnings::warnings;
-use crate::support::{BULK_CAP, CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -2,10 +2,10 @@
 
 use std::time::SystemTime;
 
+use harness::{Cluster, Replicas};
 use taskrunner::runner::{Client, Task};
 
 use super::*;
-use crate::support::{Cluster, Replicas};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

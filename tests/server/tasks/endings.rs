@@ -15,6 +15,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::{CAP, Server, rounds};
 use serde::de::DeserializeOwned;
 use taskrunner::runner::{
     Batch, Client, Completion, Context, Error, Retry, Task, TaskResult, TaskWithResult,
@@ -22,7 +23,6 @@ use taskrunner::runner::{
 
 use self::unreadable::Detour;
 use crate::connections::logins::set_user;
-use crate::support::{CAP, Server, rounds};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The time to reach a state that an expired task would never get into.

@@ -2,10 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use harness::Gate;
 use taskrunner::runner::{Completion, DeadLetterFilter, Retry, Task, TestClient};
 
 use super::*;
-use crate::support::Gate;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

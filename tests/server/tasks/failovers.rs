@@ -8,10 +8,9 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::replicas::acknowledge;
+use harness::{CAP, Proxy, Replicas, Server, eventually};
 use taskrunner::runner::{Builder, Client, Context, Queue, Task, TaskResult, TaskRunner};
-
-use crate::support::replicas::acknowledge;
-use crate::support::{CAP, Proxy, Replicas, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const STREAM: &str = "shop:queue";

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::unbounded;
+use harness::go::go_reclaims;
+use harness::{BULK_CAP, CAP, eventually, wait_until};
 use taskrunner::runner::{Context, DeadLetterFilter, ErrorKind, Task, TaskRunner};
 
 use super::{DEAD, NO_RECLAIM, QueueFixture, RECLAIM, Remaining, STREAM, field, noting};
-use crate::support::go::go_reclaims;
-use crate::support::{BULK_CAP, CAP, eventually, wait_until};
 
 #[test]
 fn a_task_that_panics_costs_no_worker_and_the_error_says_what_the_panic_said() {

@@ -1,11 +1,11 @@
 //! Fetching ahead harms neither the server nor other tasks.
 
+use harness::BULK_CAP;
+use harness::warnings::warnings;
 use serde::de::IgnoredAny;
 
 use super::hostile::{add_large, limit_replies};
 use super::*;
-use crate::support::BULK_CAP;
-use crate::support::warnings::warnings;
 
 #[test]
 fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {

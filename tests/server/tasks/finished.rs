@@ -2,15 +2,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::cluster::Cluster;
+use harness::command_line::taskrunner;
+use harness::{CAP, Server, eventually, run, wait_until};
 use taskrunner::runner::FinalState::{Cancelled, Expired, Replaced, Succeeded};
 use taskrunner::runner::{
     Builder, Client, Context, FinishedTask, HistorySpan, Queue, Retention, Retry, Task, TaskResult,
     TaskRunner, TaskState,
 };
-
-use crate::support::cluster::Cluster;
-use crate::support::command_line::taskrunner;
-use crate::support::{CAP, Server, eventually, run, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const KEYS: [&str; 2] = ["shop:queue:finished:shop", "shop:queue:finished-expiries:shop"];

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::{BULK_CAP, CAP, Server, eventually};
 use taskrunner::runner::{
     Builder, Cancellation, Client, Completion, Context, DeadLetterFilter, Error, Retry, Schedule, Stats,
     Task, TaskResult, TaskRunner, TaskState,
 };
-
-use crate::support::{BULK_CAP, CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

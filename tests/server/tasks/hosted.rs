@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{BULK_CAP, CAP, Relay, Server, cluster, eventually, relay};
 use taskrunner::runner::{Client, Context, ErrorKind, Queue, Schedule, Task, TaskRunner};
 
 use super::{QueueFixture, Remaining, STREAM, noting};
-use crate::support::{BULK_CAP, CAP, Server, cluster, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -21,30 +21,24 @@ pub(super) fn nodes<const N: usize>() -> [Server; N] {
     nodes
 }
 
-/// A proxy that calls a cluster node standalone. Returns its port.
-fn sharded_proxy(node: &Server) -> u16 {
-    let (listener, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), node.address());
-    let port = listener.local_addr().expect("an address").port();
-    let serve = move |mut client: TcpStream| -> io::Result<()> {
-        let (mut server, mut hello) = (TcpStream::connect(node)?, [0; 4096]);
-        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
-        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+/// A proxy that calls a cluster node standalone.
+fn sharded_proxy(node: &Server) -> Relay {
+    Relay::start(node, |mut client, mut server| {
+        relay::pass(&client, &server)?;
+        let mut hello = [0; 4096];
         let length = server.read(&mut hello)?;
         let hello = String::from_utf8_lossy(&hello[..length]).replace("$7\r\ncluster", "$10\r\nstandalone");
         client.write_all(hello.as_bytes())?;
         io::copy(&mut server, &mut client).map(drop)
-    };
-    thread::spawn(move || {
-        listener.incoming().flatten().for_each(|client| _ = thread::spawn(move || serve(client)));
-    });
-    port
+    })
 }
 
 #[test]
 fn a_sharded_proxy_works_through_the_url_that_its_error_names() {
     let [node] = nodes();
-    let (port, task) =
-        (sharded_proxy(&node), Task::<u32>::new("note").unique(HOUR).backoff(|_| Duration::ZERO));
+    let proxy = sharded_proxy(&node);
+    let port = proxy.address.port();
+    let task = Task::<u32>::new("note").unique(HOUR).backoff(|_| Duration::ZERO);
     let client =
         Client::builder(format!("redis://127.0.0.1:{port}"), "shop").connect().expect("valid options");
     let error = task.dispatch(&client, &1).expect_err("the keys are in two slots").to_string();
@@ -182,14 +176,8 @@ fn many_threads_share_a_clients_connections_even_if_the_server_allows_fewer() {
 
 /// A proxy that answers a fetch from a missing group as Kvrocks 2.14 does: with the stream, and no entries. Returns its URL.
 fn proxy_without_nogroup(server: &Server) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!("redis://{}", listener.local_addr().expect("an address"));
-    let address = server.address();
-    let serve = move |mut client: TcpStream| -> io::Result<()> {
-        let mut server = TcpStream::connect(address)?;
-        let mut from = client.try_clone()?;
-        let mut to = server.try_clone()?;
-        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+    let serve = |mut client: TcpStream, mut server: TcpStream| {
+        relay::pass(&client, &server)?;
 
         let mut replies = BufReader::new(&mut server);
         let mut line = Vec::new();
@@ -206,12 +194,7 @@ fn proxy_without_nogroup(server: &Server) -> String {
         }
         Ok(())
     };
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            thread::spawn(move || serve(client));
-        }
-    });
-    url
+    Relay::start(server, serve).detach()
 }
 
 #[test]

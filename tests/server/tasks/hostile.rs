@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{BULK_CAP, CAP, Gate, Proxy, eventually, rounds};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
 use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, STREAM, abandon_all_entries, field, noting};
-use crate::support::{BULK_CAP, CAP, Gate, Proxy, eventually, rounds};
 
 #[test]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
@@ -291,10 +291,8 @@ fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_serve
 
 #[test]
 fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_before_is_done() {
-    let mut fixture = QueueFixture::on(
-        crate::support::Server::with(&["--appendonly", "yes", "--appendfsync", "always"]),
-        "down",
-    );
+    let mut fixture =
+        QueueFixture::on(harness::Server::with(&["--appendonly", "yes", "--appendfsync", "always"]), "down");
     let (note, noted) = noting::<u32>();
     let runner =
         fixture.reclaiming_builder().task("note", note).call_limit(CALL_LIMIT).start().expect("it starts");

@@ -6,11 +6,11 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use harness::{Proxy, Relay, Replicas};
 use taskrunner::runner::{Dispatch, Task, TestClient};
 
 use super::*;
 use crate::connections::logins::set_user;
-use crate::support::{Proxy, Replicas};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -140,9 +140,8 @@ fn the_documented_acl_of_a_producer_is_enough() -> TaskResult {
 }
 
 /// Forwards calls, but closes the connection instead of passing on the reply to every tenth dispatch.
-fn lose_replies(mut client: TcpStream, server: SocketAddr, dispatches: &AtomicUsize) -> io::Result<()> {
-    let (mut server, mut bytes) = (TcpStream::connect(server)?, vec![0; 1 << 20]);
-    client.set_nodelay(true).and(server.set_nodelay(true))?;
+fn lose_replies(mut client: TcpStream, mut server: TcpStream, dispatches: &AtomicUsize) -> io::Result<()> {
+    let mut bytes = vec![0; 1 << 20];
     let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
     thread::spawn(move || (io::copy(&mut from, &mut to), from.shutdown(Shutdown::Both)));
     loop {
@@ -159,14 +158,10 @@ fn lose_replies(mut client: TcpStream, server: SocketAddr, dispatches: &AtomicUs
 #[test]
 fn no_task_is_added_twice_when_every_tenth_reply_is_lost() {
     on_server_and_cluster(|server, url| {
-        let (listener, dispatches) = (TcpListener::bind("127.0.0.1:0")?, Arc::new(AtomicUsize::new(0)));
-        let (port, target, count) =
-            (listener.local_addr()?.port(), server.address(), Arc::clone(&dispatches));
-        thread::spawn(move || {
-            for (client, count) in listener.incoming().flatten().map(|client| (client, Arc::clone(&count))) {
-                thread::spawn(move || lose_replies(client, target, &count));
-            }
-        });
+        let dispatches = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&dispatches);
+        let proxy = Relay::start(server, move |client, server| lose_replies(client, server, &count));
+        let port = proxy.address.port();
         let client = client_at(&url.replace(&server.port().to_string(), &port.to_string()));
         for (number, task) in (0..42).flat_map(|number| kinds().map(|task| (number * 10, task))) {
             let dispatch = keyed(&task, &client, &number.to_string());

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::thread;
 use std::time::Duration;
 
+use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Client, Completion, Context, Task, TaskQuery, TaskResult, TaskRunner, TaskState};
 
 use crate::connections::logins::set_user;
-use crate::support::{CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -6,6 +6,7 @@ mod purge;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Sender, unbounded};
+use harness::{BULK_CAP, CAP, Server, eventually};
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Running, Unhandled, Waiting};
 use taskrunner::runner::{
     Builder, Client, Context, DeadLetterFilter, ErrorKind, Inspector, Retry, Task, TaskInfo, TaskQuery,
@@ -13,7 +14,6 @@ use taskrunner::runner::{
 };
 
 use super::hosted::nodes;
-use crate::support::{BULK_CAP, CAP, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

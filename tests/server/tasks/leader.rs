@@ -5,14 +5,14 @@ mod scripts;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
+use harness::electors::{builder, demotion, follows, leads, next};
+use harness::warnings::warnings;
+use harness::{CAP, eventually, in_own_process};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use taskrunner::election::{self, Reason};
 use taskrunner::runner::{ErrorKind, Load, Task};
 
 use super::{QueueFixture, noting};
-use crate::support::electors::{builder, demotion, follows, leads, next};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process};
 
 #[test]
 fn a_leader_that_gets_no_descriptor_for_its_chores_steps_down_and_does_them_in_a_later_term() {

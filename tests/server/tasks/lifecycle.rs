@@ -8,12 +8,12 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use harness::procfs::{expect_no_threads_of_ours, fd_count};
+use harness::{CAP, Gate, Reply, eventually, in_own_process, rounds, wait_until};
 use taskrunner::election::{self, RedisStore};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskRunner};
 
 use super::{CALL_LIMIT, QueueFixture, Remaining, STREAM, noting};
-use crate::support::procfs::{expect_no_threads_of_ours, fd_count};
-use crate::support::{CAP, Gate, Reply, eventually, in_own_process, rounds, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -10,12 +10,12 @@ mod strays;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use harness::{CAP, eventually};
 use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult, TaskRunner,
 };
 
 use super::{QueueFixture, field};
-use crate::support::{CAP, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

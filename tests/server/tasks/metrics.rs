@@ -5,13 +5,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
+use harness::{CAP, Reply, eventually, run, tools};
 use taskrunner::election::{Elector, MemoryStore, join_metrics};
 use taskrunner::runner::{Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hosted::nodes;
 use super::middleware::{act, instance};
 use super::{QueueFixture, STREAM};
-use crate::support::{CAP, Reply, eventually, run, tools};
 
 const GUIDE: &str = include_str!("../../../src/guide/monitoring.md");
 const MOMENT: Duration = Duration::from_millis(20);

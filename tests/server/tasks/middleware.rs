@@ -3,10 +3,10 @@
 use std::io;
 
 use crossbeam_channel::unbounded;
+use harness::CAP;
 use taskrunner::runner::{Builder, Context, Error, ErrorKind, Next, Retry, Task, TaskResult};
 
 use super::{QueueFixture, field, noting};
-use crate::support::CAP;
 
 /// With a reclaim delay so long that a stalled machine runs no task twice.
 pub(super) fn instance(fixture: &QueueFixture) -> Builder {

@@ -4,15 +4,15 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::cluster::join;
+use harness::command_line::{queue, queue_fails};
+use harness::warnings::warnings;
+use harness::{CAP, Reply, Server, eventually, in_own_process, run, wait_until};
 use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::RECLAIM;
 use crate::connections::logins::set_user;
-use crate::support::cluster::join;
-use crate::support::command_line::{queue, queue_fails};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, Server, eventually, in_own_process, run, wait_until};
 
 const OLD: &str = "default:queue";
 const OLD_DEAD: &str = "default:queue:dead";

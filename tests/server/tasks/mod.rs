@@ -56,12 +56,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::{CAP, Reply, Server, eventually, unique_group, wait_until};
 use taskrunner::runner::{
     Builder, Client, ClientBuilder, Context, Error, ErrorKind, Queue, TaskQuery, TaskResult, TaskRunner,
     TaskState,
 };
-
-use crate::support::{CAP, Reply, Server, eventually, unique_group, wait_until};
 
 /// The usual reclaim delay. It is longer than any test, so a stalled machine repeats no task.
 const NO_RECLAIM: Duration = Duration::from_secs(60);

@@ -21,13 +21,13 @@ mod test_client;
 use std::env;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use harness::fleet::child_arguments;
+use harness::{CAP, Server, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::group::Group;
 use self::operation::Operation;
-use crate::support::fleet::child_arguments;
-use crate::support::{CAP, Server, eventually};
 
 const STEPS: usize = 200;
 const GROUPS: [[&str; 2]; 3] =

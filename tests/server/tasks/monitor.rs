@@ -2,15 +2,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::cluster::Cluster;
+use harness::command_line::queue;
+use harness::{CAP, Server, eventually, run};
 use taskrunner::election::{Elector, RedisStore, Shards, history, inspect_shards};
 use taskrunner::runner::{
     Client, Context, DeadLetterFilter, DeadLetterSummary, ErrorKind, HistorySpan, Monitor, Retry, Task,
     TaskLookup, TaskRunner,
 };
-
-use crate::support::cluster::Cluster;
-use crate::support::command_line::queue;
-use crate::support::{CAP, Server, eventually, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DEAD: &str = "shop:queue:dead";

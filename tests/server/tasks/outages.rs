@@ -4,12 +4,12 @@ use std::net::Ipv4Addr;
 use std::thread;
 use std::time::Instant;
 
+use harness::server::free_port;
+use harness::warnings::warnings;
+use harness::{Proxy, in_own_process};
 use taskrunner::runner::{Completion, Retry, Task, TaskWithResult};
 
 use super::*;
-use crate::support::server::free_port;
-use crate::support::warnings::warnings;
-use crate::support::{Proxy, in_own_process};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -6,14 +6,14 @@ use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::calendar::{distant_cron, distant_interval};
+use harness::electors::key_of;
+use harness::own_process::in_own_process;
+use harness::warnings::warnings;
+use harness::{CAP, eventually, wait_until};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Schedule, Task};
 
 use super::{QueueFixture, STREAM, noting};
-use crate::support::calendar::{distant_cron, distant_interval};
-use crate::support::electors::key_of;
-use crate::support::own_process::in_own_process;
-use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, wait_until};
 
 const TICK: Duration = Duration::from_millis(50);
 

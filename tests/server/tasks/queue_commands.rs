@@ -10,11 +10,11 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use harness::{CAP, Process, Server, eventually};
 use serde_json::{Value, json};
 use taskrunner::runner::{Builder, Context, Task, TaskRunner};
 
 use super::noting;
-use crate::support::{CAP, Process, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

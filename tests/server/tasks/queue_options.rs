@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::support::command_line::{queue, queue_fails};
-use crate::support::{Server, run};
+use harness::command_line::{queue, queue_fails};
+use harness::{Server, run};
 
 const DEAD: &str = "shop:queue:dead";
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::QueueFixture;
 use super::hosted::nodes;
-use crate::support::{CAP, Server, eventually};
 
 const NAMES: [&str; 3] = ["urgent", "queue", "bulk"];
 

@@ -3,11 +3,11 @@
 use std::thread;
 
 use crossbeam_channel::{TryRecvError, bounded};
+use harness::go::go_reclaims;
 use taskrunner::runner::{Retry, Task};
 
 use super::*;
 use crate::connections::logins::set_user;
-use crate::support::go::go_reclaims;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -7,14 +7,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
+use harness::electors::{key_of, side_by_side};
+use harness::go::{GoInstance, go_reclaims};
+use harness::warnings::warnings;
+use harness::{CAP, Reply, eventually, in_own_process, wait_until};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Retry, Task};
 
 use super::{DEAD, NO_RECLAIM, QueueFixture, Remaining, STREAM, field, noting};
-use crate::support::electors::{key_of, side_by_side};
-use crate::support::go::{GoInstance, go_reclaims};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, eventually, in_own_process, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -584,7 +584,7 @@ fn a_task_that_fails_during_a_listing_makes_no_other_appear_twice() {
         let add = "redis.call('ZADD', KEYS[1], ARGV[2], cmsgpack.pack(ARGV[1], {'payload', '{}'}, 'why'))";
         fixture.server.command(&["EVAL", add, "1", &fixture.retries_key(), id, due]);
     };
-    let (proxy, mut admin) = (crate::support::Proxy::to(&fixture.server), fixture.server.admin());
+    let (proxy, mut admin) = (harness::Proxy::to(&fixture.server), fixture.server.admin());
     let client = Client::builder(proxy.url(), &fixture.group).queue(fixture.queue());
     let client = client.call_limit(CAP).connect().expect("good options");
     let list = || client.failing(10).expect("an answer").into_iter().map(|task| task.id).collect::<Vec<_>>();

@@ -3,6 +3,9 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::own_process::in_own_process;
+use harness::warnings::warnings;
+use harness::{CAP, Reply, Server, eventually};
 use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Schedule, Task,
@@ -12,9 +15,6 @@ use taskrunner::runner::{
 use super::QueueFixture;
 use super::clients::connect;
 use super::hosted::nodes;
-use crate::support::own_process::in_own_process;
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SHARED: &str = "taskrunner:shop:delayed_tasks";

@@ -2,10 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
+use harness::Proxy;
 use taskrunner::runner::Task;
 
 use super::*;
-use crate::support::Proxy;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
+use harness::{CAP, Cluster, Reply, Server, eventually, unique_group, wait_until};
 use taskrunner::runner::{Client, Context, DeadLetterFilter, ErrorKind, Queue, Task, TaskRunner};
 
 use super::hostile::limit_replies;
 use super::{DEAD, QueueFixture, Remaining, STREAM};
-use crate::support::{CAP, Cluster, Reply, Server, eventually, unique_group, wait_until};
 
 #[test]
 fn a_queue_that_is_not_there_is_empty() {

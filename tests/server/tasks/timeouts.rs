@@ -4,10 +4,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::{CAP, wait_until};
 use taskrunner::runner::{Context, Error, ErrorKind, Task};
 
 use super::{QueueFixture, noting};
-use crate::support::{CAP, wait_until};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -8,11 +8,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use harness::scripts::lua_files;
+use harness::{Admin, BULK_CAP};
 use taskrunner::runner::{Dispatch, Retry, Task, TaskWithResult};
 
 use super::*;
-use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{Admin, BULK_CAP};
+use crate::ASSEMBLED;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SOON: Duration = Duration::from_millis(30);

@@ -2,13 +2,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use harness::warnings::warnings;
+use harness::{Proxy, in_own_process};
 use serde_json::value::RawValue;
 use taskrunner::election::{Elector, MemoryStore};
 use taskrunner::runner::{Task, TestClient};
 
 use super::*;
-use crate::support::warnings::warnings;
-use crate::support::{Proxy, in_own_process};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::{CAP, Reply, eventually};
 use taskrunner::runner::{Context, ErrorKind, Task};
 
 use super::{QueueFixture, noting};
-use crate::support::{CAP, Reply, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::electors::key_of;
+use harness::go::GoInstance;
+use harness::warnings::warnings;
+use harness::{CAP, Reply, eventually, in_own_process};
 use taskrunner::runner::{AnyTask, Client, Context, Task};
 
 use super::{QueueFixture, STREAM, noting};
-use crate::support::electors::key_of;
-use crate::support::go::GoInstance;
-use crate::support::warnings::warnings;
-use crate::support::{CAP, Reply, eventually, in_own_process};
 
 fn client(fixture: &QueueFixture, task: impl Into<AnyTask>) -> Client {
     let client = fixture.client().task(task);

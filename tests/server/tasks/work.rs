@@ -8,11 +8,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{bounded, unbounded};
+use harness::{CAP, Gate, Proxy, eventually, rounds, wait_until};
 use serde_json::{Value, json};
 use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, Remaining, STREAM, abandon_all_entries, noting};
-use crate::support::{CAP, Gate, Proxy, eventually, rounds, wait_until};
 
 #[test]
 fn tasks_that_are_dispatched_are_done_and_leave_nothing() {

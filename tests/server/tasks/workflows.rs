@@ -11,11 +11,10 @@ mod results;
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
+use harness::{CAP, Gate, Proxy, Reply, Server, eventually};
 use taskrunner::runner::{
     BatchInfo, Builder, Client, Context, Retry, Task, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
-
-use crate::support::{CAP, Gate, Proxy, Reply, Server, eventually};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const RECORDS: &str = "shop:queue:records:shop";

@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use harness::Flow;
+use harness::stalls::now_us;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{RngExt, SeedableRng};
@@ -16,8 +18,6 @@ use super::schedule::{Act, Fault, OnData, OnInstance, OnNetwork, OnServer, Round
 use super::servers::Servers;
 use super::setup::Setup;
 use super::{MS, SECOND};
-use crate::support::Flow;
-use crate::support::stalls::now_us;
 
 /// Returns when the last fault has ended.
 pub(super) fn run(setup: &Setup, round: &Round) {

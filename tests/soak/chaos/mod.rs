@@ -29,11 +29,12 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use harness::rounds;
+
 use self::judge::Judge;
 use self::record::Reader;
 use self::servers::Topology;
 use self::setup::Setup;
-use crate::support::rounds;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{Flow, Proxy};
+use harness::{Flow, Proxy};
 
 /// What servers call themselves. The system reads it as 127.0.0.1, while the crate takes it for a name to resolve.
 pub(super) const HOST: &str = "127.1";

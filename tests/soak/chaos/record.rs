@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::mem;
 use std::path::{Path, PathBuf};
 
+use harness::stalls::now_us;
+use harness::{Journal, JournalWriter};
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Act;
-use crate::support::stalls::now_us;
-use crate::support::{Journal, JournalWriter};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Line {

@@ -5,6 +5,8 @@ use std::error::Error;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::CAP;
+use harness::stalls::{now_us, us};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
@@ -17,8 +19,6 @@ use super::record::{Event, Line, Reader};
 use super::schedule::Round;
 use super::setup::Setup;
 use super::{MS, SECOND};
-use crate::support::CAP;
-use crate::support::stalls::{now_us, us};
 
 /// Replaces the minute for which `problems` waits before it reports stuck work, or trusts work that had failed.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(3);

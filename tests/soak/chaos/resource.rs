@@ -1,12 +1,12 @@
 //! The resource that the jobs write to through a fence. It is a server that no fault touches.
 
+use harness::{CAP, Flow, Proxy, Server};
 use redis::{Client, Connection, RedisResult};
 use serde::{Deserialize, Serialize};
 use taskrunner::election::{ErrorKind, Fence, Leadership};
 
 use super::MS;
 use super::record::Event;
-use crate::support::{CAP, Flow, Proxy, Server};
 
 pub(super) struct Resource {
     server: Server,

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use harness::Process;
+use harness::fleet::child_command;
 use rustix::process::{self, Rlimit, getrlimit, setrlimit};
 
 use super::instance::{Order, Settings};
@@ -13,8 +15,6 @@ use super::network::INSTANCES;
 use super::record::{Event, Recorder};
 use super::resource::Resource;
 use super::servers::{Servers, Topology};
-use crate::support::Process;
-use crate::support::fleet::child_command;
 
 pub(super) struct Setup {
     machines: [Machine; INSTANCES],

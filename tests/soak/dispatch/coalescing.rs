@@ -4,14 +4,14 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use std::{io, process, thread};
 
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::{CAP, Fleet, Journal, JournalWriter, Sentinels, Server, eventually, rounds};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Client, Context, Error, Queue, Task, TaskRunner};
 
 use super::{GROUP, SECOND, STREAM};
 use crate::failover::planned::{switch, wait_until_demotion_is_known};
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::{CAP, Fleet, Journal, JournalWriter, Sentinels, Server, eventually, rounds};
 
 const KEYS: usize = 1000;
 /// Half of all changes go to this many keys, so that many of them arrive during a run.

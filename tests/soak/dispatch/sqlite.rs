@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
-use crate::support::{CAP, Process};
+use harness::{CAP, Process};
 
 const END: &str = "end of reply";
 

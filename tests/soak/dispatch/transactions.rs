@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::time::Instant;
 use std::{process, thread};
 
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::{CAP, Process, Server, eventually, rounds, tools};
 use rustix::process::Signal;
 use serde_json::Value;
 use taskrunner::election::{Elector, RedisStore};
@@ -15,8 +17,6 @@ use taskrunner::runner::{Client, Task};
 
 use super::sqlite::Database;
 use super::{GROUP, SECOND, STREAM};
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::{CAP, Process, Server, eventually, rounds, tools};
 
 const PRODUCER: &str = "dispatch::transactions::serves_as_a_producer_if_asked_to";
 const RELAY: &str = "dispatch::transactions::serves_as_a_relay_if_asked_to";

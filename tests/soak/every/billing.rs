@@ -5,14 +5,14 @@ use std::process::{self, Command};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::stalls::{now_us, us};
+use harness::{CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, rounds};
 use serde::{Deserialize, Serialize};
 use taskrunner::election::{Elector, Leadership, RenewErrorPolicy, WorkResult};
 
 use super::TTL;
 use super::judge::may_lose_lease;
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::stalls::{now_us, us};
-use crate::support::{CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, rounds};
 
 /// Long enough for two failures with their pauses, and three takeovers.
 const DAY: Duration = Duration::from_secs(5);

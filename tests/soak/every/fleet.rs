@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::stalls::now_us;
+use harness::{CAP, Fleet, Journal, JournalWriter, Process, Server};
 use serde::{Deserialize, Serialize};
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
 use super::{PERIOD, RUN, TTL};
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::stalls::now_us;
-use crate::support::{CAP, Fleet, Journal, JournalWriter, Process, Server};
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Line {

@@ -5,10 +5,11 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
+use harness::Stalls;
+use harness::stalls::us;
+
 use super::fleet::{Event, Line};
 use super::{PERIOD, TTL, period_of};
-use crate::support::Stalls;
-use crate::support::stalls::us;
 
 /// What a few round trips may take, without the machine's stalls: to start a run, to store its result, or to hand over.
 const ROUND_TRIPS: Duration = Duration::from_millis(50);

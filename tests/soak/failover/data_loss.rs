@@ -2,9 +2,10 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+use harness::Server;
+use harness::electors::{builder, demotion, expect_listeners, leads, next};
+
 use super::*;
-use crate::support::Server;
-use crate::support::electors::{builder, demotion, expect_listeners, leads, next};
 
 const TTL: Duration = Duration::from_millis(300);
 

@@ -11,13 +11,12 @@ mod slots;
 use std::thread;
 use std::time::Duration;
 
-use rand::RngExt;
-
-use crate::support::candidates::{
+use harness::candidates::{
     Promoted, end, id_and_key, ms, next_leader, now_us, promotions, us, wait_until_following, worst,
 };
-use crate::support::history::{overlaps, violations};
-use crate::support::{CAP, Campaign, Stalls, eventually, median, rounds, unique_group};
+use harness::history::{overlaps, violations};
+use harness::{CAP, Campaign, Stalls, eventually, median, rounds, unique_group};
+use rand::RngExt;
 
 /// Runs a scenario without strict mode, which shows the danger, and in strict mode with this number of replicas. Both
 /// run at the same time, because most of it is waiting.

@@ -2,8 +2,9 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+use harness::{Proxy, Replicas};
+
 use super::*;
-use crate::support::{Proxy, Replicas};
 
 /// So long that only the planned faults end a term: the deadline is 675 ms after a renewal is due.
 const TTL: Duration = Duration::from_millis(1_500);

@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use harness::sentinels::MASTER;
+use harness::{Reply, Sentinels, Server};
 use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
 
 use super::*;
-use crate::support::sentinels::MASTER;
-use crate::support::{Reply, Sentinels, Server};
 
 /// How soon after the announcement every connection must have left the old primary.
 const BOUND: Duration = Duration::from_millis(500);

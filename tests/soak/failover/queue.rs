@@ -6,12 +6,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use harness::sentinels::MASTER;
+use harness::{Proxy, Reply, Sentinels};
 use taskrunner::runner::{Client, Completion, Context, Error, Task, TaskRunner, TaskWithResult};
 
 use super::planned::{switch, wait_until_demotion_is_known};
 use super::*;
-use crate::support::sentinels::MASTER;
-use crate::support::{Proxy, Reply, Sentinels};
 
 const KEYS: u64 = 8;
 const MEMBERS: u64 = 40;

@@ -6,11 +6,11 @@ use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use harness::replicas::acknowledge;
+use harness::{Cluster, Sentinels, Server};
 use taskrunner::election::{Elector, MemoryStore, RedisStore, inspect};
 
 use super::*;
-use crate::support::replicas::acknowledge;
-use crate::support::{Cluster, Sentinels, Server};
 
 const TTL: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(1);

@@ -1,8 +1,9 @@
 //! A cluster that moves the group's slot to another node.
 
+use harness::Cluster;
+use harness::candidates::troubles;
+
 use super::*;
-use crate::support::Cluster;
-use crate::support::candidates::troubles;
 
 /// So long that no term ends by itself: the deadline is 675 ms after a renewal is due.
 const TTL: Duration = Duration::from_millis(1_500);

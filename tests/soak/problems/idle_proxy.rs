@@ -7,11 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{Relay, Server};
+
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Accepts connections until it is dropped. A connection's threads end when it is closed.
 pub(super) struct IdleProxy {
-    listener: TcpListener,
+    relay: Relay,
     timeouts: Arc<AtomicU64>,
 }
 
@@ -24,35 +26,24 @@ struct Link {
 }
 
 impl IdleProxy {
-    pub(super) fn start(target: SocketAddr, timeout: Duration) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-        let proxy = Self { listener: listener.try_clone().expect("a descriptor"), timeouts: Arc::default() };
-        let timeouts = Arc::clone(&proxy.timeouts);
-        thread::spawn(move || {
-            for client in listener.incoming().map_while(Result::ok) {
-                let server = TcpStream::connect(target).expect("the server listens");
-                let used_at = Mutex::new(Instant::now());
-                let link = Link { client, server, used_at, timeout, timeouts: Arc::clone(&timeouts) };
-                thread::spawn(move || link.run());
-            }
+    pub(super) fn start(server: &Server, timeout: Duration) -> Self {
+        let timeouts = Arc::default();
+        let count = Arc::clone(&timeouts);
+        let relay = Relay::start(server, move |client, server| {
+            let used_at = Mutex::new(Instant::now());
+            Link { client, server, used_at, timeout, timeouts: Arc::clone(&count) }.run();
+            Ok(())
         });
-        proxy
+        Self { relay, timeouts }
     }
 
     pub(super) fn url(&self) -> String {
-        format!("redis://{}", self.listener.local_addr().expect("an address"))
+        self.relay.url()
     }
 
     /// How often it has found a connection idle for too long.
     pub(super) fn timeouts(&self) -> u64 {
         self.timeouts.load(Ordering::SeqCst)
-    }
-}
-
-impl Drop for IdleProxy {
-    fn drop(&mut self) {
-        // On Linux this interrupts `accept`.
-        rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both).ok();
     }
 }
 
@@ -72,7 +63,6 @@ impl Link {
 
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
         from.set_read_timeout(Some(CHECK_EVERY))?;
-        to.set_nodelay(true)?;
         let used_at = || self.used_at.lock().expect("no panic");
         let mut buffer = [0; 16 << 10];
         while used_at().elapsed() < self.timeout {

@@ -7,14 +7,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use harness::command_line::taskrunner;
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::{CAP, Process};
 use rustix::process::Signal;
 use taskrunner::election::{Elector, Leadership, Shards};
 use taskrunner::runner::{Context, Schedule, Task, TaskResult, TaskRunner};
 
 use super::SECOND;
-use crate::support::command_line::taskrunner;
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::{CAP, Process};
 
 /// How the program marks each call of `on_error`.
 const ERROR: &str = "on_error: ";

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use harness::electors::side_by_side;
+use harness::rounds::rounds;
+use harness::{CAP, Server, eventually, wait_until};
 use taskrunner::election::{RedisStore, RunOutcome, group_status};
 use taskrunner::runner::{Client, Monitor, Problem, ProblemKind, Severity};
 use tempfile::TempDir;
@@ -11,9 +14,6 @@ use tempfile::TempDir;
 use super::SECOND;
 use super::idle_proxy::IdleProxy;
 use super::machine::{Image, Machine, webhook};
-use crate::support::electors::side_by_side;
-use crate::support::rounds::rounds;
-use crate::support::{CAP, Server, eventually, wait_until};
 
 const MACHINES: usize = 3;
 /// Failed work counts as recovered once it has run for a minute, and its instances pause before that. Together with
@@ -188,7 +188,7 @@ impl Month {
             events: 0,
             client: Client::builder(server.url(), "shop").connect().expect("a client"),
             monitor: Monitor::new(RedisStore::open(&server.url()).expect("a URL")),
-            proxy: IdleProxy::start(server.address(), idle_timeout()),
+            proxy: IdleProxy::start(&server, idle_timeout()),
             directory: tempfile::tempdir().expect("a directory"),
             _server: server,
         };

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use harness::Process;
+use harness::command_line::taskrunner;
+
 use super::*;
-use crate::support::Process;
-use crate::support::command_line::taskrunner;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Each line has the event, the due time and the machine.

@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::candidates::now_us;
+use harness::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 use rand::RngExt;
 use taskrunner::runner::{Cancellation, Client};
 
 use super::{STREAM, Work, Workers, client, process, queue};
-use crate::support::candidates::now_us;
-use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 /// Cancels running tasks one after the other. Returns how long each took to learn of it, in ms, without the stalls of the
 /// machine; the shortest time first.

@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::candidates::now_us;
+use harness::{CAP, Proxy, Reply, Server, Stalls, eventually, median, unique_group};
 use taskrunner::runner::{Context, TaskRunner};
 
 use super::process::{self, ANSWER, ASK, ASKED, WANTED, Work, election};
 use super::{LONG_TTL, queue};
-use crate::support::candidates::now_us;
-use crate::support::{CAP, Proxy, Reply, Server, Stalls, eventually, median, unique_group};
 
 /// How soon a follower has as many workers as the leader has published.
 const APPLIED_WITHIN: Duration = Duration::from_millis(100);

@@ -3,9 +3,10 @@
 use std::process::Stdio;
 use std::time::Instant;
 
+use harness::command_line::queue;
+use harness::{CAP, Process, Server, eventually, rounds};
+
 use super::STREAM;
-use crate::support::command_line::queue;
-use crate::support::{CAP, Process, Server, eventually, rounds};
 
 const DEAD: &str = "tests:queue:dead";
 

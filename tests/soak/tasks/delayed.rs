@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use harness::{CAP, Server, Stalls, eventually, median, rounds, unique_group};
 use taskrunner::runner::DelayedTask;
 
 use super::{STREAM, Work, Workers, client};
-use crate::support::{CAP, Server, Stalls, eventually, median, rounds, unique_group};
 
 /// One in this many is cancelled.
 const CANCELLED: u64 = 10;

@@ -5,8 +5,9 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{CAP, Process, Reply, Server, eventually, rounds, unique_group};
+
 use super::process::{self, Work};
-use crate::support::{CAP, Process, Reply, Server, eventually, rounds, unique_group};
 
 /// Until the first looks of everything are over.
 const WARMING_UP: Duration = Duration::from_secs(3);

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{CAP, Reply, Server, eventually, rounds, unique_group};
+
 use super::{STREAM, Work, Workers, client, process};
-use crate::support::{CAP, Reply, Server, eventually, rounds, unique_group};
 
 /// As many as are done from one kill to the next.
 const TASKS_PER_KILL: u32 = 5_000;

@@ -20,10 +20,9 @@ mod workflows;
 
 use std::time::Duration;
 
-use taskrunner::runner::{Client, ClientBuilder, Queue};
-
-use crate::support::{CAP, Fleet, Server, eventually};
+use harness::{CAP, Fleet, Server, eventually};
 use process::Work;
+use taskrunner::runner::{Client, ClientBuilder, Queue};
 
 const STREAM: &str = "tests:queue";
 const TTL: Duration = Duration::from_millis(500);

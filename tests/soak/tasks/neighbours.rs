@@ -5,11 +5,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded};
+use harness::stalls::us;
+use harness::{CAP, Campaign, Reply, Server, Stalls, eventually, rounds, unique_group};
 use serde::de::IgnoredAny;
 use taskrunner::runner::{Context, Queue, TaskRunner};
-
-use crate::support::stalls::us;
-use crate::support::{CAP, Campaign, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 const TTL: Duration = Duration::from_secs(1);
 

@@ -5,9 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Proxy, Server, wait_until};
 use taskrunner::runner::{Context, Task, TaskRunner};
-
-use crate::support::{CAP, Proxy, Server, wait_until};
 
 const OUTAGE: Duration = Duration::from_secs(35);
 /// Longer than the grace and a search for idle entries.

@@ -4,9 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{CAP, Gate, Proxy, Server, eventually, rounds};
 use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner, TaskState};
-
-use crate::support::{CAP, Gate, Proxy, Server, eventually, rounds};
 
 /// Pauses two busy instances. Returns how long after each pause the last task started, in ascending order.
 fn pauses(server: &Server, count: usize, watched_for: Duration) -> Vec<Duration> {

@@ -5,11 +5,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use harness::electors::key_of;
+use harness::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 use super::process::{PERIOD, SCHEDULES};
 use super::{STREAM, Work, Workers};
-use crate::support::electors::key_of;
-use crate::support::{CAP, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 /// How long each leader leads, or a little longer.
 const TERM: Duration = Duration::from_millis(1_500);

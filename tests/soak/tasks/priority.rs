@@ -4,9 +4,8 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Server};
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
-
-use crate::support::{CAP, Server};
 
 const FAST_TASKS: usize = 1000;
 const SLOW: Duration = Duration::from_millis(50);

@@ -4,14 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, process, thread};
 
+use harness::candidates::now_us;
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::{Admin, CAP, Process, Reply, Server};
 use serde::{Deserialize, Serialize};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
 use super::{LONG_TTL, TTL, queue};
-use crate::support::candidates::now_us;
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::{Admin, CAP, Process, Reply, Server};
 
 const NAME: &str = "tasks::process::works_until_its_input_ends";
 

@@ -6,9 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
+use harness::{CAP, Server, eventually, rounds};
 use taskrunner::runner::{Client, Context, Error, Task, TaskRunner};
-
-use crate::support::{CAP, Server, eventually, rounds};
 
 #[derive(Default)]
 struct Runs {

@@ -4,11 +4,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
+use harness::candidates::now_us;
+use harness::{CAP, Reply, Server, Stalls, eventually, median, rounds, unique_group};
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
 
 use super::{LONG_TTL, STREAM, Work, Workers, client, process};
-use crate::support::candidates::now_us;
-use crate::support::{CAP, Reply, Server, Stalls, eventually, median, rounds, unique_group};
 
 /// After the first four attempts.
 const DELAYS: [Duration; 4] =

@@ -6,11 +6,11 @@ use std::collections::HashSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::cluster::join;
+use harness::{CAP, Fleet, Reply, Server, eventually, rounds};
 use taskrunner::runner::{Client, Error};
 
 use self::worker::{GROUP, MEMBERS, QUEUES, RECLAIM_DELAY, STEPS, final_task, member, step};
-use crate::support::cluster::join;
-use crate::support::{CAP, Fleet, Reply, Server, eventually, rounds};
 
 const PROCESSES: usize = 4;
 const BETWEEN_KILLS: Duration = Duration::from_secs(2);

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{hint, thread};
 
-use crate::support::electors::{MS, builder, follows, renews};
-use crate::support::{CAP, Proxy, Server, unique_group};
+use harness::electors::{MS, builder, follows, renews};
+use harness::{CAP, Proxy, Server, unique_group};
 
 /// Seen in other libraries: a healthy leader lost its lease now and then, because its renewals had no time to spare.
 #[test]

@@ -6,12 +6,11 @@ use std::time::Duration;
 use std::{io, process, thread};
 
 use crossbeam_channel::unbounded;
+use harness::electors::MS;
+use harness::fleet::{child_arguments, child_command, this_test};
+use harness::stalls::now_us;
+use harness::{CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds};
 use taskrunner::election::{Builder, Elector, RedisStore, inspect, resign};
-
-use crate::support::electors::MS;
-use crate::support::fleet::{child_arguments, child_command, this_test};
-use crate::support::stalls::now_us;
-use crate::support::{CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds};
 
 const TTL: Duration = Duration::from_millis(800);
 /// Longer than the ttl, so that the lease must be renewed during a long clean-up.

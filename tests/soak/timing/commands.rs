@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::command_line::{fails, taskrunner};
-use crate::support::stalls::now_us;
-use crate::support::{CAP, Process, Server, Stalls, eventually, run};
+use harness::command_line::{fails, taskrunner};
+use harness::stalls::now_us;
+use harness::{CAP, Process, Server, Stalls, eventually, run};
 
 /// The call limit of `status`.
 const CALL_LIMIT: Duration = Duration::from_secs(2);

@@ -7,15 +7,15 @@ use std::process::{self, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use harness::electors::{MS, expect_listeners, key_of};
+use harness::fleet::{child_arguments, child_command, this_test};
+use harness::stalls::now_us;
+use harness::{
+    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, median, rounds,
+};
 use taskrunner::election::Elector;
 
 use super::callbacks::{Entry, Job, jobs, record};
-use crate::support::electors::{MS, expect_listeners, key_of};
-use crate::support::fleet::{child_arguments, child_command, this_test};
-use crate::support::stalls::now_us;
-use crate::support::{
-    CAP, Fleet, Journal, JournalWriter, Process, Proxy, Server, Stalls, eventually, median, rounds,
-};
 
 const TTL: Duration = Duration::from_millis(800);
 const WAIT: Duration = Duration::from_millis(100);

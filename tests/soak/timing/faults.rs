@@ -6,15 +6,16 @@
 use std::thread;
 use std::time::Duration;
 
-use super::handover::{cut_off_at_renewal, reconnect};
-use crate::support::candidates::{
+use harness::candidates::{
     CLOCKS_US, Promoted, end, id_and_key, lease_end_us, ms, next_leader, now_us, promotions, renewed_after,
     troubles, us, wait_until_following, wait_until_remaining, worst,
 };
-use crate::support::history::{assert_one_leader_at_a_time, overlaps, violations};
-use crate::support::{
+use harness::history::{assert_one_leader_at_a_time, overlaps, violations};
+use harness::{
     Admin, CAP, Campaign, Line, Proxy, Reply, Server, Stalls, eventually, median, rounds, unique_group,
 };
+
+use super::handover::{cut_off_at_renewal, reconnect};
 
 /// The default safety margin.
 fn safety_margin(ttl: Duration) -> Duration {

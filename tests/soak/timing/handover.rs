@@ -4,12 +4,12 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::candidates::{
+use harness::candidates::{
     LeaseLog, Takeovers, end, id_and_key, lease_end_us, next_leader, now_us, promotions, renewed_after,
     troubles, wait_until_following, wait_until_remaining,
 };
-use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::{Admin, CAP, Campaign, Proxy, Server, eventually, rounds, unique_group};
+use harness::history::assert_one_leader_at_a_time;
+use harness::{Admin, CAP, Campaign, Proxy, Server, eventually, rounds, unique_group};
 
 /// Waits until this many connections are subscribed to the group's release notifications.
 #[track_caller]

@@ -6,12 +6,11 @@ use std::process;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::cases::cases;
+use harness::hostile::{Attack, HELD, HELLO, Hostile, Stage, Then};
+use harness::procfs::memory_kb;
+use harness::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group};
 use taskrunner::election::{Elector, ErrorKind, Event, RedisStore, Role};
-
-use crate::support::cases::cases;
-use crate::support::hostile::{Attack, HELD, HELLO, Hostile, Stage, Then};
-use crate::support::procfs::memory_kb;
-use crate::support::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 

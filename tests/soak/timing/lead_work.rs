@@ -15,6 +15,12 @@ use std::time::{Duration, Instant};
 use std::{io, process, thread};
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
+use harness::candidates::{ms, now_us, us};
+use harness::fleet::{child_arguments, child_command, this_test};
+use harness::process::{freeze, signal, thaw};
+use harness::{
+    CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds, unique_group,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
@@ -22,13 +28,6 @@ use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGTERM;
 use signal_hook::iterator::Signals;
 use taskrunner::election::{Elector, ErrorKind, Leadership, RedisStore, WorkResult};
-
-use crate::support::candidates::{ms, now_us, us};
-use crate::support::fleet::{child_arguments, child_command, this_test};
-use crate::support::process::{freeze, signal, thaw};
-use crate::support::{
-    CAP, Fleet, Journal, JournalWriter, Process, Server, Stalls, eventually, rounds, unique_group,
-};
 
 const TTL: Duration = Duration::from_millis(400);
 const GRACE: Duration = TTL;

@@ -14,17 +14,14 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use crossbeam_channel::Receiver;
+use harness::candidates::{now_us, us};
+use harness::electors::wait_for_renewal;
+use harness::procfs::our_threads;
+use harness::{CAP, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 use rustix::io::{Errno, ioctl_fionbio};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, connect, listen, socket};
 use taskrunner::election::{
     Builder, Demotion, Elector, Error, ErrorKind, Event, Instant, Operation, Reason, RedisStore,
-};
-
-use crate::support::candidates::{now_us, us};
-use crate::support::electors::wait_for_renewal;
-use crate::support::procfs::our_threads;
-use crate::support::{
-    CAP, Flow, Proxy, Reply, Server, Stalls, eventually, in_own_process, rounds, unique_group,
 };
 
 const MS: Duration = Duration::from_millis(1);

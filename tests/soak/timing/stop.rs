@@ -8,15 +8,14 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::candidates::now_us;
+use harness::cluster::join;
+use harness::electors::{expect_listeners, follows, holder, key_of, leads, long_lease, settles};
+use harness::procfs::expect_no_threads_of_ours;
+use harness::{Admin, CAP, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::election::{Builder, Elector, Error, ErrorKind, RedisStore};
-
-use crate::support::candidates::now_us;
-use crate::support::cluster::join;
-use crate::support::electors::{expect_listeners, follows, holder, key_of, leads, long_lease, settles};
-use crate::support::procfs::expect_no_threads_of_ours;
-use crate::support::{Admin, CAP, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -24,14 +23,9 @@ fn builder(url: &str, group: &str) -> Builder {
     Elector::builder(RedisStore::open(url).expect("a good url"), group)
 }
 
-/// The number of connections that electors have to the server.
-fn our_clients(admin: &mut Admin) -> usize {
-    admin.command(&["CLIENT", "LIST"]).text().matches(" name=taskrunner ").count()
-}
-
 #[track_caller]
 fn expect_no_clients_of_ours(admin: &mut Admin) {
-    eventually(CAP, || match our_clients(admin) {
+    eventually(CAP, || match admin.our_clients().len() {
         0 => Ok(()),
         count => Err(count),
     });
@@ -210,7 +204,7 @@ fn a_stop_is_back_in_time_when_redis_is_frozen_unreachable_or_gone() {
             elector.wait_for_leadership(CAP).expect("leads");
         }
         // A leader that subscribed after its win verifies the lease a tenth of the ttl later, and rests only then.
-        crate::support::electors::renews(&at_rest, 1);
+        harness::electors::renews(&at_rest, 1);
         match what {
             "frozen" => server.freeze(),
             "a black hole" => proxy.hold(),

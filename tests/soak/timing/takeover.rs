@@ -5,12 +5,12 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::candidates::{
+use harness::candidates::{
     CLOCKS_US, LeaseLog, Takeovers, end, first_reading_after_the_gap, id_and_key, lease_end_us, ms,
     next_leader, now_us, promotions, take_away_between_attempts, troubles, us, wait_until_following, worst,
 };
-use crate::support::history::assert_one_leader_at_a_time;
-use crate::support::{CAP, Campaign, Proxy, Reply, Server, Stalls, eventually, rounds, unique_group};
+use harness::history::assert_one_leader_at_a_time;
+use harness::{CAP, Campaign, Proxy, Reply, Server, Stalls, eventually, rounds, unique_group};
 
 #[test]
 fn of_two_processes_one_leads_and_takes_over_at_the_end_of_a_killed_ones_lease() {

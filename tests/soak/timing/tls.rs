@@ -3,11 +3,10 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
+use harness::stalls::now_us;
+use harness::tls::{Authority, TlsServer, is_here};
+use harness::{CAP, Server, Stalls, eventually, unique_group};
 use taskrunner::election::{Builder, Elector, ErrorKind, Reason, RedisStore, RenewErrorPolicy, Tls};
-
-use crate::support::stalls::now_us;
-use crate::support::tls::{Authority, TlsServer, is_here};
-use crate::support::{CAP, Server, Stalls, eventually, unique_group};
 
 const MS: Duration = Duration::from_millis(1);
 

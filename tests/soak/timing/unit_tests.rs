@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use harness::median;
 use taskrunner::runner::{Context, Task, TestClient};
-
-use crate::support::median;
 
 #[test]
 fn a_hundred_unit_tests_of_tasks_take_less_than_a_second() {

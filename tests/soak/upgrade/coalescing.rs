@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
+use harness::{CAP, Server, wait_until};
 use taskrunner::runner::{Client, Context, Error, Retry, Task, TaskResult, TaskRunner};
 
 use super::fleet::MixedGroup;
 use super::instance::basic::Payload;
 use super::ledger::Build;
 use super::{GROUP, create_users};
-use crate::support::{CAP, Server, wait_until};
 
 const STREAM: &str = "shop:queue";
 const HOUR: Duration = Duration::from_secs(3600);

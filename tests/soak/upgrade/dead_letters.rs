@@ -1,12 +1,12 @@
 //! Dead letters of coalescing tasks, which one build writes and the other supersedes.
 
+use harness::{CAP, Server};
 use taskrunner::runner::{Client, DeadLetterFilter, TaskResult, TaskState};
 
 use super::fleet::MixedGroup;
 use super::instance::bulk::correction;
 use super::ledger::Build;
 use super::{GROUP, create_users};
-use crate::support::{CAP, Server};
 
 #[test]
 fn a_success_on_one_build_supersedes_a_dead_letter_of_the_other() -> TaskResult {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use harness::{CAP, Server, wait_until};
 use taskrunner::runner::{Client, Context, Error, Queue, Task, TaskResult, TaskRunner, TaskState};
 
 use super::fleet::MixedGroup;
 use super::ledger::Build;
 use super::{GROUP, create_users};
-use crate::support::{CAP, Server, wait_until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SET: &str = "shop:other:workflow-delayed:shop";

@@ -5,8 +5,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
+use harness::{CAP, Fleet, Journal, Process, eventually, test_command};
+
 use super::ledger::{Build, InstanceId, Ledger};
-use crate::support::{CAP, Fleet, Journal, Process, eventually, test_command};
 
 /// Set in a process of the test binary that is to be an instance.
 pub(super) const IS_INSTANCE: &str = "UPGRADE_IS_INSTANCE";

@@ -24,14 +24,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use fleet::MixedGroup;
+use harness::{Server, cluster, rounds, run};
 use instance::basic::{self, GROUP};
 use instance::bulk::dispatch::{self, workflows};
 use instance::bulk::{self, priorities};
 use ledger::{Build, Ledger};
 use taskrunner::election::{RedisStore, RunOutcome, Standby, group_status, history, resign_to};
 use taskrunner::runner::{Client, Task};
-
-use crate::support::{Server, cluster, rounds, run};
 
 const INSTANCES: usize = 3;
 

@@ -7,12 +7,12 @@ use std::env;
 use std::error::Error;
 use std::process::Command;
 
+use harness::electors::{expect_listeners, key_of};
+use harness::{Process, Server, test_command};
 use rustix::process::Signal;
 
 use super::fleet::IS_INSTANCE;
 use super::ledger::Build;
-use crate::support::electors::{expect_listeners, key_of};
-use crate::support::{Process, Server, test_command};
 
 const LEADS: &str = " leads, token ";
 

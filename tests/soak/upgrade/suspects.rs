@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use harness::command_line::taskrunner;
+use harness::{CAP, Server, eventually, run};
 use taskrunner::runner::{Client, Task, TaskResult};
 
 use super::fleet::MixedGroup;
@@ -9,8 +11,6 @@ use super::instance::basic::Payload;
 use super::instance::services::{ENDLESS, host};
 use super::ledger::Build;
 use super::{GROUP, create_users};
-use crate::support::command_line::taskrunner;
-use crate::support::{CAP, Server, eventually, run};
 
 #[test]
 fn each_build_keeps_the_hosts_that_the_other_has_recorded() -> TaskResult {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, Replicas, Reply, Sentinels, eventually};
+use harness::{Cluster, Replicas, Reply, Sentinels, eventually};
 
 use super::CAP;
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use harness::history::check;
 use serde_json::{Value, json};
 
 use super::{bare, leading, promoted, term};
-use crate::support::history::check;
 
 fn text(lines: &[Value]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()

@@ -1,10 +1,10 @@
 //! Periods without a leader, and their causes.
 
+use harness::History;
+use harness::history::{Cause, Fault, Leaderless, Position, Report};
 use serde_json::Value;
 
 use super::{bare, demoted, demoted_for, gap, history, leading, promoted, sample, term};
-use crate::support::History;
-use crate::support::history::{Cause, Fault, Leaderless, Position, Report};
 
 fn spans(histories: &[History], faults: &[Fault]) -> Vec<Leaderless> {
     let report = Report::new(histories, faults);

@@ -1,12 +1,11 @@
 //! Random elections, as `campaign` would print them. Nothing is found in correct ones, and in altered ones exactly
 //! what was changed.
 
+use harness::History;
+use harness::history::{Cause, Leaderless, Position, Report};
 use proptest::prelude::*;
 use proptest::sample::{Index, SizeRange};
 use serde_json::{Value, json};
-
-use crate::support::History;
-use crate::support::history::{Cause, Leaderless, Position, Report};
 
 /// Times are in microseconds here, and all candidates start at this one.
 const START: u64 = 1_000_000;

@@ -10,10 +10,10 @@ use bullmq::worker::CancellationToken;
 use bullmq::{BulkJob, Job, QueueOptions, Worker, WorkerOptions};
 use serde_json::Value;
 use tokio::runtime::Runtime;
+use harness::Admin;
+use peers::ledger::Ledger;
 
 use super::{Payload, Producer, QUEUE, Queue, StopWorkers, TASK, producer_runtime};
-use crate::ledger::Ledger;
-use crate::server::Admin;
 
 pub struct BullMq;
 

@@ -7,10 +7,10 @@ use anyhow::Result;
 use chasquimq::{Consumer, ConsumerConfig, Job, ProducerConfig};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
+use harness::Admin;
+use peers::ledger::Ledger;
 
 use super::{Payload, Producer, QUEUE, Queue, StopWorkers, producer_runtime};
-use crate::ledger::Ledger;
-use crate::server::Admin;
 
 pub struct ChasquiMq;
 

@@ -11,9 +11,8 @@ use std::time::Duration;
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::ledger::Ledger;
-use crate::server::Admin;
+use harness::Admin;
+use peers::ledger::Ledger;
 
 pub const CONTENDERS: [(&str, &dyn Queue); 4] = [
     ("taskrunner", &taskrunner::Taskrunner::Defaults),

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use taskrunner::runner::{self, Client, Context, TaskRunner};
+use harness::Admin;
+use peers::ledger::Ledger;
 
 use super::{Payload, Producer, QUEUE, Queue, StopWorkers, TASK};
-use crate::ledger::Ledger;
-use crate::server::Admin;
 
 const GROUP: &str = "peers";
 

@@ -56,7 +56,7 @@ mod tests {
 
     use super::*;
     use crate::election::{Elector, MemoryStore};
-    use crate::server::wait::CAP;
+    use servers::CAP;
 
     /// Long enough for several writes.
     const SEVERAL_WRITES: Duration = Duration::from_millis(50);

@@ -206,7 +206,7 @@ fn job_line() -> impl Strategy<Value = (Vec<&'static str>, String)> {
 }
 
 proptest! {
-    #![proptest_config(crate::cases::cases(4))]
+    #![proptest_config(servers::cases(4))]
 
     #[test]
     fn neither_the_order_of_lines_nor_the_editor_changes_a_job(

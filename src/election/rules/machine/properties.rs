@@ -1,14 +1,14 @@
 //! Any options at all, and what a machine does with those that are taken when anything happens to it.
 //!
-//! How often each is tried, and how to try more, stands in `tests/support/cases.rs`.
+//! `servers::cases` says how often each is tried, and how to try more.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
+use servers::cases;
 
 use super::tests::CANDIDATE;
 use super::*;
-use crate::cases::cases;
 use crate::election::model::{HeldLease, LONGEST_TOKEN, Options, RenewErrorPolicy};
 use crate::redis::{ErrorClass, Outcome};
 

@@ -120,8 +120,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::rounds::rounds;
-    use crate::server::wait::CAP;
+    use servers::{CAP, rounds};
 
     #[test]
     fn nothing_stays_in_a_channel_that_is_closed_while_many_send() {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crossbeam_channel::{bounded, unbounded};
+use servers::{Admin, CAP, Server, rounds, wait_until};
 
 use super::*;
 use crate::base::{Instant, locked};
@@ -20,9 +21,6 @@ use crate::election::store::sealed::Open;
 use crate::election::store::{Backend, LeaseStore, Listener, ListenerEvent, RedisStore};
 use crate::election::{Builder, Elector, ErrorKind, MemoryStore, Reason, Role};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
-use crate::rounds::rounds;
-use crate::server::wait::{CAP, wait_until};
-use crate::server::{Admin, Server};
 
 /// A memory store whose sessions do what the test wants.
 #[derive(Clone)]

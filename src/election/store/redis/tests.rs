@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use redis::Value;
+use servers::rounds;
 
 use super::codec::*;
 use super::*;
@@ -23,7 +24,6 @@ use crate::election::store::ListenerEvent;
 use crate::election::store::sealed::Open;
 use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, serve};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
-use crate::rounds::rounds;
 
 fn operation(action: Action) -> LeaseOperation {
     LeaseOperation {

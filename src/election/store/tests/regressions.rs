@@ -2,8 +2,9 @@
 
 use std::sync::Barrier;
 
+use servers::rounds;
+
 use super::*;
-use crate::rounds::rounds;
 
 fn on_every_store(test: impl Fn(&TestStore<'_>)) {
     let memory = MemoryStore::with_manual_clock();

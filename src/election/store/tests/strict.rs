@@ -2,11 +2,12 @@
 
 mod replicas;
 
+use servers::wait_until;
+
 use super::*;
 use crate::election::Finding;
 use crate::election::model::StrictHolder;
 use crate::election::store::redis::codec::command;
-use crate::server::wait::wait_until;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
 const LONGEST: Duration = Duration::from_millis(100);

@@ -30,7 +30,7 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 
 /// The same ones in each quick run, and new ones in the long run.
 fn seeds() -> Range<u64> {
-    let config = crate::cases::cases(2);
+    let config = servers::cases(2);
     let first = if let RngSeed::Fixed(seed) = config.rng_seed { seed } else { rand::random::<u32>().into() };
     first..first + u64::from(config.cases)
 }

@@ -424,8 +424,7 @@ mod tests {
     use crate::election::RedisStore;
     use crate::runner::settings::Queue;
     use crate::runner::store::QueueStore;
-    use crate::server::Server;
-    use crate::server::wait::CAP;
+    use servers::{CAP, Server};
 
     #[test]
     #[ignore = "needs a Redis server: tests/run.sh"]

@@ -164,8 +164,7 @@ mod tests {
     use super::*;
     use crate::election::RedisStore;
     use crate::runner::settings::Queue;
-    use crate::server::Server;
-    use crate::server::wait::CAP;
+    use servers::{CAP, Server};
 
     /// Reads up to `count` entries as a new group. Returns the id and the fields of each.
     fn read_as(group: &str, url: &str, count: u32) -> Vec<(Arc<str>, Vec<Vec<u8>>)> {

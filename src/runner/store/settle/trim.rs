@@ -80,8 +80,7 @@ mod tests {
     use crate::runner::model::UniqueLock;
     use crate::runner::settings::Queue;
     use crate::runner::store::QueueStore;
-    use crate::server::Server;
-    use crate::server::wait::CAP;
+    use servers::{CAP, Server};
 
     const STREAM: &str = "tests:queue";
 

@@ -4,11 +4,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::leads;
+use harness::{CAP, wait_until};
 use taskrunner::election::{Elector, MemoryStore, group_status};
 
 use super::HOUR;
-use crate::support::electors::leads;
-use crate::support::{CAP, wait_until};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

@@ -2,10 +2,10 @@
 //! a job on each change. The channels serve the first, and a warning sends the second to `events()`.
 
 use crossbeam_channel::TryRecvError;
+use harness::electors::{leads, steady};
 use taskrunner::election::Event;
 
 use super::*;
-use crate::support::electors::{leads, steady};
 
 fn leader() -> Elector {
     let elector = steady(&MemoryStore::new()).start().expect("valid options");

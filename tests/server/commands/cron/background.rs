@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
+use harness::{BULK_CAP, median};
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
 use super::*;
-use crate::support::{BULK_CAP, median};
 
 pub(crate) const NOTIFY: [&str; 2] =
     ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];

@@ -1,9 +1,9 @@
 //! Checking and reloading a crontab.
 
+use harness::command_line::{nowhere, refused};
+use harness::{BULK_CAP, procfs};
+
 use super::*;
-use crate::support::BULK_CAP;
-use crate::support::command_line::{nowhere, refused};
-use crate::support::procfs;
 
 #[test]
 fn sighup_adds_changes_and_removes_jobs() {

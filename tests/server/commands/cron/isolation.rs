@@ -1,10 +1,9 @@
 //! Neither one job nor a deploy stops the other jobs.
 
+use harness::{BULK_CAP, Proxy};
 use taskrunner::election::RunOutcome::{Interrupted, Succeeded};
 
 use super::*;
-use crate::support::BULK_CAP;
-use crate::support::Proxy;
 
 const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a ticks\n";
 

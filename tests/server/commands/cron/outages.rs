@@ -1,9 +1,9 @@
 //! Jobs that lose Redis, its data, or all their machines.
 
+use harness::Proxy;
 use taskrunner::election::RunLog;
 
 use super::*;
-use crate::support::Proxy;
 
 /// Short enough to wait for, and long enough that a stall of two seconds does not end the term.
 const SHORT_LEASE: [&str; 2] = ["--ttl", "5s"];

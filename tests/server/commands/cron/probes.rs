@@ -1,10 +1,10 @@
 //! `taskrunner cron --http`.
 
+use harness::http::get;
+use harness::server::free_port;
 use serde_json::Value;
 
 use super::*;
-use crate::support::http::get;
-use crate::support::server::free_port;
 
 const LAST_SUCCESS: &str = "taskrunner_job_last_success_timestamp_seconds";
 

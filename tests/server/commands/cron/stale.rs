@@ -1,10 +1,10 @@
 //! Machines whose file is not the group's newest.
 
+use harness::electors::key_of;
 use taskrunner::election::{RunLog, groups};
 use taskrunner::runner::{Monitor, Severity};
 
 use super::*;
-use crate::support::electors::key_of;
 
 const STALE: &str = "Group shop still runs 1 removed job on old";
 pub(crate) const MISSING: &str = "Group shop has no machine for 1 job";

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::symlink;
 
+use harness::command_line::taskrunner;
+
 use super::*;
-use crate::support::command_line::taskrunner;
 
 #[test]
 fn a_moved_link_is_named_and_one_that_is_only_written_again_is_not() {

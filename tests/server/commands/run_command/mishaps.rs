@@ -3,12 +3,12 @@
 use std::fs::File;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use harness::command_line::taskrunner;
+use harness::electors::term_of;
 use taskrunner::election::history;
 
 use super::schedule::{LOG_DUE, miss, rarely, set_due};
 use super::*;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::term_of;
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 

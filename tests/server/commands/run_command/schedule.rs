@@ -5,10 +5,10 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use harness::command_line::taskrunner;
 use taskrunner::election::{Elector, RunLog};
 
 use super::*;
-use crate::support::command_line::taskrunner;
 
 pub(super) const LOG_DUE: &str = "echo $TASKRUNNER_DUE >> $OUT";
 

@@ -4,6 +4,10 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 
+use harness::electors::side_by_side;
+use harness::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed, version_1};
+use harness::warnings::warnings;
+use harness::{CAP, eventually, in_own_process};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -12,10 +16,6 @@ use taskrunner::election::{Tls, inspect};
 
 use super::{cluster, elects, open, refuses, trusting};
 use crate::connections::topologies::group_at;
-use crate::support::electors::side_by_side;
-use crate::support::tls::{Authority, ONLY_TLS, TlsServer, Validity, is_here, self_signed, version_1};
-use crate::support::warnings::warnings;
-use crate::support::{CAP, eventually, in_own_process};
 
 #[test]
 fn a_pin_accepts_exactly_that_certificate_and_only_while_it_is_valid() {

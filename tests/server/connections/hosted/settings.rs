@@ -1,5 +1,9 @@
 //! Settings that come from a URL, an env file or the application's Redis client.
 
+use harness::electors::{LONG, holder, leads};
+use harness::tls::{TlsServer, Validity, is_here, self_signed};
+use harness::warnings::warnings;
+use harness::{Server, in_own_process, wait_until};
 use redis::{ConnectionAddr, IntoConnectionInfo};
 use taskrunner::election::{
     Elector, ErrorKind, MemoryStore, PeriodicRun, RunLog, Shards, group_status, groups, history, inspect,
@@ -8,10 +12,6 @@ use taskrunner::election::{
 
 use super::{elects, open, refuses, runs_tasks};
 use crate::connections::logins::{OF_SENTINEL, rights, set_user};
-use crate::support::electors::{LONG, holder, leads};
-use crate::support::tls::{TlsServer, Validity, is_here, self_signed};
-use crate::support::warnings::warnings;
-use crate::support::{Server, in_own_process, wait_until};
 
 #[test]
 fn a_redis_client_supplies_the_address_the_login_and_the_database() {

@@ -2,13 +2,13 @@
 
 use std::thread;
 
+use harness::cluster::join;
+use harness::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
+use harness::{CAP, Proxy, Reply, Server, eventually};
 use redis::{Connection, pipe};
 use taskrunner::election::{Elector, ErrorKind, Fence, Leadership, MemoryStore, Shards, WorkResult};
 
 use crate::connections::logins::{rights, set_user};
-use crate::support::cluster::join;
-use crate::support::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
-use crate::support::{CAP, Proxy, Reply, Server, eventually};
 
 pub(crate) fn connect(url: &str) -> Connection {
     let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");

@@ -2,15 +2,15 @@
 
 use std::process::{Command, Stdio};
 
+use harness::command_line::taskrunner;
+use harness::electors::key_of;
+use harness::http::get;
+use harness::server::free_port;
+use harness::{CAP, Process, Server, eventually, run};
 use serde_json::{Value, json};
 use taskrunner::runner::TaskRunner;
 
 use crate::commands::run_command::schedule::rarely;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::key_of;
-use crate::support::http::get;
-use crate::support::server::free_port;
-use crate::support::{CAP, Process, Server, eventually, run};
 
 fn command(server: &Server, line: &str) -> Command {
     let mut command = taskrunner(&line.split(' ').collect::<Vec<_>>());

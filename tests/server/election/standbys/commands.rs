@@ -2,14 +2,14 @@
 
 use std::process::Stdio;
 
+use harness::command_line::{refused, taskrunner};
+use harness::http::get;
+use harness::server::free_port;
+use harness::{Process, Server, run, wait_until};
 use serde_json::{Value, json};
 use taskrunner::runner::{Monitor, TaskRunner};
 
 use super::{GROUP, ODD, follower, instance, leader, names, open};
-use crate::support::command_line::{refused, taskrunner};
-use crate::support::http::get;
-use crate::support::server::free_port;
-use crate::support::{Process, Server, run, wait_until};
 use crate::tasks::metrics::promtool;
 
 /// The exit status, standard output and standard error of `taskrunner status`.

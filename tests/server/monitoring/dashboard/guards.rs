@@ -3,13 +3,12 @@
 use std::fs;
 use std::io::{Read, Write};
 
+use harness::Server;
+use harness::command_line::{refused, taskrunner};
+use harness::dashboard::{Dashboard, PASSWORD_VARIABLE};
 use rustix::process::Signal;
 use taskrunner::election::Shards;
 use taskrunner::runner::{Context, Task, TaskRunner, TaskState};
-
-use super::process::{Dashboard, PASSWORD_VARIABLE};
-use crate::support::Server;
-use crate::support::command_line::{refused, taskrunner};
 
 const QUEUE: &str = "/queue?group=shop&queue=queue";
 const PAUSE: &str = "POST /pause?group=shop&queue=queue";

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use harness::{Server, wait_until};
 use taskrunner::election::Elector;
 use taskrunner::election::RunOutcome::{Failed, Running};
 
 use super::*;
 use crate::commands::cron::{JobFixture, Mode, in_both_modes};
-use crate::support::{Server, wait_until};
 
 #[test]
 fn a_job_can_be_paused_run_aborted_and_resumed() {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use harness::dashboard::Dashboard;
+use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Client, Context, Queue, Retention, Schedule, Task, TaskResult, TaskRunner};
 
 use super::Answer;
-use super::process::Dashboard;
-use crate::support::{CAP, Server, eventually};
 
 const QUEUE: &str = "group=shop&queue=queue";
 const HOUR: Duration = Duration::from_secs(3600);

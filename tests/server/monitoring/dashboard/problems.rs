@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use harness::command_line::taskrunner;
+use harness::dashboard::Dashboard;
+use harness::{CAP, Server, eventually, run};
 use taskrunner::election::{Elector, RedisStore, RunLog, RunOutcome, Shards, inspect};
 use taskrunner::runner::{Context, Task, TaskRunner};
-
-use super::process::Dashboard;
-use crate::support::command_line::taskrunner;
-use crate::support::{CAP, Server, eventually, run};
 
 fn safe_server() -> (Server, Dashboard) {
     let server = Server::with(&["--appendonly", "yes"]);

@@ -1,9 +1,10 @@
 //! Standbys on the dashboard's pages.
 
-use super::process::Dashboard;
+use harness::Server;
+use harness::dashboard::Dashboard;
+use harness::electors::{leads, long_lease};
+
 use crate::election::standbys::ODD;
-use crate::support::Server;
-use crate::support::electors::{leads, long_lease};
 
 #[test]
 fn standbys_are_counted_on_the_overview_and_listed_as_text_on_the_election_page() {

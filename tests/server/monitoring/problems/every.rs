@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::electors::{LONG, MS, leads, term_of};
+use harness::{CAP, wait_until};
 use taskrunner::election::{Elector, Leadership, WorkResult, group_status};
 
 use super::{HOUR, Shop};
-use crate::support::electors::{LONG, MS, leads, term_of};
-use crate::support::{CAP, wait_until};
 
 /// Starts an instance whose runs fail as often as the counter says.
 fn start(shop: &Shop, wait: Duration, failures: &Arc<AtomicU32>) -> Elector {

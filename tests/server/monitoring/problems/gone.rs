@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use harness::cluster::Cluster;
+use harness::command_line::taskrunner;
+use harness::electors::{LONG, expire_soon, key_of, leads, term_of};
+use harness::{CAP, Process, Proxy, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{Elector, RedisStore, Shards, group_status, groups, history};
 use taskrunner::runner::{Monitor, Schedule, TaskRunner, TaskState};
 
 use super::{HOUR, Shop, succeed};
-use crate::support::cluster::Cluster;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{LONG, expire_soon, key_of, leads, term_of};
-use crate::support::{CAP, Process, Proxy, eventually, wait_until};
 
 impl Shop {
     #[track_caller]

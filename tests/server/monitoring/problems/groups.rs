@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use harness::command_line::taskrunner;
+use harness::electors::{key_of, term_of};
+use harness::{CAP, Process, Server, cluster, eventually};
 use taskrunner::election::{Elector, RedisStore, RunLog, Shards, Strict};
 use taskrunner::runner::{Monitor, ProblemKind};
 
 use super::Shop;
-use crate::support::command_line::taskrunner;
-use crate::support::electors::{key_of, term_of};
-use crate::support::{CAP, Process, Server, cluster, eventually};
 
 #[test]
 fn a_failed_job_is_reported_until_it_succeeds() {

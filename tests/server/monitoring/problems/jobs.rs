@@ -3,12 +3,12 @@
 use std::fs::{self, File};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use harness::command_line::taskrunner;
+use harness::{Process, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{GroupStatus, RunOutcome, group_status, history};
 
 use super::{HOUR, Shop};
-use crate::support::command_line::taskrunner;
-use crate::support::{Process, wait_until};
 
 /// A schedule that is not due during a test.
 const RARELY: &str = "0 3 29 2 *";

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use harness::{CAP, rounds};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -11,7 +12,6 @@ use taskrunner::election::{Elector, RedisStore, resign};
 use taskrunner::runner::{Monitor, Problem, Severity};
 
 use super::{HOUR, Shop};
-use crate::support::{CAP, rounds};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use harness::{CAP, wait_until};
 use taskrunner::runner::{Context, DeadLetterFilter, Problem, ProblemKind, Retry, Task, TaskResult};
 
 use super::{HOUR, Shop, completes, succeed};
-use crate::support::{CAP, wait_until};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MAIL: &str = r#"{"task_name":"mail","payload":1}"#;

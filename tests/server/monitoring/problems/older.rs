@@ -2,10 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::CAP;
 use taskrunner::runner::{Context, Queue, Schedule, Task};
 
 use super::{HOUR, Shop, completes, hang_on_zero, succeed};
-use crate::support::CAP;
 
 /// Leaves two held-back tasks, a failing one, and delayed ones of each kind that Go cannot see.
 fn strand_tasks(shop: &Shop) {

@@ -1,12 +1,12 @@
 //! The command, `queue stats`, the metrics and the guide agree.
 
+use harness::command_line::{nowhere, refused, taskrunner};
+use harness::wait_until;
 use serde_json::Value;
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Context, Monitor, Queue, Retry};
 
 use super::Shop;
-use crate::support::command_line::{nowhere, refused, taskrunner};
-use crate::support::wait_until;
 use crate::tasks::metrics::promtool;
 
 const GUIDE: &str = include_str!("../../../../src/guide/problems.md");

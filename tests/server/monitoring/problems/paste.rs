@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::electors::{key_of, leads, term_of};
+use harness::{CAP, eventually};
 use taskrunner::election::Elector;
 use taskrunner::runner::{Context, DeadLetterFilter, Retry, Task, TaskResult, TaskRunner};
 
 use super::queues::orphans;
 use super::{HOUR, Shop};
-use crate::support::electors::{key_of, leads, term_of};
-use crate::support::{CAP, eventually};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MOMENT: Duration = Duration::from_millis(20);

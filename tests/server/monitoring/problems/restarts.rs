@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use harness::electors::{LONG, leads};
+use harness::{CAP, wait_until};
 use taskrunner::election::{Elector, once_per};
 
 use super::{Shop, completes, succeed};
-use crate::support::electors::{LONG, leads};
-use crate::support::{CAP, wait_until};
 
 fn start(shop: &Shop) -> Elector {
     let elector = Elector::builder(shop.server.url(), "billing").ttl(LONG).start().expect("good options");

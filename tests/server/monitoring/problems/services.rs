@@ -2,12 +2,12 @@
 
 use std::time::UNIX_EPOCH;
 
+use harness::command_line::taskrunner;
+use harness::{Process, Reply, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{RunOutcome, RunRecord, history};
 
 use super::Shop;
-use crate::support::command_line::taskrunner;
-use crate::support::{Process, Reply, wait_until};
 
 impl Shop {
     fn service(&self, name: &str, flags: &[&str], script: &str) -> Process {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use harness::electors::{LONG, key_of, leads, term_of};
+use harness::{Proxy, Server, cluster};
 use taskrunner::election::{Elector, RedisStore, groups, once_per};
 use taskrunner::runner::{Monitor, Problem, ProblemKind, Severity};
 
 use super::Shop;
 use crate::connections::logins::set_user;
-use crate::support::electors::{LONG, key_of, leads, term_of};
-use crate::support::{Proxy, Server, cluster};
 
 /// Reading this many one by one takes longer than a snapshot may.
 const COPIES: usize = 300;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::{Receiver, bounded, select};
+use harness::{CAP, Reply, Server, eventually};
 use taskrunner::runner::{
     Builder, Client, Context, Error, Task, TaskLookup, TaskQuery, TaskResult, TaskRunner, TaskState,
 };
@@ -12,7 +13,6 @@ use super::unreadable::Deploy;
 use super::{
     BY_NAME, Case, Ending, HOUR, IDEMPOTENCY_KEY, LIMIT, SOON, State, Subject, Successor, UNIQUE, queue_of,
 };
-use crate::support::{CAP, Reply, Server, eventually};
 
 pub(super) const QUEUES: [&str; 2] = ["queue", "second"];
 

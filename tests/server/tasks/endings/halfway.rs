@@ -9,11 +9,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use harness::scripts::lua_files;
+use harness::{Admin, BULK_CAP, CAP, Server, command_proxy, rounds};
+
 use super::refusals::{CONTENT, COPY};
 use super::{limited_batches, tour};
-use crate::support::command_proxy::CommandProxy;
-use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{Admin, BULK_CAP, CAP, Server, rounds};
+use crate::ASSEMBLED;
 
 const TRIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/tasks/endings/halfway.lua");
 /// The databases before this one have the tasks, the trial in progress, and its copy for `drain.lua`.
@@ -65,7 +66,7 @@ fn try_calls(samples_per_script: usize, work: impl FnOnce(&Server, SocketAddr)) 
     let server = Server::with(&["--databases", "1024", "--lua-time-limit", "600000"]);
     let trials = Arc::new(Mutex::new(Trials::new(&server, samples_per_script)));
     let (shared, known) = (Arc::clone(&trials), scripts());
-    let proxy = CommandProxy::start(&server, move |command| {
+    let proxy = command_proxy::with_script_texts(&server, move |command| {
         if let Some(name) = command.get(1).and_then(|text| known.get(text)) {
             shared.lock().expect("no panic with it").sample(name, command);
         }
@@ -122,7 +123,7 @@ fn call_rare_scripts(port: u16) {
             _ => word.to_owned(),
         }));
         let reply = client.command(&Vec::from_iter(words.iter().map(String::as_str)));
-        assert!(!matches!(reply, crate::support::Reply::Error(_)), "{line}: {reply:?}");
+        assert!(!matches!(reply, harness::Reply::Error(_)), "{line}: {reply:?}");
     }
 }
 

@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
+use harness::{BULK_CAP, CAP};
 use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner};
-
-use crate::support::{BULK_CAP, CAP};
 
 pub(super) fn run(url: &str) -> TaskResult {
     let client = Client::builder(url, "shop").call_limit(CAP).connect()?;

@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use std::fs;
 use std::sync::Mutex;
 
+use harness::{Admin, CAP, Reply, Server, command_proxy};
+
 use super::{cases, run_all, tour};
-use crate::support::command_proxy::CommandProxy;
-use crate::support::{Admin, CAP, Reply, Server};
 use crate::tasks::hosted::nodes;
 
 const PRELUDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/tasks/endings/lua_54.lua");
@@ -69,10 +69,10 @@ pub(crate) fn differences(server: &Server) -> Vec<String> {
     server.log().lines().filter(|line| line.contains("differs in Lua 5.4")).map(str::to_owned).collect()
 }
 
-pub(crate) fn strict_proxy(server: &Server) -> CommandProxy {
+pub(crate) fn strict_proxy(server: &Server) -> harness::Relay {
     let prelude = fs::read_to_string(PRELUDE).expect("the prelude");
     let rewritten = Mutex::new(HashMap::new());
-    CommandProxy::start(server, move |command| {
+    command_proxy::with_script_texts(server, move |command| {
         if command[0] == b"EVAL" {
             let mut rewritten = rewritten.lock().expect("no panic with it");
             let script = rewritten.entry(command[1].clone()).or_insert_with(|| {

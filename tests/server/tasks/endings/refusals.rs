@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::{fs, mem};
 
+use harness::scripts::lua_files;
+use harness::{CAP, Server, command_proxy, rounds, wait_until};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Client, Error, Monitor, Task, TaskState};
 
@@ -17,10 +19,8 @@ use super::{
     ALL, BATCH, BY_NAME, COALESCING, HOUR, IDEMPOTENCY_KEY, LIMIT, RESULT, SECOND_QUEUE, UNIQUE, cases,
     run_all,
 };
+use crate::ASSEMBLED;
 use crate::connections::logins::set_user;
-use crate::support::command_proxy::CommandProxy;
-use crate::support::scripts::{ASSEMBLED, lua_files};
-use crate::support::{CAP, Server, rounds, wait_until};
 
 const COMMANDS: &str = "del exists get hdel hget hgetall hmget hset pexpire pttl publish set time xack xadd xdel xgroup xinfo xlen \
     xpending xrange xrevrange zadd zcard zcount zrange zrem zscan zscore";
@@ -90,7 +90,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     };
     let trials = Arc::new(Mutex::new(trials));
     let shared = Arc::clone(&trials);
-    let proxy = CommandProxy::start(&server, move |command| {
+    let proxy = command_proxy::with_script_texts(&server, move |command| {
         // The commands of the election must not wait for other scripts.
         if command.get(1).is_some_and(|it| ends_tasks(it)) {
             shared.lock().expect("no panic with it").sample(command);

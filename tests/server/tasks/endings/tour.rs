@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Sender, unbounded};
+use harness::{BULK_CAP, CAP, Server, eventually, wait_until};
 use taskrunner::runner::{
     Client, Context, DeadLetterFilter, Queue, Retry, Schedule, Task, TaskQuery, TaskResult, TaskRunner,
     TaskState,
 };
 
 use super::HOUR;
-use crate::support::{BULK_CAP, CAP, Server, eventually, wait_until};
 
 const STREAM: &str = "shop:queue";
 const MOMENT: Duration = Duration::from_millis(100);

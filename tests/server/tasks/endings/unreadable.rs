@@ -7,6 +7,7 @@ use std::fmt;
 use std::time::SystemTime;
 
 use crossbeam_channel::never;
+use harness::{CAP, Server, eventually, rounds};
 use serde::de::{self, Deserialize, Deserializer};
 use taskrunner::runner::{
     Client, Context, DeadLetterFilter, Error, Schedule, Task, TaskInfo, TaskQuery, TaskResult, TaskRunner,
@@ -18,7 +19,6 @@ use super::{
     BATCH, BY_NAME, CHECKPOINT, COALESCING, Case, Ending, HOUR, IDEMPOTENCY_KEY, LIMIT, SOON, State, Subject,
     cases, feature_sets, queue_of, run_all,
 };
-use crate::support::{CAP, Server, eventually, rounds};
 use crate::tasks::hosted::nodes;
 
 /// What a subject is when the outdated instance meets it.

@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
+use harness::{CAP, eventually, wait_until};
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Waiting};
 use taskrunner::runner::{DeadLetterFilter, Retention, Task, TaskQuery, TaskState};
 
 use super::{HOUR, Shop};
-use crate::support::{CAP, eventually, wait_until};
 
 /// More than the first step of a scan covers.
 const MANY: usize = 520;

@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
+use harness::CAP;
 use taskrunner::runner::TaskState::{Dead, Delayed, Failing, Running, Unhandled, Waiting};
 use taskrunner::runner::{Client, Queue, Task, TaskQuery, TaskState};
 
 use super::{HOUR, Shop};
-use crate::support::CAP;
 
 #[test]
 fn a_purge_releases_locks_and_spares_running_tasks_and_other_queues() {

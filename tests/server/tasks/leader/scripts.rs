@@ -5,11 +5,10 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use std::{fs, io, thread};
 
+use harness::cluster::join;
+use harness::scripts::lua_files;
+use harness::{CAP, Reply, Server, eventually, wait_until};
 use taskrunner::runner::{Context, DeadLetterFilter, Schedule, Task, TaskRunner};
-
-use crate::support::cluster::join;
-use crate::support::scripts::lua_files;
-use crate::support::{CAP, Reply, Server, eventually, wait_until};
 
 const END: &str = "the workload has ended";
 const HOUR: Duration = Duration::from_secs(60 * 60);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use harness::{CAP, eventually};
 use taskrunner::runner::{Client, Retry, TaskRunner, TaskState};
 
 use super::{HOUR, LimitFixture, per_key, plain};
-use crate::support::{CAP, eventually};
 use crate::tasks::STREAM;
 
 #[test]

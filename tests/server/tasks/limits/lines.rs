@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use harness::electors::side_by_side;
+use harness::wait_until;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::runner::{Cancellation, TaskQuery, TaskState};
 
 use super::{LimitFixture, per_key, plain};
-use crate::support::electors::side_by_side;
-use crate::support::wait_until;
 use crate::tasks::STREAM;
 
 /// The ids on a page of held-back tasks, and the query for the next page.

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use harness::CAP;
 use taskrunner::runner::{ErrorKind, Retry};
 
 use super::{HOUR, LimitFixture, key, per_key, plain};
-use crate::support::CAP;
 use crate::tasks::{RECLAIM, STREAM, noting};
 
 #[test]

@@ -1,10 +1,9 @@
 //! A script that fails halfway can leave the record of a task that is in no line.
 
+use harness::{CAP, command_proxy};
 use taskrunner::runner::{Cancellation, Client};
 
 use super::{LimitFixture, key, per_key, plain};
-use crate::support::CAP;
-use crate::support::command_proxy::CommandProxy;
 
 #[test]
 fn cancelling_a_stray_keeps_the_line_and_its_counts() {
@@ -70,13 +69,13 @@ fn leave_final_task(fleet: &LimitFixture, payload: &str) -> String {
 
 /// A client whose scripts fail when they reach this code.
 fn client_failing_at(fleet: &LimitFixture, code: &'static str) -> (CommandProxy, Client) {
-    let proxy = CommandProxy::start(&fleet.fixture.server, move |command| {
+    let proxy = command_proxy::with_script_texts(&fleet.fixture.server, move |command| {
         if command[0] == b"EVAL" {
             let failing = format!("error('refused') {code}");
             command[1] = String::from_utf8_lossy(&command[1]).replace(code, &failing).into_bytes();
         }
     });
-    let builder = Client::builder(format!("redis://{}", proxy.address), fleet.fixture.group.as_str());
+    let builder = Client::builder(proxy.url(), fleet.fixture.group.as_str());
     let client = builder.queue(fleet.fixture.queue()).call_limit(CAP).connect().expect("a client");
     (proxy, client)
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use harness::{Reply, Server, wait_until};
+
 use super::app::{HOUR, YEAR};
-use crate::support::{Reply, Server, wait_until};
 
 pub(super) struct Clock<'a> {
     pub(super) server: &'a Server,

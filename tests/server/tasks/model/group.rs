@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use harness::{Admin, CAP, Server, eventually};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Batch, Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
 
@@ -14,7 +15,6 @@ use super::clock::Clock;
 use super::expected::{Event, Model, Outcome, Snapshot};
 use super::operation::Operation;
 use super::process::{Instance, Order, Report, host};
-use crate::support::{Admin, CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
 /// How often an unreadable payload is offered again. Redis serves the instance that has blocked longest, and one with a paused

@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
+use harness::fleet::{child_arguments, child_command};
+use harness::{CAP, Process, Server, eventually, wait_until};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use rustix::process::{Signal, getpid, kill_process};
@@ -19,8 +21,6 @@ use super::app::{HOUR, queue};
 use super::clock::Clock;
 use super::for_each_seed;
 use super::process::host;
-use crate::support::fleet::{child_arguments, child_command};
-use crate::support::{CAP, Process, Server, eventually, wait_until};
 use crate::tasks::clients::connect;
 
 const TEST: &str =

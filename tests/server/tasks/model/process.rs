@@ -9,13 +9,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
+use harness::fleet::child_command;
+use harness::{CAP, Process};
 use serde::{Deserialize, Serialize};
 use taskrunner::runner::{Context, Error, ErrorKind, Schedule, Task, TaskRunner};
 
 use super::app::{HOUR, Job, Kind, QUEUES, RunResult, TICKS, Verdict, Version, YEAR, final_task, queue};
 use super::expected::Event;
-use crate::support::fleet::child_command;
-use crate::support::{CAP, Process};
 
 /// The process runs this test, which calls [`serve`] when it finds its arguments.
 const TEST: &str = "tasks::model::random_operations_on_two_groups_follow_the_rules_of_the_queue";

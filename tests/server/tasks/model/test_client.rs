@@ -5,13 +5,13 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use harness::{CAP, Server, eventually};
 use rand::RngExt;
 use taskrunner::runner::{Client, Completion, Context, DelayedTask, Dispatched, TaskRunner, TestClient};
 
 use super::app::{HOUR, Job, Kind, Options, RunResult, TICKS, Verdict, final_task, queue};
 use super::clock::Clock;
 use super::{STEPS, for_each_seed};
-use crate::support::{CAP, Server, eventually};
 use crate::tasks::clients::connect;
 
 #[derive(Debug)]

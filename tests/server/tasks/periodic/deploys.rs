@@ -4,13 +4,13 @@ use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use harness::calendar::distant_interval;
+use harness::cluster::join;
+use harness::electors::key_of;
+use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
 use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
 use super::TICK;
-use crate::support::calendar::distant_interval;
-use crate::support::cluster::join;
-use crate::support::electors::key_of;
-use crate::support::{CAP, Proxy, Reply, Server, eventually, wait_until};
 
 const INSTANCES: &str = "taskrunner:shop:instances";
 const OFTEN: &str = "every 50ms";

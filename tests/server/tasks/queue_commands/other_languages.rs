@@ -1,7 +1,8 @@
 //! The guide's examples of dispatching without Rust.
 
+use harness::tools;
+
 use super::*;
-use crate::support::tools;
 
 fn example(language: &str) -> &'static str {
     let page = include_str!("../../../../src/guide/dispatching.md");

@@ -1,10 +1,10 @@
 //! Batches, progress and results on the command line.
 
+use harness::{CAP, eventually};
 use serde_json::json;
 use taskrunner::runner::{Context, Task, TaskResult};
 
 use super::{HOUR, Shop, assert_has, column};
-use crate::support::{CAP, eventually};
 
 #[test]
 fn show_has_a_tasks_batch_progress_and_result_and_cancel_takes_a_batch() -> TaskResult {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
+use harness::{CAP, Reply, Server, eventually};
 use serde_json::Value;
 use taskrunner::runner::{
     Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Schedule, Task, TaskRunner,
 };
 
 use crate::connections::logins::set_user;
-use crate::support::{CAP, Reply, Server, eventually};
 use crate::tasks::clients::{connect, server_and_cluster};
 
 const HOUR: Duration = Duration::from_secs(3600);

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Proxy, command_proxy, eventually};
 use taskrunner::runner::{
     BatchInfo, Client, Completion, Context, DeadLetterFilter, Error, ErrorKind, Queue, Task, TaskResult,
     TaskRunner, TaskState, TestClient,
 };
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, act, expect_report, step};
-use crate::support::command_proxy::CommandProxy;
-use crate::support::scripts::ASSEMBLED;
-use crate::support::{CAP, Proxy, eventually};
+use crate::ASSEMBLED;
 
 fn last() -> Task<u32> {
     Task::new("last")
@@ -190,11 +189,11 @@ fn another_groups_follow_ups_do_not_join_a_batch_and_only_its_own_group_runs_the
     let own = start("shop")?;
     let is_idle =
         |runner: &TaskRunner| runner.stats().is_ok_and(|stats| stats.length == 0 && stats.failing == 1);
-    crate::support::wait_until(|| is_idle(&own) && is_idle(&audit));
+    harness::wait_until(|| is_idle(&own) && is_idle(&audit));
     assert!(!wait_for_counts(&shop.client, batch.id(), [1, 0, 0]).is_finished);
     own.cancel(&own.client().failing(1)?[0].id)?;
     assert_eq!(notes.recv_timeout(CAP)?, ("shop", Some([1, 0, 1])));
-    crate::support::wait_until(|| is_idle(&audit));
+    harness::wait_until(|| is_idle(&audit));
     assert!(notes.is_empty());
     Ok(())
 }
@@ -280,12 +279,12 @@ fn a_count_from_another_queue_counts_once_even_if_its_receipt_is_lost() -> TaskR
     let shop = Shop::new();
     let script = std::fs::read(format!("{ASSEMBLED}/runner/store/workflow/deliver.lua"))?;
     let (record, deliveries) = unbounded();
-    let proxy = CommandProxy::start(&shop.server, move |command| {
+    let proxy = command_proxy::with_script_texts(&shop.server, move |command| {
         if command.get(1) == Some(&script) {
             record.send(command.to_vec()).ok();
         }
     });
-    let builder = TaskRunner::builder(format!("redis://{}", proxy.address), "shop").call_limit(CAP);
+    let builder = TaskRunner::builder(proxy.url(), "shop").call_limit(CAP);
     let runner = builder.add_queue("b").task(step(), act).start()?;
     let mut batch = shop.client.batch(step(), "final")?;
     batch.add(step().queue("b"), "member")?;

@@ -1,10 +1,10 @@
 //! What becomes of the members of a cancelled or dropped batch.
 
 use crossbeam_channel::unbounded;
+use harness::CAP;
 use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskResult, TaskState, TestClient};
 
 use super::{HOUR, Shop, act, step};
-use crate::support::CAP;
 
 fn last() -> Task<u32> {
     Task::new("last")
@@ -79,7 +79,7 @@ fn members_that_were_lost_count_as_cancelled_once_no_other_runs() -> TaskResult 
     // A task that is fetched but has not begun would end at once.
     begins.recv_timeout(CAP)?;
     assert!(shop.client.cancel_batch(batch.id())?);
-    crate::support::wait_until(|| {
+    harness::wait_until(|| {
         shop.server
             .command(&["HGET", super::RECORDS, &format!("batch:{}", batch.id())])
             .text()
@@ -170,7 +170,7 @@ fn the_unique_follow_up_of_a_rebuilt_batch_waits_for_the_lock_of_the_dropped_one
     shop.wait_for_count("ZCARD", "shop:queue:outbox:shop", 1);
     // A pass that has ended has deleted the lease, and left the follow-up.
     shop.server.command(&["HSETNX", super::RECORDS, "forwarder", "expired"]);
-    crate::support::eventually(CAP, || {
+    harness::eventually(CAP, || {
         (shop.server.command(&["HEXISTS", super::RECORDS, "forwarder"]).int() == 0)
             .then_some(())
             .ok_or("no pass")

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, eventually};
 use taskrunner::runner::{Context, ErrorKind, TaskResult, TestClient};
 
 use super::{EXPIRIES, Gate, RECORDS, Shop, act, step};
-use crate::support::{CAP, eventually};
 
 #[test]
 fn a_checkpoint_survives_a_retry_and_a_deploy_and_is_deleted_with_its_task() -> TaskResult {

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, eventually};
 use taskrunner::runner::{
     Cancellation, Completion, Context, Error, ErrorKind, Task, TaskQuery, TaskResult, TaskState, TestClient,
 };
 
 use super::{HOUR, Shop, act, step};
-use crate::support::{CAP, eventually};
 
 const DELAY: Duration = Duration::from_millis(200);
 

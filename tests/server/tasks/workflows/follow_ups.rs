@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Proxy};
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner, TaskState, TestClient};
 
 use super::{Gate, HOUR, Shop, act, expect_report, step};
-use crate::support::{CAP, Proxy};
 
 const OUTBOX: &str = "shop:queue:outbox:shop";
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
+use harness::{CAP, Proxy};
 use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner, TaskState};
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, expect_report};
-use crate::support::{CAP, Proxy};
 
 #[test]
 fn they_are_reported_counted_and_purged() -> TaskResult {

@@ -4,13 +4,13 @@ use std::error::Error;
 use std::thread;
 use std::time::Duration;
 
+use harness::{CAP, eventually};
 use taskrunner::runner::{
     Client, Completion, Context, DeadLetterFilter, ErrorKind, TaskResult, TaskState, TaskWithResult,
     TestClient,
 };
 
 use super::{EXPIRIES, HOUR, RECORDS, Shop, act, step};
-use crate::support::{CAP, eventually};
 
 fn echo() -> TaskWithResult<String, String> {
     step().retries(1).backoff(|_| Duration::ZERO).returning(HOUR)

@@ -4,6 +4,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use harness::electors::term_of;
+use harness::stalls::{now_us, us};
 use taskrunner::election::{self, Demotion, Elector, Leadership, RenewErrorPolicy, Shards, Strict};
 
 use super::periodic::{PERIOD, PeriodicJob};
@@ -11,8 +13,6 @@ use super::work::Run;
 use super::{Instance, digest, lease_key};
 use crate::chaos::record::{Event, Listener, Notice};
 use crate::chaos::{MS, SECOND};
-use crate::support::electors::term_of;
-use crate::support::stalls::{now_us, us};
 
 pub(super) const WAIT: Duration = Duration::from_millis(700);
 pub(in crate::chaos) const HEARTBEAT: Duration = Duration::from_millis(1500);

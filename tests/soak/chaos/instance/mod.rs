@@ -15,6 +15,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use harness::fleet::child_arguments;
+use harness::stalls::now_us;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use taskrunner::election::RedisStore;
@@ -26,8 +28,6 @@ pub(super) use self::work::SLOWEST_START;
 use super::SECOND;
 use super::record::{Event, Recorder};
 use super::resource::ResourceUrls;
-use crate::support::fleet::child_arguments;
-use crate::support::stalls::now_us;
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Settings {

@@ -4,12 +4,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
+use harness::stalls::{now_us, us};
 use taskrunner::election::{Leadership, WorkResult};
 
 use super::{Health, Instance, Job};
 use crate::chaos::MS;
 use crate::chaos::record::{Event, Span};
-use crate::support::stalls::{now_us, us};
 
 /// Longer than the job's ttl, so that a takeover can fall into the period of a success.
 pub(in crate::chaos) const PERIOD: Duration = Duration::from_millis(1500);

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::stalls::now_us;
 use taskrunner::runner::{
     Client, Completion, Context, Error, ErrorKind, Queue, Task, TaskRunner, TaskWithResult,
 };
@@ -13,7 +14,6 @@ use super::jobs::WAIT;
 use super::{Health, Instance};
 use crate::chaos::record::{Event, Kind, Payload};
 use crate::chaos::{MS, SECOND};
-use crate::support::stalls::now_us;
 
 pub(in crate::chaos) const GROUP: &str = "shop";
 pub(in crate::chaos) const QUEUES: [&str; 2] = ["queue", "other"];

@@ -4,12 +4,12 @@ use std::error::Error;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use harness::stalls::{now_us, us};
 use taskrunner::election::{Leadership, WorkResult};
 
 use super::{Health, Instance, Job};
 use crate::chaos::record::{Event, Span};
 use crate::chaos::{MS, resource};
-use crate::support::stalls::{now_us, us};
 
 pub(in crate::chaos) const SLOWEST_START: Duration = Duration::from_millis(400);
 /// During the faults, a service steps down after this long, so that many of them strike a clean-up.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use harness::stalls::us;
+
 use super::Verdict;
 use super::exceptions::{self, Exception};
 use super::losses::Losses;
 use crate::chaos::instance::{JOBS, Job};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::{MS, SECOND};
-use crate::support::stalls::us;
 
 /// The terms of all rounds, by job and in the order in which they began.
 #[derive(Default)]

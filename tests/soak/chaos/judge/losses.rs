@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use harness::stalls::us;
+
 use crate::chaos::SECOND;
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::schedule::{Act, OnData, OnNetwork, OnServer};
 use crate::chaos::servers::Topology;
-use crate::support::stalls::us;
 
 /// What has happened to the servers in one round.
 pub(super) struct Losses {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use harness::stalls::us;
+
 use super::Verdict;
 use super::exceptions::{self, Exception};
 use super::leaders::Terms;
@@ -10,7 +12,6 @@ use crate::chaos::SECOND;
 use crate::chaos::instance::{Job, PERIOD};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::schedule::{Act, OnData, OnInstance, OnServer};
-use crate::support::stalls::us;
 
 /// A fault that begins this long after a run cannot keep its result from Redis, even on a busy machine.
 const TIME_TO_STORE: Duration = Duration::from_millis(300);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use harness::stalls::us;
+
 use super::leaders::{Term, Terms};
 use super::losses::Losses;
 use super::periods::Successes;
@@ -10,7 +12,6 @@ use crate::chaos::instance::{HEARTBEAT, JOBS, Job, PERIOD, RUN, SLOWEST_START};
 use crate::chaos::record::{Event, Line, Span};
 use crate::chaos::recovery::STUCK_AFTER;
 use crate::chaos::{MS, SECOND};
-use crate::support::stalls::us;
 
 /// How long the queues may take to drain. Meanwhile one instance breaks, and the batches that lost a member are cancelled.
 const DRAIN: Duration = Duration::from_secs(45);

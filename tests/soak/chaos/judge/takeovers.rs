@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use harness::stalls::us;
+
 use super::Verdict;
 use super::exceptions::{self, Exception};
 use super::losses::Losses;
@@ -9,7 +11,6 @@ use crate::chaos::instance::{QUEUES, RECLAIM_DELAY};
 use crate::chaos::record::{Event, Kind, Line, Payload, Span};
 use crate::chaos::schedule::{Act, OnInstance, OnNetwork, OnServer};
 use crate::chaos::servers::Topology;
-use crate::support::stalls::us;
 
 /// One run of a long task, from its start until it was last seen.
 struct Run<'a> {

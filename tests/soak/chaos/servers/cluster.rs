@@ -3,11 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::{CAP, Reply, eventually};
+
 use super::{Outcome, Servers, ensure};
 use crate::chaos::network::HOST;
 use crate::chaos::record::Event;
 use crate::chaos::{MS, SECOND, instance};
-use crate::support::{CAP, Reply, eventually};
 
 const SLOTS: usize = 16384;
 

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::Server;
+
 use super::Servers;
 use crate::chaos::{MS, SECOND};
-use crate::support::Server;
 
 impl Servers {
     /// Downloads a snapshot as `redis-cli --rdb` does, slowed down to about this long. Returns `None` if none arrives.

@@ -13,12 +13,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use harness::replicas::ARGS;
+use harness::{Admin, CAP, Reply, Server};
+
 use self::witness::Witness;
 use super::network::{HOST, Network, source};
 use super::record::Recorder;
 use super::{MS, SECOND};
-use crate::support::replicas::ARGS;
-use crate::support::{Admin, CAP, Reply, Server};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Topology {

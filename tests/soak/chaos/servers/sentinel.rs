@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use harness::{CAP, eventually};
+
 use super::{Outcome, Servers, ensure};
 use crate::chaos::network::HOST;
-use crate::support::{CAP, eventually};
 
 impl Servers {
     pub(super) fn start_sentinels(&mut self) {

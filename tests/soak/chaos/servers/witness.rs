@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Sender, bounded};
+use harness::stalls::now_us;
+use harness::{Admin, CAP, Reply};
 
 use super::Topology;
 use crate::chaos::MS;
 use crate::chaos::network::HOST;
 use crate::chaos::record::{Event, Recorder};
-use crate::support::stalls::now_us;
-use crate::support::{Admin, CAP, Reply};
 
 pub(super) struct Witness {
     primary_since: Arc<AtomicU64>,

@@ -5,10 +5,9 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
+use harness::fleet::{child_arguments, child_command, wait_for_stop};
+use harness::{Admin, CAP, Reply, Server};
 use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
-
-use crate::support::fleet::{child_arguments, child_command, wait_for_stop};
-use crate::support::{Admin, CAP, Reply, Server};
 
 const ENTRY_POINT: &str = "tasks::workflows::worker::runs_workflows_if_asked_to";
 

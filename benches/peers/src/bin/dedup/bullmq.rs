@@ -12,8 +12,8 @@ use anyhow::Result;
 use bullmq::options::RedisConnectionOptions;
 use bullmq::{BulkJob, DeduplicationOptions, JobOptions, Queue, QueueOptions};
 use tokio::runtime::{Builder, Runtime};
+use harness::Server;
 
-use crate::server::Server;
 use crate::{HOUR, KEYS, Mode, Producer};
 
 const DELETE_JOBS: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do

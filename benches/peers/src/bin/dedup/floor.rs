@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use harness::{Admin, Server};
 
-use crate::server::{Admin, Server};
 use crate::{KEYS, Mode, taskrunner};
 
 /// The paragraphs read what the rules ask for, check memory and permissions, replace the task, and count it.

@@ -14,10 +14,6 @@
 
 mod bullmq;
 mod floor;
-#[path = "../../../../support/report.rs"]
-mod report;
-#[path = "../../../../../tests/support/server.rs"]
-mod server;
 mod taskrunner;
 
 use std::ops::Range;
@@ -26,8 +22,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use report::{Goal, median, number};
-use server::Server;
+use harness::bench::report::{Goal, median, number, self};
+use harness::Server;
 
 /// Tasks per bulk call.
 const BULK: usize = 1000;

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use taskrunner::runner::{Client, Task};
+use harness::Server;
 
-use crate::server::Server;
 use crate::{HOUR, KEYS, Mode, Producer};
 
 pub const GROUP: &str = "dedup";

@@ -7,12 +7,6 @@
 //! and after those that it depends on.
 
 mod bullmq;
-#[path = "../../ledger.rs"]
-mod ledger;
-#[path = "../../../../support/report.rs"]
-mod report;
-#[path = "../../../../../tests/support/server.rs"]
-mod server;
 mod taskrunner;
 
 use std::ops::Range;
@@ -22,9 +16,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use ledger::Ledger;
-use report::{Goal, median, number};
-use server::Server;
+use peers::ledger::Ledger;
+use harness::bench::report::{Goal, median, number, self};
+use harness::Server;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// For the ratio with dispatch.

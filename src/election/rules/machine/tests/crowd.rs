@@ -2,9 +2,9 @@
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use servers::rounds;
 
 use super::*;
-use crate::rounds::rounds;
 
 const MACHINES: usize = 50;
 const JITTERY: Timing = Timing { jitter: Duration::from_millis(5), ..TIMING };

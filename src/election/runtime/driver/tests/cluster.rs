@@ -1,8 +1,9 @@
 //! Elections on the two nodes of a real cluster.
 
+use servers::Reply;
+
 use super::*;
 use crate::election::inspect;
-use crate::server::Reply;
 
 const SLOTS: u16 = 16384;
 /// The groups whose slots are at the one node and at the other.

@@ -6,11 +6,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use redis::{PushKind, Value};
+use servers::cases;
 
 use super::super::codec::parse_reply;
 use super::super::listener::read_notification;
 use super::{example, operation};
-use crate::cases::cases;
 use crate::election::model::{Action, Answer, Group, LONGEST_TOKEN, LeaseOperation, Rank};
 use crate::election::store::ListenerEvent;
 use crate::redis::tests::values::value;

@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use servers::{Reply, Server, rounds};
+
 use super::*;
 use crate::election::model::Rank;
-use crate::rounds::rounds;
-use crate::server::{Reply, Server};
 
 /// Seen elsewhere: a client crashed between two commands, and left a lease without expiry that kept everybody out for
 /// ever.

@@ -1,7 +1,8 @@
 //! The request of a leader that is locked out, and a standby's answer, on a real server.
 
+use servers::Server;
+
 use super::*;
-use crate::server::Server;
 
 struct Pair {
     leader: Box<dyn Session>,

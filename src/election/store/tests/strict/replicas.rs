@@ -1,7 +1,8 @@
 //! What counts as a replica, for strict mode and for `check`.
 
+use servers::free_port;
+
 use super::*;
-use crate::server::free_port;
 
 fn problems(store: &RedisStore, group: &Group) -> Vec<&'static str> {
     let findings = [store.check(group.name()), store.check_settings(group.name())];

@@ -1,10 +1,10 @@
 //! Which worker gets a batch, and when.
 
 use crossbeam_channel::{Receiver, bounded};
+use servers::{CAP, wait_until};
 
 use super::*;
 use crate::runner::model::Entry;
-use crate::server::wait::{CAP, wait_until};
 
 fn add(pool: &Pool, priority: u32, count: usize) {
     let entry = |_| Entry { id: "1-0".into(), fields: Default::default(), deliveries: 1, has_waited: false };

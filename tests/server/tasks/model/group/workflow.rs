@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use harness::CAP;
 use taskrunner::runner::{Error, ErrorKind, TaskQuery, TaskState};
 
 use super::{Group, Outcome, QUEUES, TICKS, eventually};
-use crate::support::CAP;
 use crate::tasks::model::app::final_task;
 use crate::tasks::model::expected::State;
 use crate::tasks::model::operation::WorkflowStep;

@@ -1,0 +1,41 @@
+//! Redis servers for tests, the proxies in front of them, and how tests wait and repeat.
+//!
+//! It must not depend on taskrunner, because the unit tests and programs of older releases use it. All other tests get it
+//! through `harness`.
+
+pub mod cases;
+pub mod rounds;
+pub mod wait;
+
+#[cfg(unix)]
+pub mod cluster;
+#[cfg(unix)]
+pub mod command_proxy;
+#[cfg(unix)]
+pub mod hostile;
+#[cfg(unix)]
+pub mod process;
+#[cfg(unix)]
+pub mod proxy;
+#[cfg(unix)]
+pub mod relay;
+#[cfg(unix)]
+pub mod replicas;
+#[cfg(unix)]
+pub mod sentinels;
+#[cfg(unix)]
+pub mod server;
+
+pub use cases::cases;
+pub use rounds::rounds;
+pub use wait::{BULK_CAP, CAP, eventually, wait_until};
+#[cfg(unix)]
+pub use {
+    cluster::Cluster,
+    process::{Process, run, test_command},
+    proxy::{Flow, Proxy},
+    relay::Relay,
+    replicas::Replicas,
+    sentinels::Sentinels,
+    server::{Admin, Reply, Server, free_port},
+};

@@ -1,0 +1,72 @@
+//! Runs the program `taskrunner` to its end.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use super::server::free_port;
+use super::{Process, run};
+
+/// The program that cargo has built for the running test, whose own file is in `deps` beside it.
+pub(crate) fn program() -> PathBuf {
+    let test = env::current_exe().expect("a running test has a file");
+    test.parent().expect("a file is in a folder").with_file_name("taskrunner")
+}
+
+pub fn taskrunner(args: &[&str]) -> Command {
+    let mut command = Command::new(program());
+    command.args(args).env_remove("REDIS_URL").env_remove("RUST_LOG").stdin(Stdio::null());
+    command
+}
+
+/// The program, with no signal ignored. A shell that runs the tests in the background makes them ignore some.
+pub fn with_default_signals() -> Command {
+    let mut command = Command::new("env");
+    // Apple's `env` lacks this option. There, `run` and `cron` handle ignored signals too.
+    if cfg!(target_os = "linux") {
+        command.arg("--default-signal");
+    }
+    command.arg(program());
+    command
+}
+
+/// Like [`refused`], with another exit status.
+#[track_caller]
+pub fn fails(mut command: Command, code: i32) -> String {
+    let mut process = Process::capture(&mut command);
+    let (status, stdout, stderr) = (process.wait(), process.stdout(), process.stderr());
+    assert_eq!((status.code(), stdout.as_str()), (Some(code), ""), "{command:?}: {stderr}");
+    let line = stderr.strip_suffix('\n').unwrap_or_default();
+    assert!(line.starts_with("taskrunner: ") && !line.contains('\n'), "{command:?}: {stderr:?}");
+    assert!(!line.contains("hunter2"), "{command:?}: {line}");
+    line.to_owned()
+}
+
+/// Runs the command and checks that it fails with exit status 2 and a single line on standard error, without the
+/// password `hunter2`. Returns the line.
+#[track_caller]
+pub fn refused(command: Command) -> String {
+    fails(command, 2)
+}
+
+/// A URL on which nobody listens.
+pub fn nowhere() -> String {
+    format!("redis://127.0.0.1:{}/", free_port())
+}
+
+pub fn queue(url: &str, command: &[&str]) -> Command {
+    let mut queue = taskrunner(&["queue"]);
+    queue.args(command).args(["--redis", url]);
+    queue
+}
+
+/// Runs a `queue` command and checks that it fails with this exit status, a single line on standard error and nothing
+/// on standard output. Returns the line.
+#[track_caller]
+pub fn queue_fails(url: &str, command: &[&str], code: i32) -> String {
+    let output = run(&mut queue(url, command));
+    let said = String::from_utf8(output.stderr).expect("UTF-8");
+    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(code), &b""[..]), "{said}");
+    assert_eq!(said.lines().count(), 1, "{said:?}");
+    said
+}

@@ -1,0 +1,138 @@
+//! The helpers that need a test server, and therefore Unix.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use taskrunner::election::{Builder, Elector, RedisStore};
+
+use super::super::{Admin, CAP, Proxy, Reply, Server, eventually, wait_until};
+use super::term_of;
+
+/// Makes a leader renew at once: it verifies its lease when it loses its subscription. Waits until the group has this
+/// many subscriptions, and closes all that the server has. Another early renewal in the term takes a tenth of the ttl.
+#[track_caller]
+pub fn prompt_renewal(admin: &mut Admin, key: &str, listeners: i64) {
+    expect_listeners(admin, key, listeners);
+    admin.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+}
+
+/// Makes the only elector of a group renew at once, and waits until that has succeeded.
+#[track_caller]
+pub fn renews_now(admin: &mut Admin, leader: &Elector) {
+    let before = leader.status().counters.renewals;
+    prompt_renewal(admin, leader.key(), 1);
+    wait_until(|| leader.status().counters.renewals > before);
+}
+
+/// Makes the only elector of a group, which follows a foreign holder, send an attempt that the proxy holds. Then deletes
+/// the lease, so that the attempt wins once it is forwarded.
+#[track_caller]
+pub fn hold_winning_attempt(admin: &mut Admin, key: &str, proxy: &Proxy) {
+    expect_listeners(admin, key, 1);
+    proxy.hold_requests();
+    notify(admin, key);
+    proxy.wait_for_held_script();
+    admin.command(&["DEL", key]);
+}
+
+/// Publishes the release of a term that never was. Every follower makes an attempt.
+pub fn notify(admin: &mut Admin, key: &str) {
+    admin.command(&["PUBLISH", &format!("{key}:wake"), "1"]);
+}
+
+/// Lets the lease end in a moment. Returns when, in µs of the server's clock.
+pub fn expire_soon(admin: &mut Admin, key: &str) -> u64 {
+    let time = admin.command(&["TIME"]);
+    let [seconds, micros] = [0, 1].map(|at| time.list()[at].text().parse::<u64>().expect("a number"));
+    let end_ms = seconds * 1000 + micros / 1000 + 200;
+    assert_eq!(admin.command(&["PEXPIREAT", key, &end_ms.to_string()]).int(), 1, "there is a lease");
+    end_ms * 1000
+}
+
+/// The number in a field of the term key.
+pub fn term_field(admin: &mut Admin, key: &str, field: &str) -> u64 {
+    let value = admin.command(&["HGET", &term_of(key), field]);
+    value.text().parse().expect("a number")
+}
+
+/// The holder of the lease, according to the server.
+pub fn holder(admin: &mut Admin, key: &str) -> Option<String> {
+    match admin.command(&["GET", key]) {
+        Reply::Nil => None,
+        reply => Some(reply.text().to_owned()),
+    }
+}
+
+/// When the lease ends, in µs of the server's clock; `None` if there is no lease or if it has no expiry.
+pub fn lease_end_us(admin: &mut Admin, key: &str) -> Option<u64> {
+    // For Redis before 7.0. The clock does not advance while a script runs.
+    const LEASE_END: &str = "local left, now = redis.call('PTTL', KEYS[1]), redis.call('TIME')
+        return left < 0 and left or now[1] * 1000 + math.floor(now[2] / 1000) + left";
+    let end = match admin.command(&["PEXPIRETIME", key]) {
+        Reply::Error(_) => admin.command(&["EVAL", LEASE_END, "1", key]),
+        end => end,
+    };
+    u64::try_from(end.int()).ok().map(|ms| ms * 1000)
+}
+
+/// Waits until the lease ends later than `end_us`, that is, until Redis has executed a renewal. Returns the new end.
+#[track_caller]
+pub fn renewed_after(admin: &mut Admin, key: &str, end_us: u64) -> u64 {
+    // Two readings of the same end can differ by a millisecond. A renewal adds far more.
+    const SAME: u64 = 5_000;
+    eventually(CAP, || match lease_end_us(admin, key) {
+        Some(end) if end > end_us + SAME => Ok(end),
+        other => Err(other),
+    })
+}
+
+/// Waits until this many connections listen for release notifications of the group.
+#[track_caller]
+pub fn expect_listeners(admin: &mut Admin, key: &str, count: i64) {
+    let channel = format!("{key}:wake");
+    eventually(CAP, || match admin.command(&["PUBSUB", "NUMSUB", &channel]).list()[1].int() {
+        listeners if listeners == count => Ok(()),
+        listeners => Err(listeners),
+    });
+}
+
+/// Waits until a follower has no attempt left to make for its subscription. It must be subscribed and have no jitter.
+/// This costs it one notification.
+#[track_caller]
+pub fn settles(admin: &mut Admin, follower: &Elector) {
+    let before = follower.status().counters.notifications;
+    notify(admin, follower.key());
+    wait_until(|| follower.status().counters.notifications > before);
+    // Requests are answered in order. One attempt may be in flight, and one more may follow it.
+    for _ in 0..2 {
+        follower.current_leader().expect("the server answers");
+    }
+}
+
+/// A host name that can move to another server, as in a failover.
+#[derive(Clone)]
+pub struct Name(Arc<Mutex<SocketAddr>>);
+
+impl Name {
+    pub fn of(server: &Server) -> Self {
+        Self(Arc::new(Mutex::new(server.address())))
+    }
+
+    pub fn move_to(&self, server: &Server) {
+        *self.0.lock().expect("no panic") = server.address();
+    }
+
+    pub fn builder(&self, group: &str) -> Builder {
+        let address = Arc::clone(&self.0);
+        let store = RedisStore::open("redis://leases.test").expect("a good url");
+        let resolve = move |_: &str, _: u16| Ok(vec![*address.lock().expect("no panic")]);
+        Elector::builder(store.with_resolver(resolve), group)
+    }
+}
+
+/// Waits until the lease was renewed after this call began.
+#[track_caller]
+pub fn wait_for_renewal(admin: &mut Admin, key: &str) {
+    let end_us = lease_end_us(admin, key).unwrap_or_default();
+    renewed_after(admin, key, end_us);
+}
