@@ -2,7 +2,7 @@
 # Runs the tests, with and without a server.
 #
 #   tests/run.sh             the quick tests: every feature, and every guarantee of the election
-#   tests/run.sh --heavy     the others, which tests/heavy.txt lists
+#   tests/run.sh --heavy     the others: those with `#[ignore = "slow"]`, and the frozen programs of older releases
 #   tests/run.sh --all       both
 #   tests/run.sh FILTER...   those whose path contains one of the filters, quick or heavy
 #
@@ -11,7 +11,7 @@
 # tests that measure time.
 #
 # Each test starts its own servers. tests/servers.sh finds the program, or installs it. A test that needs another tool
-# is skipped if that is missing, unless CI is set. On macOS, the tests in tests/linux_only.txt run only with a filter.
+# is skipped if that is missing, unless CI is set.
 #
 # This script and tests/servers.sh must work with bash 3.2 and the BSD tools, which macOS has.
 
@@ -37,49 +37,26 @@ list() {
     CARGO_TERM_QUIET=true cargo_test "$@" --list | sed -n "s/^\(.*\): test$/$1 \1/p"
 }
 
-# Takes a list and two labels. For each `SUITE PATH` of its input, it prints the first label if the list has that test, and
-# otherwise the second. Fails if an entry of the list changes no test's label.
-label() {
-    awk -v list="$1" -v listed="$2" -v unlisted="$3" '
-        NR == FNR {
-            if (NF && !/^#/) { labels[FNR] = sub(/^ *but /, "") ? unlisted : listed; prefixes[FNR] = $0; last = FNR }
-            next
-        }
-        {
-            label = unlisted
-            for (line = 1; line <= last; line++) {
-                if (line in prefixes && labels[line] != label && index($0, prefixes[line]) == 1) {
-                    label = labels[line]
-                    used[line]
-                }
-            }
-            print label
-        }
-        END {
-            for (line in prefixes) {
-                if (line in used) continue
-                print list ":" line ": this entry has no effect; correct or remove it: " prefixes[line] | "cat >&2"
-                stale = 2
-            }
-            exit stale
-        }' "$1" -
-}
+# Takes a suite, and writes the paths of its tests to $work/SUITE.quick, .heavy and .all.
+sort_into_tiers() {
+    local newest
+    newest=$(tail -n 1 tests/releases.txt | cut -d ' ' -f 1 | tr . _)
+    # `--list` does not show why a test is ignored. `--bench` does, and runs no test either.
+    CARGO_TERM_QUIET=true cargo_test "$1" --bench --format pretty "${filters[@]}" --skip tasks::endings:: --skip ::rechecks:: |
+        grep -F ' ... ignored' >"$work/reasons"
+    touch "$work/$1".{quick,heavy,all}
 
-# Takes a tier, and writes `SUITE PATH` for each of its tests: to $work/chosen, or to $work/unsupported if this system cannot
-# run the test.
-choose() {
-    local suite
-    for suite in "${suites[@]}"; do
-        list "$suite" "${filters[@]}" --skip tasks::endings:: --skip ::rechecks::
-    done >"$work/tests"
-    label tests/heavy.txt heavy quick <"$work/tests" >"$work/tiers"
-    label tests/linux_only.txt Linux any <"$work/tests" >"$work/systems"
-
-    paste "$work/tiers" "$work/systems" "$work/tests" | awk -v tier="$1" -v os="$(uname)" -v work="$work" '
-        tier == "all" || $1 == tier {
-            file = ($2 == "any" || $2 == os) ? "chosen" : "unsupported"
-            print $3, $4 > (work "/" file)
-        }'
+    local path reason its_tier
+    while read -r _ path reason; do
+        # Frozen programs cannot be marked.
+        case "$path $reason" in
+        "release_$newest::"*) its_tier=quick ;;
+        release_* | *'ignored, slow'*) its_tier=heavy ;;
+        *) its_tier=quick ;;
+        esac
+        echo "$path" >>"$work/$1.$its_tier"
+        echo "$path" >>"$work/$1.all"
+    done <"$work/reasons"
 }
 
 # Prints how many tests have passed, failed and been skipped in these logs. A skipped test reports that it has passed.
@@ -145,9 +122,9 @@ if [ -z "$tier" ]; then
 else
     # Many tests panic on purpose, and a first backtrace can hold up their threads for seconds.
     export RUST_BACKTRACE=0
-    choose "$tier"
     for suite in "${suites[@]}"; do
-        names=$(awk -v suite="$suite" '$1 == suite { print $2 }' "$work/chosen")
+        sort_into_tiers "$suite"
+        names=$(<"$work/$suite.$tier")
         [ -z "$names" ] || "$action" "$suite" --exact $names
     done
     [ "$tier" = heavy ] || "$action" doc
@@ -165,10 +142,7 @@ elif [ "$total" = '0 passed, 0 failed, 0 skipped' ]; then
     fail "no test matches: $*"
 fi
 printf '\n== %s in %d s\n' "$total" "$SECONDS"
-if [ -e "$work/unsupported" ]; then
-    printf '== %d tests were left out because they need Linux; tests/linux_only.txt names them\n' "$(grep -c . "$work/unsupported")"
-fi
 if [ "$tier" = quick ]; then
-    printf '== %d heavy tests were left out; `tests/run.sh --all` runs them too\n' "$(grep -c heavy "$work/tiers")"
+    printf '== %d heavy tests were left out; `tests/run.sh --all` runs them too\n' "$(cat "$work"/*.heavy | grep -c .)"
 fi
 exit "$status"

@@ -91,7 +91,7 @@ run() {
         ;;
     queue-model)
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
-            cargo test --test server tasks::model::
+            cargo test --test server -- --include-ignored tasks::model::
         ;;
     endings) cargo test --test server tasks::endings:: ;;
     dispatch)
@@ -119,7 +119,7 @@ run() {
     growth)
         SOAK_SECONDS=${SOAK_SECONDS:-$((short ? 5 : 60))} soak growth::
         # These check memory only with all their rounds.
-        SOAK_FULL=1 cargo test --test local --test server -- come_and_go lost_leases_leave nobody_reads_any_channel
+        SOAK_FULL=1 cargo test --test local --test server -- --include-ignored come_and_go lost_leases_leave nobody_reads_any_channel
         ;;
     upgrade)
         # Each skipped test is about a feature that only some of the releases lack.

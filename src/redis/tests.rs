@@ -1,5 +1,7 @@
 //! The client against a server that does what a test tells it to: nothing, half of it, or the wrong thing.
 
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "some helpers serve only the tests for Linux"))]
+
 mod calls;
 mod cluster;
 mod digests;
@@ -275,6 +277,7 @@ fn a_handshake_and_a_reply_that_are_each_in_time_are_not_both() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn another_thread_ends_every_wait_at_once() {
     // A connect to a full backlog gives no sign that it waits; nothing but the wait takes this long.
     let wait_a_little = || thread::sleep(Duration::from_millis(50));
@@ -628,6 +631,7 @@ impl FullUnix {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_full_backlog_is_bounded() {
     let full = FullTcp::new();
     assert_says(
@@ -646,6 +650,7 @@ fn a_full_backlog_is_bounded() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_unix_socket_is_connected_to_once_its_backlog_has_room() {
     let full = FullUnix::new();
     let mut connection = connection(&full.url);
@@ -788,6 +793,7 @@ fn a_look_up_that_fails_or_panics_is_an_error_that_names_it() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn every_address_of_a_name_gets_its_share() {
     let (silent, _) = listen();
     let full = FullTcp::new();

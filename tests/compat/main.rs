@@ -5,6 +5,8 @@
 //!
 //! They assert nothing about text meant for people, ignore added fields and events, and do not measure time.
 
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "some helpers serve only the tests for Linux"))]
+
 mod checksums;
 mod harness;
 

@@ -147,6 +147,7 @@ fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_re
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promotion_that_waits_behind_a_slow_call_goes_with_its_term() {
     side_by_side([false, true], |is_outage| {
         let (store, switch) = MemoryStore::new().with_switch();

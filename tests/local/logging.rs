@@ -283,6 +283,7 @@ fn each_new_error_of_a_shard_is_logged_up_to_ten() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promotion_says_if_the_last_lease_had_expired() {
     in_own_process(|| {
         log::set_logger(&KEPT).expect("the process has no other logger");

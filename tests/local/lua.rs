@@ -65,6 +65,7 @@ fn a_mistake_in_a_source_names_its_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn luacheck_accepts_every_script_as_assembled() {
     let Some(luacheck) = luacheck() else { return };
     // A script may leave a constant of an include unused (211, 231), and include files after naming its inputs (431).

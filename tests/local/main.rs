@@ -1,5 +1,7 @@
 //! Tests that need no server. `cargo test` runs them.
 
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "some helpers serve only the tests for Linux"))]
+
 #[cfg(target_os = "linux")]
 mod abandoned_attempts;
 mod bad_input;

@@ -45,6 +45,7 @@ fn all_tasks_and_their_follow_ups_run_inside_the_hooks() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_would_wait_for_ever_fails_the_test() -> TaskResult {
     let run = |builder: Builder| {
         let client = builder.for_test()?;

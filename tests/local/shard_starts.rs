@@ -73,6 +73,7 @@ fn a_slow_start_keeps_its_shard_although_the_term_is_in_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_start_that_seems_to_follow_its_term_keeps_the_lease_until_it_returns() {
     let first_steps: [(&str, Step); 4] = [
         ("starts a watcher", |term| {

@@ -205,6 +205,7 @@ fn work_that_never_returns_fails_the_drain_the_health_check_and_the_stop() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn only_leader_work_adds_threads_and_a_stop_ends_them_all() {
     in_own_process(|| {
         let builder = feeds(&MemoryStore::new(), 1000).on_demote(|_, _| {}).max_per_instance(3);
@@ -442,6 +443,7 @@ fn a_shard_is_rebalanced_only_once_its_service_has_started() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shard_whose_start_runs_the_jobs_loop_is_rebalanced() {
     let sleeps = |leadership: Leadership| leadership.sleep(HOUR);
     let polls = |leadership: Leadership| loop {

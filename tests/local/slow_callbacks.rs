@@ -128,6 +128,7 @@ fn the_driver_neither_formats_nor_drops_a_jobs_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_whose_callbacks_wait_for_each_other_are_told_to_use_a_service() {
     in_own_process(|| {
         let logged = warnings();

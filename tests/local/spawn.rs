@@ -23,6 +23,7 @@ fn a_term_that_was_made_for_a_test_runs_a_job_and_ends_if_that_fails() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn finished_jobs_keep_no_stacks_and_a_stop_leaves_no_thread() {
     in_own_process(|| {
         let elector = slow(&MemoryStore::new()).start().expect("valid options");
@@ -46,6 +47,7 @@ fn finished_jobs_keep_no_stacks_and_a_stop_leaves_no_thread() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_thread_that_the_system_refuses_hands_over() {
     in_own_process_with_large_stacks(|| {
         let elector = slow(&MemoryStore::new()).start().expect("valid options");

@@ -52,6 +52,8 @@ impl Stoppable {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree() {
     in_own_process(|| {
         const THREADS: usize = 32;
@@ -159,6 +161,7 @@ fn call_anything(elector: &Elector, random: &mut StdRng, is_stopped: bool) {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn an_elector_that_is_stopped_or_dropped_while_others_call_everything_leaves_nobody_waiting() {
     in_own_process(|| {
         const THREADS: u64 = 8;
@@ -219,6 +222,7 @@ fn an_elector_that_is_stopped_or_dropped_while_others_call_everything_leaves_nob
 
 /// Seen in other libraries: the last handle was dropped, but threads that held another one went on.
 #[test]
+#[cfg(target_os = "linux")]
 fn channels_and_leaderships_that_outlive_an_elector_keep_no_thread_alive() {
     in_own_process(|| {
         let store = MemoryStore::new();
@@ -240,6 +244,7 @@ fn channels_and_leaderships_that_outlive_an_elector_keep_no_thread_alive() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn electors_that_come_and_go_leave_nothing_behind_with_redis_down() {
     in_own_process(|| {
         let (url, group) = (format!("redis://127.0.0.1:{}/", free_port()), unique_group("down"));
@@ -254,6 +259,7 @@ fn electors_that_come_and_go_leave_nothing_behind_with_redis_down() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn electors_that_come_and_go_leave_nothing_behind_with_a_server_that_never_answers() {
     in_own_process(|| {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
@@ -344,6 +350,7 @@ fn a_drop_that_could_not_release_says_so() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_task_runner_to_which_the_system_refuses_a_thread_waits_for_nothing() {
     in_own_process_with_large_stacks(|| {
         leave_room_for_threads(32);

@@ -276,6 +276,7 @@ fn a_payload_is_refused_from_the_depth_at_which_it_cannot_be_read() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_payload_of_600_mb_is_refused_before_it_is_in_memory() {
     in_own_process(|| {
         let megabyte = serde_json::value::to_raw_value(&"x".repeat(1 << 20)).expect("JSON");

@@ -122,6 +122,7 @@ fn durations_are_read_in_their_usual_spellings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_duration_option_explains_an_invalid_value() {
     let run = [
         "--ttl",
@@ -221,6 +222,7 @@ fn an_invalid_address_name_number_or_choice_is_explained() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_tls_option_explains_why_its_file_is_unusable() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for (typed, cause) in [
@@ -345,6 +347,7 @@ fn rust_log_hides_warnings_only_when_it_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_subcommand_shows_the_librarys_warnings() {
     // The TLS warning needs a connection. This server closes each one, until the tests end.
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");

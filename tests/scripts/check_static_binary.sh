@@ -21,4 +21,4 @@ if grep -E 'INTERP|NEEDED' <<<"$headers"; then
     exit 1
 fi
 
-"${tests[@]}" -- demo:: commands::run_command:: commands::cron::jobs:: connections::tls::
+"${tests[@]}" -- --include-ignored demo:: commands::run_command:: commands::cron::jobs:: connections::tls::

@@ -29,7 +29,6 @@ wineserver --persistent 2>"$target/windows/wineserver.log"
 timeout 10m wine wineboot --init
 
 status=0
-# The skipped test reads /proc.
-timeout 10m wine "$WINDOWS_PROGRAMS/tests.exe" --test-threads=4 --skip only_leader_work_adds_threads "$@" || status=1
+timeout 10m wine "$WINDOWS_PROGRAMS/tests.exe" --test-threads=4 --include-ignored --skip instance:: "$@" || status=1
 cargo test --test windows -- --test-threads=1 --show-output "$@" || status=1
 exit "$status"

@@ -1,5 +1,7 @@
 //! Tests that need a real server and make no claim about time. `tests/run.sh` runs them, many at once.
 
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "some helpers serve only the tests for Linux"))]
+
 mod commands;
 mod connections;
 mod election;

@@ -453,7 +453,7 @@ fn every_planted_bug_breaks_its_promise() {
 
 /// At most one leader, even if leases are lost. `stories` has more bugs of this kind, which show rarely.
 #[test]
-#[ignore = "takes long in a debug build: tests/run.sh"]
+#[ignore = "slow"]
 fn every_planted_bug_of_strict_mode_lets_two_lead() {
     for bug in [
         Bug::UnacknowledgedWinCounts,

@@ -21,6 +21,7 @@ mod base {
 /// The election's tests, but for the files that count threads or limit memory.
 #[cfg(windows)]
 #[path = "../local"]
+#[allow(unused, reason = "some helpers serve only the tests for Linux")]
 mod local {
     mod callbacks;
     mod contract;

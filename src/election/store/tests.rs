@@ -540,7 +540,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_redis_store_keeps_the_contract_over_tcp_and_over_a_unix_socket() {
     let server = Server::start();
     for url in [server.url(), server.unix_url()] {
@@ -552,7 +552,7 @@ fn the_redis_store_keeps_the_contract_over_tcp_and_over_a_unix_socket() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_listener_reports_a_restart_of_its_server_and_listens_again() {
     let mut server = Server::start();
     for over_unix in [false, true] {
@@ -576,7 +576,7 @@ fn a_listener_reports_a_restart_of_its_server_and_listens_again() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_listener_fails_until_it_has_the_right_to_subscribe() {
     let server = Server::start();
     let group = group();
@@ -625,7 +625,7 @@ fn assert_absent(server: &Server, key: &str) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_foreign_lease_counts_whatever_its_value_and_its_expiry() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -656,7 +656,7 @@ fn set_clock_back(server: &Server, group: &Group) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_acquire_shortens_a_lease_to_its_holders_ttl() {
     let server = Server::start();
     let longer = |group: &Group| {
@@ -681,7 +681,7 @@ fn an_acquire_shortens_a_lease_to_its_holders_ttl() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
     let server = Server::start();
     let (mut a, bad) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
@@ -699,7 +699,7 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_win_writes_the_term_in_full_and_the_lease_with_its_expiry() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -713,7 +713,7 @@ fn a_win_writes_the_term_in_full_and_the_lease_with_its_expiry() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_lease_is_won_with_set_nx_px() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -727,7 +727,7 @@ fn a_lease_is_won_with_set_nx_px() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_attempt_does_not_win_if_set_nx_is_refused() {
     const RIVAL_SETS_FIRST: &str = "local server = redis
         local function call(command, ...)
@@ -748,7 +748,7 @@ fn an_attempt_does_not_win_if_set_nx_is_refused() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_server_out_of_memory_still_elects_renews_and_releases() {
     let server = Server::with(&["--maxmemory", "1", "--maxmemory-policy", "noeviction"]);
     assert!(matches!(server.command(&["SET", "a", "b"]), Reply::Error(e) if e.starts_with("OOM")));
@@ -759,7 +759,7 @@ fn a_server_out_of_memory_still_elects_renews_and_releases() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_replica_never_answers_that_a_lease_is_lost() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -783,7 +783,7 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_scripts_refuse_to_run_on_a_replica() {
     let server = Server::start();
     for action in [
@@ -802,7 +802,7 @@ fn the_scripts_refuse_to_run_on_a_replica() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_key_of_the_wrong_type_is_an_error_and_nothing_is_written() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -820,7 +820,7 @@ fn a_key_of_the_wrong_type_is_an_error_and_nothing_is_written() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_invalid_token_is_an_error_that_names_the_term_key_and_nothing_is_written() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -833,7 +833,7 @@ fn an_invalid_token_is_an_error_that_names_the_term_key_and_nothing_is_written()
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_acquire_without_all_rights_leaves_no_lease() {
     let server = Server::start();
     let rights = ["+set", "+get", "+pexpire", "+del", "+eval", "+evalsha"];
@@ -869,7 +869,7 @@ fn an_acquire_without_all_rights_leaves_no_lease() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_documented_rights_are_enough() {
     let server = Server::start();
     server.command(&[
@@ -902,7 +902,7 @@ fn the_documented_rights_are_enough() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn too_few_replicas_to_write_are_a_transient_error() {
     let server = Server::with(&["--min-replicas-to-write", "1"]);
     let mut a = instance(&server.url(), "a");
@@ -913,7 +913,7 @@ fn too_few_replicas_to_write_are_a_transient_error() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_release_publishes_its_token_and_works_without_the_right_to_publish() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a");
@@ -934,7 +934,7 @@ fn a_release_publishes_its_token_and_works_without_the_right_to_publish() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_refused_login_is_a_permanent_error() {
     let server = Server::with(&["--requirepass", "secret"]);
     for (login, what) in [("", "NOAUTH"), (":wrong-one@", "WRONGPASS"), ("nobody:secret@", "WRONGPASS")] {
@@ -958,7 +958,7 @@ fn a_refused_login_is_a_permanent_error() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_shard_records_no_standby() {
     let server = Server::start();
     let shard = group().shard("a");
@@ -993,7 +993,7 @@ fn a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn both_stores_fence_the_record_of_a_periodic_run() {
     a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(&MemoryStore::new());
     a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(&store(&Server::start().url()));

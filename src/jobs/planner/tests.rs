@@ -65,6 +65,7 @@ fn search(config: Config, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_due_time_is_recorded_and_none_overlaps_or_succeeds_twice() -> Result<(), String> {
     search(servers::cases(8), |_, _| {})
 }

@@ -172,7 +172,7 @@ fn the_repetition_has_the_deadline_of_its_call() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn each_call_runs_once_when_the_scripts_or_the_permission_are_lost() {
     let server = Server::start();
     let (mut connection, mut admin, mut count) = (connection(&server.url()), server.admin(), 0);

@@ -319,7 +319,7 @@ mod tests {
     use servers::{CAP, Server};
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn a_thread_that_the_system_holds_up_does_not_fail_the_stop() {
         let server = Server::start();
         let succeed = |_: &crate::runner::Context, (): ()| Ok::<_, String>(());

@@ -16,7 +16,7 @@ use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::task_runner::TaskRunner;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_death_of_the_election_is_told_and_tasks_go_on() {
     let server = Server::start();
     let ((ran, of_ran), (told, of_told)) = (unbounded(), unbounded());
@@ -35,7 +35,7 @@ fn the_death_of_the_election_is_told_and_tasks_go_on() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_others() {
     const TASKS: u32 = 20;
     let server = Server::start();
@@ -87,7 +87,7 @@ fn once_the_thread_that_acknowledges_has_died_an_instance_leaves_all_tasks_to_ot
 
 /// Those that did not fit were left pending, and had to wait for the reclaim delay.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "slow, needs a server"]
 fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
     const TASKS: usize = 30_000;
     let server = Server::start();
@@ -125,7 +125,7 @@ fn if_tasks_fail_faster_than_the_server_can_be_told_none_is_left_out() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_long_task_does_not_keep_the_payloads_of_its_fetch_in_memory() {
     let (server, (go, held)) = (Server::start(), unbounded::<()>());
     for number in 0..60 {

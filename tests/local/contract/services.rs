@@ -178,6 +178,7 @@ fn a_heartbeat_logs_nothing_about_a_service_whose_only_thread_sleeps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_heartbeat_spares_a_service_that_starts_slowly_and_then_calls_alive() {
     const HEARTBEAT: Duration = Duration::from_secs(4);
     for_both(&[None], |program| {

@@ -1,5 +1,6 @@
 //! `taskrunner cron`, and what its jobs share with a scheduled `taskrunner run`.
 
+#[cfg(target_os = "linux")]
 pub(crate) mod background;
 mod deploys;
 mod edits;

@@ -2,10 +2,12 @@
 
 mod deploys;
 mod failures;
+#[cfg(target_os = "linux")]
 mod leftovers;
 mod mishaps;
 pub(crate) mod schedule;
 mod signals;
+#[cfg(target_os = "linux")]
 mod terminal;
 mod waiting;
 
@@ -135,6 +137,7 @@ fn the_command_gets_its_input_its_group_and_its_token_and_its_status_is_passed_o
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn the_command_inherits_no_second_copy_of_its_input() {
     let scene = Scene::new();
     let script = "for file in /proc/self/fd/*; do if [ $file -ef /dev/stdin ]; then echo $file; fi; done";
@@ -184,6 +187,7 @@ fn each_way_not_to_run_has_a_status_and_a_message() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_command_begins_when_the_one_before_and_all_that_it_started_have_ended() {
     let scene = Scene::new();
     let first = scene.start(
@@ -284,6 +288,7 @@ fn a_machine_that_is_cut_off_ends_its_command_and_says_so() {
 
 /// A shell leaves the processes of `exec > >(tee log)` to the program that it becomes.
 #[test]
+#[cfg(target_os = "linux")]
 fn what_the_command_starts_is_ended_whatever_its_name_and_what_was_there_before_is_not() {
     let scene = Scene::new();
     // The kernel cuts this name in the middle of a character.

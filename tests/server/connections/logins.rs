@@ -653,6 +653,7 @@ fn user_and_password_of_a_url_are_percent_encoded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_password_changed_mid_term_ends_the_term_at_the_next_reconnect_and_not_before() {
     let server = Server::start();
     let mut admin = server.admin();

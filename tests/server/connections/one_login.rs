@@ -135,6 +135,7 @@ fn addresses_are_forgotten_with_the_last_handle_that_used_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_handle_uses_shared_addresses_only_after_its_first_look_up_has_timed_out() {
     let server = Server::start();
     let (answer, store) = store_by_name();
@@ -146,6 +147,7 @@ fn a_new_handle_uses_shared_addresses_only_after_its_first_look_up_has_timed_out
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_term_runs_its_job_while_the_resolver_fails_or_hangs() {
     side_by_side([false, true], |hangs| {
         let server = Server::start();
@@ -160,6 +162,7 @@ fn a_new_term_runs_its_job_while_the_resolver_fails_or_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_look_up_is_not_used_once_it_is_overtaken_or_old() {
     side_by_side([false, true], |is_overtaken| {
         let [old, new] = [(); 2].map(|()| Server::start());
@@ -182,6 +185,7 @@ fn a_late_look_up_is_not_used_once_it_is_overtaken_or_old() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_look_up_serves_a_later_attempt_if_the_resolver_is_always_slow() {
     side_by_side([Duration::ZERO, 7000 * MS], |pause| {
         let server = Server::start();
@@ -195,6 +199,7 @@ fn a_late_look_up_serves_a_later_attempt_if_the_resolver_is_always_slow() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hanging_function_stops_no_handle_while_its_last_credentials_work() {
     let servers = TokenServers::start(Topology::Server);
     let (issuer, store) = Issuer::after_first_login(&servers);
@@ -205,6 +210,7 @@ fn a_hanging_function_stops_no_handle_while_its_last_credentials_work() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_handle_gets_the_new_user_while_an_earlier_call_hangs() {
     let servers = TokenServers::start(Topology::Server);
     let (issuer, store) = Issuer::after_first_login(&servers);
@@ -220,6 +226,7 @@ fn a_new_handle_gets_the_new_user_while_an_earlier_call_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hanging_function_is_logged_each_time_but_not_the_failure_of_an_overtaken_call() {
     in_own_process(|| {
         let warnings = warnings();
@@ -322,6 +329,7 @@ fn a_call_that_hangs_does_not_keep_new_tokens_from_other_handles() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refusal_during_a_refresh_is_transient_at_first_and_permanent_if_it_lasts() {
     let servers = TokenServers::start(Topology::Server);
     let (_issuer, store) = Issuer::after_first_login(&servers);
@@ -367,6 +375,7 @@ fn a_clone_with_another_function_does_not_inherit_the_last_result() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_waits_for_the_resolver_when_the_last_address_fails() {
     let [old, new] = [(); 2].map(|()| Server::start());
     let (answer, store) = store_by_name();

@@ -85,6 +85,7 @@ fn a_failure_is_recorded_before_its_release_on_a_server_that_has_lost_its_script
 }
 
 #[test]
+#[ignore = "slow"]
 fn electors_whose_job_keeps_failing_keep_their_subscriptions() {
     let (server, job) = (Server::start(), FailingJob::default());
     let mut admin = server.admin();

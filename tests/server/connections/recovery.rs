@@ -57,6 +57,7 @@ fn a_lone_instance_leads_again_after_its_server_was_gone_or_stood_still_for_thre
 
 /// Seen in other libraries: after one failure nobody led any more, and each failure left a thread behind.
 #[test]
+#[cfg(target_os = "linux")]
 fn after_each_freeze_one_of_three_leads_and_there_are_no_more_threads() {
     in_own_process(|| {
         let server = Server::start();
@@ -288,6 +289,7 @@ fn cpu_ticks() -> u64 {
 
 /// Seen in other libraries: a connection that never recovered, or an error path without a pause, caused a hot loop.
 #[test]
+#[cfg(target_os = "linux")]
 fn no_failure_makes_a_hot_loop_and_each_is_recovered_from() {
     in_own_process(|| {
         const WAIT: Duration = Duration::from_millis(200);

@@ -185,6 +185,7 @@ fn survives_a_swap(secrets: &mut Secrets, url: &str, primary: &Server, enforce: 
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_of_a_cluster_gets_the_certificate_behind_a_swapped_link() {
     if !is_here() {
         return;
@@ -202,6 +203,7 @@ fn every_node_of_a_cluster_gets_the_certificate_behind_a_swapped_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sentinel_and_its_primary_get_the_certificate_behind_a_swapped_link() {
     if !is_here() {
         return;
@@ -220,6 +222,7 @@ fn a_sentinel_and_its_primary_get_the_certificate_behind_a_swapped_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_half_written_file_is_logged_once_and_replaces_nothing() {
     if !is_here() {
         return;
@@ -301,6 +304,7 @@ fn a_new_authority_is_trusted_at_once_and_a_removed_one_until_its_file_has_settl
 }
 
 #[test]
+#[ignore = "slow"]
 fn shorter_files_settle_although_they_are_copied_again_and_again() {
     if !is_here() {
         return;
@@ -335,6 +339,7 @@ fn shorter_files_settle_although_they_are_copied_again_and_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_authorities_of_the_system_are_read_again_and_survive_an_empty_file() {
     if !is_here() {
         return;
@@ -361,6 +366,7 @@ fn the_authorities_of_the_system_are_read_again_and_survive_an_empty_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_that_are_pipes_are_read_once_and_serve_every_connection() {
     if !is_here() {
         return;
@@ -382,6 +388,7 @@ fn files_that_are_pipes_are_read_once_and_serve_every_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bad_file_at_the_start_is_an_error_that_quotes_no_key() {
     let secrets = Secrets::new();
     let key = secrets.read("client.key");

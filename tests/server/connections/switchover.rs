@@ -189,6 +189,7 @@ fn fenced_writes_to_the_old_primary_name_the_failover_and_keep_the_term() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn electors_of_one_store_share_the_polling_which_ends_with_the_last_of_them() {
     in_own_process(|| {
         let primary = Server::start();
@@ -342,6 +343,7 @@ fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals_nor_the_stop() {
     /// How long a connection is used before its name is looked up again.
     const NAME_CHECK: Duration = Duration::from_secs(5);

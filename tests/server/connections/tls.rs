@@ -260,6 +260,7 @@ fn a_lease_is_renewed_over_tls_on_one_connection_that_rests_in_between() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn electors_over_tls_that_come_and_go_leave_no_thread_and_no_descriptor() {
     if !is_here() {
         return;

@@ -161,6 +161,7 @@ fn disconnect(node: &Server) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_function_for_credentials_that_fails_panics_or_hangs_has_no_way_to_a_node_cut() {
     let nodes = two_nodes(&rights());
     let group = group_at(&nodes[0], 1).0;

@@ -18,6 +18,8 @@ use taskrunner::election::{
 };
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn nobody_reads_any_channel_while_redis_is_down_and_nothing_grows_or_waits() {
     in_own_process(|| {
         let mut server = Server::start();

@@ -63,6 +63,7 @@ fn a_strict_leader_publishes_metadata_too() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_plain_elector_has_three_threads_two_connections_and_one_script_per_operation() {
     in_own_process(|| {
         let server = Server::start();

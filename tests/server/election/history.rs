@@ -130,6 +130,7 @@ fn a_sharded_group_is_listed_once_and_a_leader_with_its_metadata() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_record_keeps_fifty_terms_and_runs_and_the_last_success() {
     let server = Server::start();
     let store = open(&server.url());

@@ -45,6 +45,7 @@ fn share_across(builder: impl Fn() -> ShardsBuilder, fault: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_survive_a_failover_of_a_cluster() {
     let mut cluster = Cluster::start();
     let url = cluster.url();
@@ -52,6 +53,7 @@ fn shards_survive_a_failover_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shards_survive_a_failover_by_sentinels() {
     let mut sentinels = Sentinels::start();
     let url = sentinels.url();
@@ -188,6 +190,7 @@ fn waiting_fails_at_once_with_a_wrong_password_or_a_missing_permission() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_whose_work_keeps_failing_is_reported_everywhere() {
     let (server, (errors, reported)) = (Server::start(), unbounded());
     let builder = || feeds(&server.url(), 8).ttl(500 * MS).wait(200 * MS);

@@ -91,6 +91,7 @@ fn a_stopped_elector_leaves_no_wake_connection_behind() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
     in_own_process(|| {
         let server = Server::start();
@@ -121,6 +122,8 @@ fn electors_that_come_and_go_leave_nothing_behind_with_redis_up() {
 
 /// Seen in other libraries: each lease that was lost and won again left something behind.
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
     in_own_process(|| {
         let (groups, each) = rounds((20, 100), (4, 10));
@@ -183,6 +186,7 @@ fn lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
 
 /// Seen in other libraries: what was created but not started, or failed to start, was not cleaned up.
 #[test]
+#[cfg(target_os = "linux")]
 fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
     in_own_process(|| {
         let each = rounds(1000, 10);

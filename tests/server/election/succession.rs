@@ -247,6 +247,7 @@ fn an_acl_that_allows_only_the_release_channel_still_hands_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_deploy_with_a_rising_priority_changes_the_leader_once() {
     let (server, mut random) = (Server::start(), StdRng::seed_from_u64(1));
     let electors = Electors::new(&as_user(&server, &rights()));

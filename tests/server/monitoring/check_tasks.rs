@@ -98,6 +98,7 @@ fn it_passes_with_a_runners_permissions_and_leaves_other_groups_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_passes_with_sentinel_and_prints_json() {
     let sentinels = Sentinels::start();
     let output = exits(start(&sentinels.url(), &["--format", "json"]), 0);
@@ -108,6 +109,7 @@ fn it_passes_with_sentinel_and_prints_json() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_passes_on_a_cluster() {
     let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
@@ -136,6 +138,7 @@ fn it_passes_behind_a_proxy_that_wants_auth_instead_of_hello() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_passes_with_the_numbers_of_lua_54() {
     let server = Server::start();
     let proxy = lua_54::strict_proxy(&server);
@@ -145,6 +148,7 @@ fn it_passes_with_the_numbers_of_lua_54() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_passes_without_an_append_only_file_and_names_that_for_a_group() {
     let server = Server::with(&["--appendonly", "no"]);
     let output = exits(start(&server.url(), &["--group", "shop"]), 3);
@@ -154,6 +158,7 @@ fn it_passes_without_an_append_only_file_and_names_that_for_a_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_server_that_misses_one_call_limit_is_not_called_broken() {
     let server = Server::start();
     // This dispatch never gets an answer.
@@ -167,6 +172,7 @@ fn a_slow_server_that_misses_one_call_limit_is_not_called_broken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_server_that_is_far_away_is_tried_and_not_called_broken() {
     let server = Server::start();
     let proxy = Proxy::to(&server);
@@ -177,6 +183,7 @@ fn a_slow_server_that_is_far_away_is_tried_and_not_called_broken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_time_fails_the_election() {
     let server = Server::configured("rename-command TIME \"\"\n", &[]);
     let output = exits(start(&server.url(), &[]), 3);
@@ -189,6 +196,7 @@ fn a_refused_time_fails_the_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_command_is_quoted_beside_the_tasks_that_did_not_run() {
     let server = Server::configured("rename-command XREADGROUP \"\"\n", &[]);
     let output = exits(start(&server.url(), &[]), 3);
@@ -199,6 +207,7 @@ fn a_refused_command_is_quoted_beside_the_tasks_that_did_not_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_that_fails_after_its_effect_is_quoted() {
     let server = Server::start();
     let url = wrapping_scripts(&server, "follow-up", "script() error('number expected, got string')");
@@ -218,6 +227,7 @@ fn a_task_that_runs_twice_fails_even_without_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_server_is_not_called_broken() {
     let server = Server::start();
     let url = rewriting(&server, |words| {
@@ -244,6 +254,7 @@ fn an_acl_that_forbids_the_scratch_keys_gets_their_patterns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_that_cannot_be_deleted_are_named() {
     let server = Server::start();
     let output = exits(start(&runner_login(&server, &["-del"]), &[]), 3);

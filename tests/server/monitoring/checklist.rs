@@ -112,6 +112,7 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_group_gets_true_answers_on_two_machines_on_one_and_on_none() {
     let site = Deployment(Server::with(&["--appendonly", "yes"]));
     let [first, second] = [site.machine(), site.machine()];

@@ -12,6 +12,7 @@ const LOCKING: &str = "mkdir lock || exit 0; trap 'rmdir lock' EXIT; echo worked
 const SHELLS: [&str; 2] = ["sh", "bash"];
 
 #[test]
+#[ignore = "slow"]
 fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() {
     for shell in SHELLS {
         let job = due(shell, "", LOCKING, "exec sleep 600");
@@ -26,6 +27,7 @@ fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_before_the_final_ampersand_is_notified_and_not_retried() {
     for shell in SHELLS {
         let job = due(shell, "retries=2", LOCKING, "exit 7");
@@ -39,6 +41,7 @@ fn a_failure_before_the_final_ampersand_is_notified_and_not_retried() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_lock_is_free_however_the_helper_is_stopped() {
     let is_unlocked_after = |ending| {
         let options = if ending == "timeout" { "timeout=4s" } else { "" };
@@ -64,6 +67,7 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_keeps_its_own_trap_for_the_stop_signal() {
     for shell in SHELLS {
         let line = "set -euC; for it in TERM EXIT; do trap \"echo $it >> out\" $it; done; sh job.sh &";

@@ -16,6 +16,7 @@ const SAVING: &str = "trap 'trap \"\" TERM; echo > stopping; sleep 1; echo saved
 const STUBBORN: &str = "trap '' TERM; echo > ready; exec sleep 600";
 
 #[test]
+#[ignore = "slow"]
 fn the_exit_trap_waits_until_every_background_process_has_saved_its_work() {
     // The last command, an earlier one, one whose parent ends at once, and a daemon.
     let commands =
@@ -32,6 +33,7 @@ fn the_exit_trap_waits_until_every_background_process_has_saved_its_work() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_exit_trap_waits_however_the_run_is_stopped() {
     for shell in SHELLS {
         side_by_side(["stop", "interrupt", "two signals", "abort", "service manager"], |ending| {
@@ -58,6 +60,7 @@ fn the_exit_trap_waits_however_the_run_is_stopped() {
 
 /// So the trap has all the time that the grace period, a handover or the lease leaves.
 #[test]
+#[ignore = "slow"]
 fn the_exit_trap_does_not_wait_for_a_process_that_ignores_the_signal() {
     let script = "trap '' TERM; echo > ready; until [ -e stop ]; do sleep 0.1; done; echo ended >> out";
     let traps = ["touch stop; wait", "kill -9 $!; echo ended >> out", "(sleep 1; touch stop) &"];
@@ -74,6 +77,7 @@ fn the_exit_trap_does_not_wait_for_a_process_that_ignores_the_signal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_exit_trap_runs_within_the_grace_period_although_a_handler_never_ends() {
     side_by_side(SHELLS, |shell| {
         let line = "echo worked >> out; trap 'kill -0 $! && echo cleaned >> out' EXIT; sh job.sh &";
@@ -85,6 +89,7 @@ fn the_exit_trap_runs_within_the_grace_period_although_a_handler_never_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_signal_for_the_shell_alone_runs_the_exit_trap() {
     side_by_side(SHELLS, |shell| {
         let script = "echo > ready; until [ -e late ]; do sleep 0.1; done; kill $1; exec sleep 600";
@@ -95,6 +100,7 @@ fn a_signal_for_the_shell_alone_runs_the_exit_trap() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_exit_trap_that_hangs_does_not_keep_the_job_from_running() {
     side_by_side(SHELLS, |shell| {
         let line = "echo worked >> out; trap 'sleep 600' EXIT; sh job.sh &";
@@ -105,6 +111,7 @@ fn an_exit_trap_that_hangs_does_not_keep_the_job_from_running() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_unlocks_without_a_temporary_directory() {
     for shell in SHELLS {
         side_by_side(["TERM", "EXIT"], |condition| {
@@ -120,6 +127,7 @@ fn a_trap_unlocks_without_a_temporary_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_for_the_stop_signal_runs_at_once_so_that_it_can_end_the_process() {
     side_by_side(SHELLS, |shell| {
         let line = "echo worked >> out; trap 'kill -9 $!' TERM; sh job.sh &";

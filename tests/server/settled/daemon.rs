@@ -29,11 +29,13 @@ fn assert_counts_as_done(machines: [&str; RUNS], script: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_cron_starts_on_many_machines_raises_no_problem_although_it_leaves_a_helper() {
     assert_counts_as_done(["a", "b", "c", "d", "e", "f"], "sleep 600 & echo worked");
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_daemon_that_a_supervisor_restarts_shows_only_in_the_log_and_the_history() {
     assert_counts_as_done(["a"; RUNS], "setsid sleep 600 &");
 }

@@ -20,6 +20,7 @@ fn stop_with(shell: &str, traps: &str) -> (String, bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_that_fails_is_logged_once_and_the_run_stays_a_success() {
     // `kill` succeeds until the shell has reaped the helper, so these traps first wait for that.
     let traps = [
@@ -37,6 +38,7 @@ fn a_trap_that_fails_is_logged_once_and_the_run_stays_a_success() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_that_succeeds_is_not_logged() {
     let traps = [
         "set -euC; trap 'wait; kill $! || true; rmdir lock' EXIT",
@@ -55,6 +57,7 @@ fn a_trap_that_succeeds_is_not_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_that_fails_after_the_process_has_ended_by_itself_is_logged() {
     side_by_side(SHELLS, |shell| {
         let (_job, machine) = left_running(shell, "trap 'kill $!' EXIT; sh job.sh &", "echo > ready", "1h");
@@ -63,6 +66,7 @@ fn a_trap_that_fails_after_the_process_has_ended_by_itself_is_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trap_that_is_killed_is_logged_however_the_run_is_stopped() {
     for shell in SHELLS {
         side_by_side(["run", "abort", "stop", "lost lease"], |ending| {

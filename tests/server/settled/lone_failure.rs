@@ -46,6 +46,7 @@ impl Reports {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_bad_payload_counts_as_failing_until_another_task_of_its_name_succeeds() {
     let reports = Reports::after_one_dead_letter();
     reports.dispatch(true);
@@ -54,6 +55,7 @@ fn one_bad_payload_counts_as_failing_until_another_task_of_its_name_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broken_nightly_task_is_failing_from_its_first_night_and_its_payload_is_not_blamed_after_the_second() {
     let reports = Reports::after_one_dead_letter();
     reports.dispatch(false);

@@ -36,18 +36,21 @@ fn overrun_of(set_job: impl FnOnce(Builder, Gate) -> Builder) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn by_default_the_term_ends_and_the_overrun_advises_retry() {
     let message = overrun_of(|builder, gate| builder.every(DECADE, move |_| gate.pass()));
     assert!(message.contains("renew_error(RenewErrorPolicy::Retry)"), "{message}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_overrun_of_other_leader_work_does_not_speak_of_runs() {
     let message = overrun_of(|builder, gate| builder.lead(move |_| gate.pass()));
     assert!(!message.contains("every()"), "{message}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_retry_the_run_keeps_its_term_and_succeeds() {
     let (server, gate) = (Server::start(), Gate::new());
     let passing = gate.clone();

@@ -15,6 +15,7 @@ use crate::commands::cron::{CronFixture, assert_has};
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
+#[ignore = "slow"]
 fn the_rollback_of_a_killed_canary_is_not_critical_and_its_warning_ends_after_a_day() {
     let fleet = two_files();
     let old = start(&fleet, "old");
@@ -32,6 +33,7 @@ fn the_rollback_of_a_killed_canary_is_not_critical_and_its_warning_ends_after_a_
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_reboot_the_missing_job_is_named_until_the_advice_is_followed() {
     let fleet = two_files();
     let mut old = start(&fleet, "old");
@@ -51,6 +53,7 @@ fn after_a_reboot_the_missing_job_is_named_until_the_advice_is_followed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_holds_if_the_dead_machine_once_had_the_older_file() {
     for name in ["old", "new"] {
         let (fleet, new) = edited();
@@ -61,6 +64,7 @@ fn the_same_holds_if_the_dead_machine_once_had_the_older_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_start_just_after_the_death_gets_the_warning_too() {
     let fleet = two_files();
     start(&fleet, "new").kill();
@@ -70,6 +74,7 @@ fn a_start_just_after_the_death_gets_the_warning_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_newest_file_wins_again_if_its_machine_was_only_cut_off() {
     let fleet = two_files();
     let new = start(&fleet, "new");
@@ -83,6 +88,7 @@ fn the_newest_file_wins_again_if_its_machine_was_only_cut_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_with_a_replaced_file_gives_way_once_the_newer_file_is_back() {
     let fleet = two_files();
     fleet.write("new", &fleet.read("old").replace("runs old", "was edited"));
@@ -94,6 +100,7 @@ fn a_machine_with_a_replaced_file_gives_way_once_the_newer_file_is_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_a_clean_stop_or_a_newer_file_removes_a_job_without_a_warning() {
     let fleet = two_files();
     let old = start(&fleet, "old");

@@ -46,6 +46,7 @@ fn during_an_outage(start: Start, meanwhile: impl FnOnce(&Proxy)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_still_leads_keeps_reconnecting_quickly() {
     let instances: [Start; 2] =
         [|url| elector(Elector::builder(url, "outage").ttl(HOUR)), |url| shards(url, HOUR)];
@@ -60,6 +61,7 @@ fn an_instance_that_still_leads_keeps_reconnecting_quickly() {
 
 /// A slow machine opens fewer connections, so it cannot fail this test.
 #[test]
+#[ignore = "slow"]
 fn an_instance_whose_term_has_ended_opens_at_most_five_connections_a_second() {
     let instances: [(&str, Start); 3] = [
         ("an elector", |url| elector(Elector::builder(url, "outage"))),

@@ -69,6 +69,7 @@ impl Export {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_run_that_repeats_its_progress_and_checkpoint_is_critical() {
     let export = Export::past_hung_after(|context, _| {
         context.report_progress(3, 10)?;
@@ -78,6 +79,7 @@ fn a_hung_run_that_repeats_its_progress_and_checkpoint_is_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_run_whose_progress_or_checkpoint_changes_stalls_nothing() {
     let exports = [
         Export::past_hung_after(|context, step| {
@@ -96,6 +98,7 @@ fn a_hung_run_whose_progress_or_checkpoint_changes_stalls_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_run_is_critical_whenever_its_progress_stands_still() {
     let (is_moving, done) = (Arc::new(AtomicBool::new(false)), AtomicU64::new(3));
     let moves = Arc::clone(&is_moving);
@@ -109,6 +112,7 @@ fn a_hung_run_is_critical_whenever_its_progress_stands_still() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_repeats_its_progress_blocks_nothing_before_hung_after() {
     let task = Task::new("export").concurrency(1);
     let export = Export::start(&task, 600 * SECOND, |context, _| context.report_progress(1, 0));

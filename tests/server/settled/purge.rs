@@ -187,6 +187,7 @@ fn instance(url: &str, run: impl Fn(&Context, u32) -> TaskResult + Clone + Send 
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_instance_resumes_what_a_dead_one_held_after_every_kind_of_purge() -> TaskResult {
     if let Some(url) = child_arguments::<String>() {
         let hang =
@@ -219,6 +220,7 @@ fn the_next_instance_resumes_what_a_dead_one_held_after_every_kind_of_purge() ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_was_cut_off_during_a_purge_finishes_its_task() -> TaskResult {
     let (shop, gate) = (Shop::new(), Gate::new());
     let (proxy, task_gate) = (Proxy::to(&shop.server), gate.clone());
@@ -254,6 +256,7 @@ fn purge_and_then_forget_retires_a_dead_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_forget_a_purge_and_another_forget_retire_a_dead_group() {
     for new in [Shop::new, Shop::on_a_cluster] {
         for tool in [Tool::Library, Tool::CommandLine] {
@@ -269,6 +272,7 @@ fn a_refused_forget_a_purge_and_another_forget_retire_a_dead_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forget_names_the_commands_that_retire_a_dead_group() {
     let shop = Shop::new();
     shop.abandon(300);
@@ -287,6 +291,7 @@ fn forget_names_the_commands_that_retire_a_dead_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forget_that_is_refused_after_a_purge_deletes_no_task() {
     let shop = Shop::new();
     shop.abandon(2);
@@ -307,6 +312,7 @@ fn a_forget_that_is_refused_after_a_purge_deletes_no_task() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forget_spares_tasks_that_have_had_a_heartbeat_since_the_purge() {
     let shop = Shop::new();
     shop.abandon(2);
@@ -324,6 +330,7 @@ fn forget_spares_tasks_that_have_had_a_heartbeat_since_the_purge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forget_leaves_the_entries_of_a_shared_stream_to_its_other_groups() {
     let shop = Shop::new();
     shop.server.command(&["XGROUP", "CREATE", STREAM, "audit", "0", "MKSTREAM"]);

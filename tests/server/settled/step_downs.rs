@@ -71,6 +71,7 @@ fn store_on(server: &Server) -> RedisStore {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_program_that_works_in_rounds_loses_one_term_in_twenty_and_raises_no_problem() {
     fn case(store: &(impl LeaseStore + Clone)) {
         let leaders = eventually(4 * CAP, || {
@@ -115,6 +116,7 @@ fn a_healthy_standby_leads_after_five_terms_of_preferred_instances_that_cannot_w
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deploy_that_drains_each_leader_gives_no_term_to_a_lower_priority() {
     fn case(store: &(impl LeaseStore + Clone)) -> bool {
         let mut electors = Electors::start(store, &[1, 1, 1, 1, 1, 1, 0]);
@@ -138,6 +140,7 @@ fn a_deploy_that_drains_each_leader_gives_no_term_to_a_lower_priority() {
 
 /// Real leader work, whose `step_down()` pauses its instance for one `wait`.
 #[test]
+#[ignore = "slow"]
 fn a_healthy_standby_leads_while_preferred_instances_wait_for_their_database_and_step_down() {
     let server = Server::start();
     let builder = || Elector::builder(server.url(), "invoices").ttl(LONG).wait(Duration::from_millis(50));

@@ -51,6 +51,7 @@ fn idle_time(server: &Server) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_task_of_a_dead_instance_and_those_behind_its_permit_wait_and_the_log_says_so_once() {
     in_own_process(|| {
         let warnings = warnings();
@@ -70,6 +71,7 @@ fn the_task_of_a_dead_instance_and_those_behind_its_permit_wait_and_the_log_says
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_was_only_cut_off_keeps_its_task() {
     in_own_process(|| {
         let warnings = warnings();

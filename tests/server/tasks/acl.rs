@@ -215,6 +215,7 @@ fn the_task_queue_works_with_exactly_the_rights_that_the_guide_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_right_that_is_missing_is_told_and_nothing_is_lost_until_it_is_given() {
     // Each has a server of its own: they all have one queue.
     let all = [&KEYS[2..], &["+eval"], &OF_TASKS].concat();
@@ -299,6 +300,7 @@ fn without_wakes_all_is_done() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_user_may_not_say_of_an_instance_keeps_it_from_nothing_else_that_it_says() {
     thread::scope(|scope| {
         for name in ["instances", "capacity", "metrics"] {

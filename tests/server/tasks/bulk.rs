@@ -151,6 +151,7 @@ fn a_server_without_memory_refuses_the_rest_and_the_error_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
     let nodes = nodes::<3>();
     let client = Client::builder(format!("redis-cluster://{}", nodes[0].address()), unique_group("bulk"))

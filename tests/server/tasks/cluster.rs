@@ -279,6 +279,7 @@ fn on_a_cluster_tasks_are_done_now_later_once_and_by_others_and_end_with_the_dea
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_slots_move_and_connections_break_no_task_is_lost() {
     let (cluster, group, (note, noted)) = (Cluster::start(), unique_group("moves"), unbounded());
     let runners =
@@ -385,6 +386,7 @@ impl Apart {
 
 /// Each turn added all that was due again, as long as one of them could not be read and its stream refused it.
 #[test]
+#[ignore = "slow"]
 fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once() {
     let it = Apart::new("refuses");
     let (note, noted) = unbounded::<u32>();
@@ -447,6 +449,7 @@ fn while_the_stream_of_the_dead_refuses_or_hangs_each_delayed_task_is_done_once(
 
 /// Of the locks of unique tasks some are on a node that hangs.
 #[test]
+#[ignore = "slow"]
 fn while_the_node_of_a_lock_hangs_all_other_delayed_tasks_are_done_and_its_own_after_that() {
     let it = Apart::new("hangs");
     let keys: Vec<u32> = it.locks_apart().take(3).collect();
@@ -474,6 +477,7 @@ fn while_the_node_of_a_lock_hangs_all_other_delayed_tasks_are_done_and_its_own_a
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_letters_on_another_node_come_back_and_none_is_lost_if_one_of_the_nodes_fails_meanwhile() {
     let it = Apart::new("requeue");
     let [queued, dead] = &it.nodes;

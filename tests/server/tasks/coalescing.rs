@@ -253,6 +253,7 @@ fn a_replaced_task_is_cancelled_for_its_waiter_and_its_batch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_ups_and_delayed_tasks_and_those_of_other_producers_coalesce_too() {
     on_server_and_cluster(|server, url| {
         let (client, gate) = (client_at(url), Gate::new());

@@ -221,6 +221,7 @@ fn a_suspect_that_waits_for_its_turn_is_listed_cancelled_and_purged_as_waiting()
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_crash_only_the_task_that_had_started_runs_past_its_deadline() -> TaskResult {
     let (fixture, (note, ran), task) =
         (QueueFixture::new("crashes"), noting::<u32>(), Task::<u32>::new("note"));

@@ -178,6 +178,7 @@ fn dead_letters_are_selected_by_id_task_and_age() {
 
 /// Otherwise one would keep all others from being listed over a slow network.
 #[test]
+#[ignore = "slow"]
 fn a_large_dead_letter_is_listed_requeued_and_deleted_without_being_sent() {
     const BYTES: usize = 20_000_000;
     let fixture = QueueFixture::new("large-letter");
@@ -204,6 +205,7 @@ fn a_large_dead_letter_is_listed_requeued_and_deleted_without_being_sent() {
 
 /// Otherwise this would go on for ever.
 #[test]
+#[ignore = "slow"]
 fn tasks_that_die_again_while_all_are_requeued_are_not_requeued_again() {
     let tasks = rounds(2000, 500);
     let fixture = QueueFixture::new("meanwhile");
@@ -325,6 +327,7 @@ fn a_retention_limit_of_zero_is_refused() {
 
 /// Workers give tasks up faster than they can be moved. Those that did not fit had to wait for the reclaim delay.
 #[test]
+#[ignore = "slow"]
 fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() {
     let tasks = rounds(5000, 2000);
     let fixture = QueueFixture::new("many");

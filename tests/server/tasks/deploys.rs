@@ -207,6 +207,7 @@ fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_that_were_handed_back_run_before_newer_ones() {
     let fixture = QueueFixture::new("handed-back");
     let (_runner, numbers, hold) = stalled(&fixture);

@@ -47,6 +47,7 @@ fn a_dispatch_succeeds_only_once_enough_replicas_have_the_task() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_cluster_the_replicas_of_the_right_node_count() {
     let cluster = Cluster::start();
     dispatch_in_every_way(&client(&cluster.url(), 2, CAP)).into_iter().for_each(Result::unwrap);

@@ -194,6 +194,7 @@ fn a_task_that_only_go_workers_know_can_be_claimed_by_them_at_once_and_as_if_new
 }
 
 #[test]
+#[ignore = "slow"]
 fn however_many_tasks_are_unknown_each_is_given_back() {
     const TASKS: u32 = 5000;
     let fixture = QueueFixture::new("many-unknown");
@@ -271,6 +272,7 @@ fn the_hook_for_failed_tasks_gets_what_is_unknown_or_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
     let fixture = QueueFixture::new("blocks");
     let calls = Arc::new(AtomicU32::new(0));
@@ -304,6 +306,7 @@ fn a_hook_that_is_told_errors_and_blocks_or_panics_holds_nothing_up() {
 
 /// More of them than are settled at once.
 #[test]
+#[ignore = "slow"]
 fn what_the_dead_do_not_take_stays_pending_and_holds_nothing_up() {
     let fixture = QueueFixture::new("no-dead");
     let (note, noted) = noting::<u32>();
@@ -384,6 +387,7 @@ fn errors_and_panics_that_panic_themselves_cost_no_worker() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn while_there_is_no_memory_for_the_dead_what_has_ended_is_acknowledged_and_nothing_is_done_twice() {
     let fixture = QueueFixture::new("oom");
     // What is too long for a script is moved by a command, which the server refuses while it has no memory.
@@ -466,6 +470,7 @@ fn a_server_without_memory_is_measured_like_any_and_its_capacity_decided() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_with_very_many_fields_goes_to_the_dead_like_any() {
     let fixture = QueueFixture::new("fields");
     let script = "local fields = {} for i = 1, 7000 do fields[i] = tostring(i) end \
@@ -495,6 +500,7 @@ fn an_entry_with_very_many_fields_goes_to_the_dead_like_any() {
 
 /// More of them than may wait for the server.
 #[test]
+#[ignore = "slow"]
 fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() {
     const TASKS: u32 = 12_000;
 

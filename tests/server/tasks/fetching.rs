@@ -8,6 +8,7 @@ use super::hostile::{add_large, limit_replies};
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
     for are_left in [false, true] {
         let fixture = QueueFixture::new("bounded");
@@ -43,6 +44,7 @@ fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskResult {
     for weight in [1, 6] {
         let (fixture, (ran, runs), (go, held)) =

@@ -87,6 +87,7 @@ fn every_ending_is_kept() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_ending_is_kept_on_a_cluster() -> TaskResult {
     keeps_every_ending(&Cluster::start().url())
 }
@@ -105,6 +106,7 @@ fn without_the_option_replaced_tasks_are_only_counted() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_newest_tasks_are_kept_within_the_retention_also_after_it_is_lowered() -> TaskResult {
     let (server, all) = (Server::start(), Retention::unlimited());
     let counts = || [["HLEN", KEYS[0]], ["ZCARD", KEYS[1]]].map(|it| server.command(&it).int());

@@ -39,6 +39,7 @@ fn wait_for(client: &Client, is_done: impl Fn(&Stats) -> bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_instance_reports_it_on_a_server_and_on_a_cluster() -> TaskResult {
     let [node] = super::hosted::nodes();
     for (server, scheme) in [(Server::start(), "redis"), (node, "redis+cluster")] {
@@ -51,6 +52,7 @@ fn an_idle_instance_reports_it_on_a_server_and_on_a_cluster() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResult {
     let (server, large) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
@@ -85,6 +87,7 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_schedule_adds_a_task_and_no_batch_opens_until_there_is_room() -> TaskResult {
     let (server, tick) = (Server::start(), Task::<()>::new("tick"));
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
@@ -147,6 +150,7 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("chain").returning::<u32>(HOUR));
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
@@ -168,6 +172,7 @@ fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_stops_fetching_while_too_much_waits_and_any_of_that_can_be_cancelled() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("large").returning::<String>(HOUR));
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;

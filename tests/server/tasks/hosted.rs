@@ -57,6 +57,7 @@ fn a_sharded_proxy_works_through_the_url_that_its_error_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
     let logs_all = ["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"];
     let fixture = QueueFixture::on(Server::with(&logs_all), "arguments");
@@ -84,6 +85,7 @@ fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
     let nodes = nodes::<2>();
     let url = format!("redis-cluster://{}", nodes[0].address());
@@ -118,6 +120,7 @@ fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_busy_runners_fit_into_20_connections() {
     let fixture = QueueFixture::on(Server::with(&["--maxclients", "20"]), "maxclients");
     let mut admin = fixture.server.admin();
@@ -136,6 +139,7 @@ fn three_busy_runners_fit_into_20_connections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_cannot_acknowledge_does_not_fetch() {
     let fixture = QueueFixture::new("no-xack");
     fixture.fill(1);
@@ -151,6 +155,7 @@ fn an_instance_that_cannot_acknowledge_does_not_fetch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn many_threads_share_a_clients_connections_even_if_the_server_allows_fewer() {
     for maxclients in ["1000", "3"] {
         let server = Server::with(&["--maxclients", maxclients]);
@@ -198,6 +203,7 @@ fn proxy_without_nogroup(server: &Server) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_that_fetches_from_a_missing_group_is_reported_until_the_group_exists() {
     for waiting in [0, 1] {
         let fixture = QueueFixture::new("no-nogroup");

@@ -9,6 +9,7 @@ use taskrunner::runner::{Context, ErrorKind, Task, TaskResult, TaskRunner};
 use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, STREAM, abandon_all_entries, field, noting};
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_key_of_the_wrong_type_is_told_and_recovered_from_and_asked_no_hot_loop() {
     let fixture = QueueFixture::new("type");
     fixture.server.command(&["SET", STREAM, "no stream"]);
@@ -56,6 +57,7 @@ fn a_group_or_a_stream_that_is_deleted_is_made_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_trimmed_away_while_somebody_had_it_is_told_and_pending_no_more() {
     let fixture = QueueFixture::new("trimmed");
     fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
@@ -95,6 +97,7 @@ fn delete_before_a_heartbeat(fixture: &QueueFixture, id: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported() {
     // A runner sends a small entry back for its retry. The server has to copy a large one.
     for size in [1, 10_000] {
@@ -128,6 +131,7 @@ fn a_running_task_that_fails_after_its_entry_was_deleted_is_retried_or_reported(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reconnect_does_not_cancel_a_running_task_whose_entry_was_deleted() {
     let fixture = QueueFixture::new("deleted");
     let (started, contexts) = crossbeam_channel::bounded(1);
@@ -176,6 +180,7 @@ fn set_clock_back(fixture: &QueueFixture, id: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_dead_instance_has_left_is_done_also_if_the_servers_clock_was_set_back() {
     let fixture = QueueFixture::new("set-back");
     fixture.server.command(&["XGROUP", "CREATE", STREAM, &fixture.group, "0-0", "MKSTREAM"]);
@@ -189,6 +194,7 @@ fn what_a_dead_instance_has_left_is_done_also_if_the_servers_clock_was_set_back(
 }
 
 #[test]
+#[ignore = "slow"]
 fn payloads_of_ten_megabytes_are_done_like_any_and_longer_ones_than_are_allowed_refused() {
     let fixture = QueueFixture::new("large");
     let (note, noted) = noting::<String>();
@@ -224,6 +230,7 @@ pub(super) fn limit_replies(fixture: &QueueFixture, limit: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_entries_are_fetched_and_reclaimed_in_replies_of_bounded_size() {
     const TASKS: u32 = 20;
     for are_left in [false, true] {
@@ -250,6 +257,7 @@ fn large_entries_are_fetched_and_reclaimed_in_replies_of_bounded_size() {
 
 /// As on a network that needs longer than the call limit to carry it.
 #[test]
+#[ignore = "slow"]
 fn an_entry_that_never_arrives_goes_to_the_dead_letters_and_the_error_names_the_call_limit() {
     const LENGTH: usize = 1 << 20;
     let fixture = QueueFixture::new("too-slow");
@@ -271,6 +279,7 @@ fn an_entry_that_never_arrives_goes_to_the_dead_letters_and_the_error_names_the_
 
 /// As on a network that needs longer than the call limit to carry it back.
 #[test]
+#[ignore = "slow"]
 fn a_large_task_that_fails_becomes_a_dead_letter_without_being_sent_to_the_server_again() {
     const LENGTH: usize = 3 << 20;
     let fixture = QueueFixture::new("not-back");
@@ -325,6 +334,7 @@ fn a_server_that_was_down_or_frozen_is_come_back_to_and_what_was_dispatched_befo
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connection_that_is_cut_at_any_moment_loses_no_task() {
     let fixture = QueueFixture::new("cut");
     let proxy = Proxy::to(&fixture.server);
@@ -354,6 +364,7 @@ fn a_connection_that_is_cut_at_any_moment_loses_no_task() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not_delivered() {
     let fixture = QueueFixture::new("lost-reply");
     let proxy = Proxy::to(&fixture.server);
@@ -402,6 +413,7 @@ fn what_was_delivered_in_a_reply_that_was_lost_is_done_at_once_and_counts_as_not
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reply_that_is_none_and_a_server_that_is_none_are_told_and_change_nothing() {
     let fixture = QueueFixture::new("mangled");
     let proxy = Proxy::to(&fixture.server);

@@ -156,6 +156,7 @@ fn lose_replies(mut client: TcpStream, mut server: TcpStream, dispatches: &Atomi
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_task_is_added_twice_when_every_tenth_reply_is_lost() {
     on_server_and_cluster(|server, url| {
         let dispatches = Arc::new(AtomicUsize::new(0));

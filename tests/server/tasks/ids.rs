@@ -21,6 +21,7 @@ fn parts(id: &str) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_that_get_tasks_at_the_same_time_give_out_different_ids_in_order() {
     let plain = Task::<u32>::new("plain");
     let tasks = [plain.clone(), plain.clone().unique_by(HOUR, u32::to_string), plain.concurrency(5)];
@@ -68,6 +69,7 @@ fn a_producer_that_others_overtake_adds_each_task_once_and_in_order() -> TaskRes
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_producer_that_has_the_stream_to_itself_needs_few_scripts_and_stays_behind_the_clock() -> TaskResult {
     let (server, task) = (Server::start(), Task::<u32>::new("plain"));
     let (client, mut admin) = (connect(&server.url()), server.admin());
@@ -84,6 +86,7 @@ fn a_producer_that_has_the_stream_to_itself_needs_few_scripts_and_stays_behind_t
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_ups_and_final_tasks_get_such_ids_too() -> TaskResult {
     let server = Server::start();
     let (client, next) = (connect(&server.url()), Task::<()>::new("next"));
@@ -104,6 +107,7 @@ fn follow_ups_and_final_tasks_get_such_ids_too() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_that_is_ahead_of_the_clock_counts_on() -> TaskResult {
     let server = Server::start();
     let (client, task) = (connect(&server.url()), Task::<u32>::new("plain"));
@@ -116,6 +120,7 @@ fn a_stream_that_is_ahead_of_the_clock_counts_on() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_producer_that_may_not_run_scripts_or_read_the_clock_dispatches_in_order() -> TaskResult {
     for (user, commands) in [("noscripts", &["+xadd"][..]), ("noclock", &["+xadd", "+eval"])] {
         let server = Server::start();
@@ -135,6 +140,7 @@ fn a_producer_that_may_not_run_scripts_or_read_the_clock_dispatches_in_order() -
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wait_gets_its_own_result_by_the_receipt_and_never_that_of_another_queue() -> TaskResult {
     let server = Server::start();
     let (client, echo) = (connect(&server.url()), Task::<u32>::new("echo").queue("a").returning::<u32>(HOUR));

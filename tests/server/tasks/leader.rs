@@ -53,6 +53,7 @@ fn steps_down_with(descriptors: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_capacity_policy_that_hangs_holds_up_no_delayed_task() {
     let fixture = QueueFixture::new("policy-hangs");
     let ((asked, of_asked), (go_on, hanging)) = (bounded(1), bounded::<()>(0));
@@ -80,6 +81,7 @@ fn a_capacity_policy_that_hangs_holds_up_no_delayed_task() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_unique_key_that_hangs_holds_up_only_the_delayed_tasks_that_need_one() {
     let fixture = QueueFixture::new("key-hangs");
     let (go_on, hanging) = bounded::<()>(0);

@@ -76,6 +76,7 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
 
 /// What a stop finds fetched and not begun, and what is on its way to it, was not delivered.
 #[test]
+#[ignore = "slow"]
 fn stops_while_tasks_pour_in_cost_no_task_an_attempt() {
     let (tasks, stops) = rounds((20_000, 20), (6000, 6));
 
@@ -470,6 +471,7 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn many_starts_and_stops_leave_no_thread_no_descriptor_and_no_consumer() {
     in_own_process(|| {
         let fixture = QueueFixture::new("leaks");

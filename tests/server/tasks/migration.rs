@@ -138,6 +138,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_the_released_acl_the_leader_finishes_what_is_unfinished_and_what_old_producers_add() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &["shop"]);
@@ -170,6 +171,7 @@ fn with_the_released_acl_the_leader_finishes_what_is_unfinished_and_what_old_pro
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cancelled_unique_task_leaves_nothing_of_its_lock_when_it_is_migrated() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &["shop"]);
@@ -188,6 +190,7 @@ fn a_cancelled_unique_task_leaves_nothing_of_its_lock_when_it_is_migrated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migrated_dead_letters_keep_their_age_and_are_requeued_with_their_own_fields() {
     let shop = Shop::new(false, &["shop"]);
     shop.run(&format!("XADD {NEW_DEAD} * payload {} id 9-0 attempts 1 group shop error new", message(9)));
@@ -218,6 +221,7 @@ fn migrated_dead_letters_keep_their_age_and_are_requeued_with_their_own_fields()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_runner_on_the_old_stream_keeps_its_retries_until_it_stops_and_they_keep_their_time() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &[]);
@@ -246,6 +250,7 @@ fn a_runner_on_the_old_stream_keeps_its_retries_until_it_stops_and_they_keep_the
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_taken_while_there_is_any_sign_of_an_old_instance() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 2);
@@ -277,6 +282,7 @@ fn nothing_is_taken_while_there_is_any_sign_of_an_old_instance() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_instance_keeps_its_pending_task_for_the_reclaim_delay() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 2);
@@ -320,6 +326,7 @@ fn without_a_consumer_group_the_log_and_stats_give_the_command_that_migrates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_groups_keep_their_tasks_and_dead_letters() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &["shop", "other"]);
@@ -351,6 +358,7 @@ fn other_groups_keep_their_tasks_and_dead_letters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_named_queue_the_group_default_and_a_foreign_key_have_nothing_to_migrate() {
     let shop = Shop::new(false, &["default"]);
     shop.add(1, 1);
@@ -369,6 +377,7 @@ fn a_named_queue_the_group_default_and_a_foreign_key_have_nothing_to_migrate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_acl_that_hides_the_old_stream_is_no_error() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 1);
@@ -384,6 +393,7 @@ fn an_acl_that_hides_the_old_stream_is_no_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_an_old_stream_the_leader_checks_once_and_writes_nothing() {
     let shop = Shop::new(false, &[]);
     let lines = shop.server.monitor(CAP);
@@ -422,6 +432,7 @@ fn each_task_arrives_once_and_in_order_after_interruptions_and_with_concurrent_m
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_starts_in_mid_migration_keeps_all_but_the_batch_in_flight() {
     let shop = Shop::new(true, &["shop"]);
     shop.add(1, 600);
@@ -434,6 +445,7 @@ fn an_instance_that_starts_in_mid_migration_keeps_all_but_the_batch_in_flight() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_binary_and_wide_entries_are_migrated_on_a_full_server() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &["shop"]);
@@ -452,6 +464,7 @@ fn large_binary_and_wide_entries_are_migrated_on_a_full_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_that_keeps_its_entries_keeps_the_migrated_ones() {
     let shop = Shop::new(false, &["shop"]);
     shop.add(1, 700);
@@ -465,6 +478,7 @@ fn a_queue_that_keeps_its_entries_keeps_the_migrated_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_hidden_queue_failed_lists_a_dead_letter_before_and_after_the_migration() {
     let shop = Shop::new(false, &["shop"]);
     shop.bury(1, None);

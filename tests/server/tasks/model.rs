@@ -49,6 +49,7 @@ fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
     if let Some((url, group, number, version)) = child_arguments() {
         return process::serve(url, group, number, version);

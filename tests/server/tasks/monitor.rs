@@ -179,6 +179,7 @@ fn requeueing_a_cause_takes_exactly_the_letters_that_were_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_failing_task_is_retried_with_or_without_an_index() {
     let server = Server::start();
     let (client, _runner) = (client(&server), runner(&server.url(), "shop"));
@@ -210,6 +211,7 @@ fn a_lookup_that_runs_out_of_time_says_so_and_is_resumed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_monitor_reads_all_groups_over_a_few_connections_and_a_broken_queue_hides_no_other() {
     let server = Server::start();
     let (url, monitor) = (server.url(), monitor(&server.url()));

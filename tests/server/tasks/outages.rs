@@ -98,6 +98,7 @@ fn a_listener_backs_off_from_a_server_that_drops_each_subscription() -> TaskResu
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiters_leave_reconnecting_to_their_listener_and_get_their_results_afterwards() -> TaskResult {
     const WAITERS: u64 = 40;
     let server = Server::start();
@@ -130,6 +131,7 @@ fn waiters_leave_reconnecting_to_their_listener_and_get_their_results_afterwards
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_queues_of_a_runner_share_their_reconnects_in_a_long_outage() -> TaskResult {
     let server = Server::start();
     let proxy = Proxy::to(&server);

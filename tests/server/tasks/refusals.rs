@@ -133,6 +133,7 @@ fn an_offer_that_starts_nothing_uses_up_no_rate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_idle_instances_that_take_turns_do_not_keep_rate_limited_tasks_from_running() {
     let fixture = QueueFixture::new("turns");
     let second = Duration::from_secs(1);

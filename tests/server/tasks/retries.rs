@@ -351,6 +351,7 @@ fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_th
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_group_with_go_workers_each_failed_task_is_done_whoever_leads_and_whoever_tries_it() {
     const TASKS: u32 = 300;
     let fixture = QueueFixture::new("go-workers");

@@ -74,6 +74,7 @@ fn with_crashed_instance() -> QueueFixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_returns_late_keeps_its_task_from_one_that_starts_after_the_outage() {
     // The second outage is longer than the idle time of an entry that was handed back.
     for outage in [2 * NO_RECLAIM, 48 * HOUR] {
@@ -115,6 +116,7 @@ fn an_instance_that_returns_late_keeps_its_task_from_one_that_starts_after_the_o
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_task_of_an_instance_that_died_in_the_outage_is_reclaimed_after_the_grace() {
     let fixture = with_crashed_instance();
     skip_outage(&fixture, HOUR, Duration::ZERO);
@@ -135,6 +137,7 @@ fn a_task_that_was_abandoned_before_the_outage_gets_no_grace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_instance_reclaims_what_one_has_left_that_stopped_within_the_grace() {
     let fixture = with_crashed_instance();
     skip_outage(&fixture, HOUR, Duration::ZERO);

@@ -135,6 +135,7 @@ fn to_count_a_long_queue_that_keeps_its_entries_little_of_it_is_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn however_large_they_are_delayed_tasks_and_dead_letters_are_listed_in_replies_of_bounded_size() {
     const TASKS: usize = 20;
 

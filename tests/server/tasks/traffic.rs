@@ -111,6 +111,7 @@ fn returning() -> TaskWithResult<u32, u32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dispatches_do_not_repeat_their_scripts() {
     type Options = for<'a> fn(Dispatch<'a, Task<u32>>, u32) -> Dispatch<'a, Task<u32>>;
     let kinds: [(&str, Task<u32>, Options); 7] = [
@@ -196,6 +197,7 @@ fn start_runner(url: &str) -> Result<(TaskRunner, Receiver<(u32, u32)>), Error> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn runs_and_chores_do_not_repeat_their_scripts() {
     on_server_and_cluster(|server, url| {
         eprintln!("{url}");

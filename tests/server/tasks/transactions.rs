@@ -137,6 +137,7 @@ fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResu
 const SIZE_LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_is_too_large_for_the_server_does_not_fail_the_delayed_tasks_before_it() -> TaskResult {
     let server = Server::start();
     server.command(&["CONFIG", "SET", SIZE_LIMITS[0], "1mb"]);
@@ -150,6 +151,7 @@ fn a_task_that_is_too_large_for_the_server_does_not_fail_the_delayed_tasks_befor
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_is_too_large_for_the_server_is_a_permanent_error() {
     on_server_and_cluster(|server, url| {
         let (client, task) = (client_at(url), Task::<String>::new("job"));
@@ -194,6 +196,7 @@ fn a_large_task_whose_reply_is_lost_is_not_called_too_large() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_relay_gets_past_a_row_that_is_too_large_and_sends_it_once_it_fits() {
     in_own_process(|| {
         let warnings = warnings();

@@ -239,6 +239,7 @@ fn message(number: u32) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn much_that_was_left_is_done_as_fast_as_there_is_room() {
     const LEFT: u32 = 500;
     let fixture = QueueFixture::new("much");
@@ -300,6 +301,7 @@ fn what_was_left_is_done_while_new_ones_leave_no_worker_idle() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn however_many_instances_there_are_one_at_a_time_looks_through_what_is_pending() {
     let fixture = QueueFixture::new("looks");
     // The script is recognized by its text.

@@ -442,7 +442,7 @@ fn a_step_down_whose_pause_ends_before_the_attempt_in_flight_does_not_wait_for_t
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let server = Server::start();
     let store = RedisStore::open(&server.url()).expect("a good url");

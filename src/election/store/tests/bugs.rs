@@ -153,7 +153,7 @@ const BUGS: [Bug; 14] = [
 ];
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_test_fails_for_every_bug_that_is_planted_in_the_scripts() {
     for bug in BUGS {
         PLANTED_BUG.set(bug.lua());

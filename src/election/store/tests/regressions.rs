@@ -21,7 +21,7 @@ fn on_every_store(test: impl Fn(&TestStore<'_>)) {
 
 /// Seen elsewhere: a former leader renewed, overwrote or deleted the lease of another instance.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn other_instances_and_earlier_terms_never_change_the_expiry_of_a_lease() {
     on_every_store(|store| {
         let group = group();
@@ -48,7 +48,7 @@ fn other_instances_and_earlier_terms_never_change_the_expiry_of_a_lease() {
 
 /// Seen elsewhere: a renewal created a lease if there was none, so its holder never noticed the gap.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_renewal_after_the_lease_expired_creates_none() {
     on_every_store(|store| {
         for another in [false, true] {
@@ -72,7 +72,7 @@ fn a_renewal_after_the_lease_expired_creates_none() {
 
 /// Seen elsewhere: the holder was compared in one command and the lease deleted in another.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_release_never_deletes_a_lease_that_another_client_writes_at_the_same_time() {
     let server = Server::start();
     let (mut a, mut admin) = (instance(&server.url(), "a"), server.admin());
@@ -99,7 +99,7 @@ fn a_release_never_deletes_a_lease_that_another_client_writes_at_the_same_time()
 
 /// Seen elsewhere: an expiry of zero or less deleted the lease, and a missing one kept everybody out for ever.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn every_lease_has_an_expiry_of_at_most_its_ttl_even_after_somebody_removed_it() {
     let server = Server::start();
     // The shortest ttl, one that is not a whole number of milliseconds, and the longest.

@@ -200,7 +200,7 @@ fn data_set(server: &Server) -> String {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 pub(super) fn in_another_data_set_even_the_own_lease_is_parked() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
@@ -214,7 +214,7 @@ pub(super) fn in_another_data_set_even_the_own_lease_is_parked() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_new_data_set_is_recorded_after_renewals_for_the_longest_ttl() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
@@ -238,7 +238,7 @@ fn a_new_data_set_is_recorded_after_renewals_for_the_longest_ttl() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_set() {
     let server = Server::start();
     let a = instance(&server.url(), "a").strict(0);
@@ -270,7 +270,7 @@ pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_se
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 pub(super) fn a_lease_that_vanished_is_parked_by_everyone_but_its_holder() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
@@ -298,7 +298,7 @@ pub(super) fn a_lease_that_vanished_is_parked_by_everyone_but_its_holder() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_parked_lease_that_vanished_is_parked_again() {
     let server = Server::start();
     let (mut a, mut b) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
@@ -313,7 +313,7 @@ fn a_parked_lease_that_vanished_is_parked_again() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn after_the_clock_was_set_back_no_lease_lasts_longer_than_the_longest_ttl() {
     let server = Server::start();
     let (mut a, mut b) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
@@ -336,7 +336,7 @@ fn after_the_clock_was_set_back_no_lease_lasts_longer_than_the_longest_ttl() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_win_without_a_quorum_is_released_without_a_notification() {
     let server = Server::start();
     let replica = replica_of(&server);
@@ -359,7 +359,7 @@ fn a_win_without_a_quorum_is_released_without_a_notification() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
     let server = Server::start();
     let replica = replica_of(&server);
@@ -382,7 +382,7 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 pub(super) fn a_replica_is_refused_if_none_is_configured() {
     let server: Server = Server::start();
     let mut a: TestInstance = instance(&server.url(), "a").strict(0);
@@ -398,7 +398,7 @@ pub(super) fn a_replica_is_refused_if_none_is_configured() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_replica_counts_before_it_has_synced() {
     let (server, [_stays, cut_off]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(2);
@@ -413,7 +413,7 @@ fn a_replica_counts_before_it_has_synced() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_second_extra_replica_is_refused() {
     let (server, [_configured, _extra]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(1);
@@ -430,7 +430,7 @@ fn a_second_extra_replica_is_refused() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_term_outlasts_the_replacement_of_a_replica_and_then_the_loss_of_another() {
     let (server, [old, other]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(2);
@@ -454,7 +454,7 @@ fn a_term_outlasts_the_replacement_of_a_replica_and_then_the_loss_of_another() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_renewal_waits_for_the_quorum_of_the_counted_replicas() {
     let (server, [_prompt, slow, hung]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(2);
@@ -475,7 +475,7 @@ fn a_renewal_waits_for_the_quorum_of_the_counted_replicas() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn with_one_more_replica_neither_half_of_a_partition_has_a_quorum() {
     let (server, [stays, promoted, moved]) = primary_with();
     let mut a: TestInstance = instance(&server.url(), "a").strict(2);
@@ -517,7 +517,7 @@ fn follow(replica: &Server, primary: &Server) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_old_primary_that_gets_a_replica_back_parks_the_lease() {
     let (old, [new, moved]) = primary_with();
     let (mut a, mut b) = (instance(&old.url(), "a").strict(2), instance(&new.url(), "b").strict(2));
@@ -539,7 +539,7 @@ fn an_old_primary_that_gets_a_replica_back_parks_the_lease() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_replica_that_returns_during_the_wait_does_not_confirm_a_win() {
     let (server, [replica]) = primary_with();
     // After a diskless sync, the first acknowledgement can take a second.
@@ -559,7 +559,7 @@ fn a_replica_that_returns_during_the_wait_does_not_confirm_a_win() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_largest_longest_ttl_of_a_group_counts() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
@@ -579,7 +579,7 @@ fn the_largest_longest_ttl_of_a_group_counts() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn without_a_right_for_strict_mode_the_error_names_it_and_nobody_wins() {
     let server = Server::start();
     let _replica = replica_of(&server);
@@ -600,7 +600,7 @@ fn without_a_right_for_strict_mode_the_error_names_it_and_nobody_wins() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_unconfirmed_win_is_no_leader_and_no_term() {
     use crate::election::{history, inspect};
 
@@ -629,7 +629,7 @@ fn an_unconfirmed_win_is_no_leader_and_no_term() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_renewal_that_is_repeated_after_script_flush_still_needs_its_replicas() {
     let (server, [replica]) = primary_with::<1>();
     let mut a = instance(&server.url(), "a").strict(1);

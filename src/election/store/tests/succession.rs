@@ -47,7 +47,7 @@ impl Fleet {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn priorities_yield_to_short_terms_unless_a_deploy_or_runs_explain_them() {
     for (case, priorities, standbys, has_runs, yields) in [
         ("a restart loop", &[1; 5][..], 1, false, true),
@@ -67,7 +67,7 @@ fn priorities_yield_to_short_terms_unless_a_deploy_or_runs_explain_them() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn step_downs_and_resignations_do_not_make_a_group_unstable() {
     for ending in ["stepped_down", "resigned"] {
         let mut fleet = Fleet::new();
@@ -78,7 +78,7 @@ fn step_downs_and_resignations_do_not_make_a_group_unstable() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_step_down_gives_a_turn_after_five_short_terms_however_the_others_ended() {
     for (endings, has_turn) in [
         (&["stepped_down"; 5][..], true),
@@ -103,7 +103,7 @@ fn a_step_down_gives_a_turn_after_five_short_terms_however_the_others_ended() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn after_an_outage_an_instance_waits_five_seconds_for_a_higher_priority() {
     for (case, priority, standbys, ending, after_outage, waits) in [
         ("a standby whose entry has expired", 1, 1, "stopped", true, true),
@@ -129,7 +129,7 @@ fn after_an_outage_an_instance_waits_five_seconds_for_a_higher_priority() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_group_that_shrinks_leader_by_leader_is_not_unstable() {
     let mut fleet = Fleet::new();
     fleet.term(0, 8, "stopped");
@@ -141,7 +141,7 @@ fn a_group_that_shrinks_leader_by_leader_is_not_unstable() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
     let mut fleet = Fleet::new();
     (0..6).for_each(|_| fleet.term(0, 1, "stopped"));
@@ -156,7 +156,7 @@ fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_clean_term_ends_the_report_of_failures_and_only_a_step_down_that_of_a_restart_loop() {
     for (ending, terms, next_ending, is_still_reported) in [
         ("lead_ended", 6, "stopped", false),

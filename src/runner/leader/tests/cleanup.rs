@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn consumers_that_are_gone_are_deleted_unless_they_have_something_pending() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -29,7 +29,7 @@ fn consumers_that_are_gone_are_deleted_unless_they_have_something_pending() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_together() {
     const DEAD: &str = "tests:queue:dead";
     let server = Server::start();
@@ -67,7 +67,7 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn dead_letters_of_format_1_are_spared_wherever_they_are_and_do_not_count_towards_the_limit() {
     const DEAD: &str = "tests:queue:dead";
     let server = Server::start();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_decision_is_published_when_it_changes_whatever_stands_there() {
     let server = Server::start();
     let wanted = Arc::new(std::sync::atomic::AtomicU32::new(7));
@@ -36,7 +36,7 @@ fn a_decision_is_published_when_it_changes_whatever_stands_there() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn of_one_term_no_decision_is_published_after_a_later_one_nor_twice() {
     let server = Server::start();
     let mut leader = Leader::with_policy(&server, Some(Box::new(|_| 9))).holds(&server);
@@ -69,7 +69,7 @@ fn of_one_term_no_decision_is_published_after_a_later_one_nor_twice() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_leader_without_a_policy_takes_back_once_what_an_earlier_one_decided() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);

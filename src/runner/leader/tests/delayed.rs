@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_entries_are_added_and_then_removed_and_a_lock_is_kept_only_with_its_task() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -32,7 +32,7 @@ fn in_a_cluster_entries_are_added_and_then_removed_and_a_lock_is_kept_only_with_
 
 /// A lock is beside no mark: what bars an old leader from it is its own clock.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_whose_term_has_ended_takes_no_lock_and_releases_none() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -62,7 +62,7 @@ fn in_a_cluster_whose_term_has_ended_takes_no_lock_and_releases_none() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_a_lock_that_is_refused_holds_up_only_its_own_task() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -104,7 +104,7 @@ fn in_a_cluster_a_lock_that_is_refused_holds_up_only_its_own_task() {
 
 /// What nobody knows whether it was added is added again: its own lock does not keep it out.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_a_lock_of_an_attempt_without_an_answer_does_not_lose_the_task() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -119,7 +119,7 @@ fn in_a_cluster_a_lock_of_an_attempt_without_an_answer_does_not_lose_the_task() 
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn of_two_who_believe_that_they_lead_and_move_at_once_each_entry_is_moved_once() {
     let server = Server::start();
     let old = Leader::new(&server).holds(&server);
@@ -148,7 +148,7 @@ fn of_two_who_believe_that_they_lead_and_move_at_once_each_entry_is_moved_once()
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn two_schedulers_of_one_term_move_each_entry_once() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -165,7 +165,7 @@ fn two_schedulers_of_one_term_move_each_entry_once() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn what_is_cancelled_between_the_look_and_the_move_never_runs() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -178,7 +178,7 @@ fn what_is_cancelled_between_the_look_and_the_move_never_runs() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn what_is_due_to_the_microsecond_is_moved_in_order_and_the_rest_is_waited_for() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -201,7 +201,7 @@ fn what_is_due_to_the_microsecond_is_moved_in_order_and_the_rest_is_waited_for()
 
 /// Each payload could be as large as a message may be: hundreds of them fit into no call.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn tasks_that_do_not_fit_into_one_call_are_moved_in_several() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -230,7 +230,7 @@ fn makes_due(server: &Server) -> bool {
 
 /// As on a slow network, on which it takes longer than a call may.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_task_that_is_too_large_for_any_call_is_put_off_and_holds_up_nothing_behind_it() {
     for is_cluster in [false, true] {
         let server = Server::start();
@@ -252,7 +252,7 @@ fn a_task_that_is_too_large_for_any_call_is_put_off_and_holds_up_nothing_behind_
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_task_that_is_too_large_for_any_call_becomes_a_dead_letter_after_some_attempts() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -277,7 +277,7 @@ fn a_task_that_is_too_large_for_any_call_becomes_a_dead_letter_after_some_attemp
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn an_entry_becomes_the_message_that_a_dispatch_would_have_written_and_its_payload_keeps_its_text() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -314,7 +314,7 @@ fn an_entry_becomes_the_message_that_a_dispatch_would_have_written_and_its_paylo
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_unique_task_that_is_due_takes_its_lock_and_is_dropped_and_told_where_another_has_it() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -334,7 +334,7 @@ fn a_unique_task_that_is_due_takes_its_lock_and_is_dropped_and_told_where_anothe
 
 /// Of two leaders one may be older: both must know the lock of an entry for its own.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_lock_of_a_delayed_task_has_the_value_that_every_leader_gives_it() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -352,7 +352,7 @@ fn the_lock_of_a_delayed_task_has_the_value_that_every_leader_gives_it() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn what_cannot_be_read_goes_to_the_dead_and_holds_up_nothing_behind_it() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -372,7 +372,7 @@ fn what_cannot_be_read_goes_to_the_dead_and_holds_up_nothing_behind_it() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_key_of_the_wrong_type_loses_no_delayed_task() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -394,7 +394,7 @@ fn a_key_of_the_wrong_type_loses_no_delayed_task() {
 
 /// Tasks can only leave such a server by being done.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn delayed_tasks_are_moved_on_a_server_that_has_no_memory_left() {
     for is_cluster in [false, true] {
         let server = Server::start();
@@ -414,7 +414,7 @@ fn delayed_tasks_are_moved_on_a_server_that_has_no_memory_left() {
 /// However long the server refuses the dead letters, all other tasks are moved; and so they are for a user who may not write
 /// there.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "slow, needs a server"]
 fn what_the_dead_refuse_stays_and_holds_up_nothing_behind_it_however_many_they_are() {
     let poison = 2 * MAX_ENTRIES + 100;
     for (is_cluster, is_of_rights) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -478,7 +478,7 @@ fn what_the_dead_refuse_stays_and_holds_up_nothing_behind_it_however_many_they_a
 
 /// Nothing is rolled back: what was done before the refusal, each turn would do again.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_user_who_lacks_any_right_that_a_move_needs_moves_nothing_at_all() {
     for is_cluster in [false, true] {
         let server = Server::start();
@@ -513,7 +513,7 @@ fn a_user_who_lacks_any_right_that_a_move_needs_moves_nothing_at_all() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn without_the_right_to_its_lock_a_unique_task_stays_and_all_others_are_moved() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -529,7 +529,7 @@ fn without_the_right_to_its_lock_a_unique_task_stays_and_all_others_are_moved() 
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn failed_tasks_that_are_due_are_moved_in_order_in_calls_of_bounded_size_and_the_next_one_is_waited_for() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -552,7 +552,7 @@ fn failed_tasks_that_are_due_are_moved_in_order_in_calls_of_bounded_size_and_the
 
 /// Nothing is rolled back: what was added before the refusal would be added again and again.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_user_who_lacks_any_right_that_it_needs_moves_no_failed_task() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -571,7 +571,7 @@ fn a_user_who_lacks_any_right_that_it_needs_moves_no_failed_task() {
 
 /// A right, or the term, is lost between the two.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_what_was_added_and_is_surely_not_removed_is_taken_back() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -612,7 +612,7 @@ fn in_a_cluster_what_was_added_and_is_surely_not_removed_is_taken_back() {
 
 /// Nobody knows whether it was removed: without it the task could be nowhere.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_what_was_added_stays_where_nobody_knows_whether_it_was_removed() {
     let server = Server::start();
     let mut leader = Leader::new(&server);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn what_a_leader_without_the_lease_or_with_an_old_token_sends_changes_nothing() {
     let server = Server::start();
     let mut leader = Leader::with_policy(&server, Some(Box::new(|_| 3))).holds(&server);
@@ -51,7 +51,7 @@ fn what_a_leader_without_the_lease_or_with_an_old_token_sends_changes_nothing() 
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
@@ -77,7 +77,7 @@ fn in_a_cluster_the_highest_token_that_wrote_beside_the_data_bars_older_ones() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     let server = Server::start();
     let mut leader = Leader::new(&server);

@@ -49,7 +49,7 @@ fn kill(server: &Server, id: &str, ago: Duration) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_later() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -91,7 +91,7 @@ fn dues(server: &Server) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn thousands_of_missed_times_are_each_added_once_though_two_instances_believe_that_they_lead() {
     let server = Server::start();
     for is_cluster in [false, true] {
@@ -123,7 +123,7 @@ fn thousands_of_missed_times_are_each_added_once_though_two_instances_believe_th
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -143,7 +143,7 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn during_a_deploy_the_schedule_of_the_instance_that_started_last_counts() {
     let server = Server::start();
     let timing = || field_of_schedule(&server, "timing");
@@ -166,7 +166,7 @@ fn during_a_deploy_the_schedule_of_the_instance_that_started_last_counts() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -192,7 +192,7 @@ fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day(
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_is_told() {
     let server = Server::start();
     for is_cluster in [false, true] {
@@ -229,7 +229,7 @@ fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_i
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
     let traffic = |count: usize| {
         let (server, mut scheduler) = (Server::start(), PeriodicScheduler::default());
@@ -264,7 +264,7 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_schedule_that_release_9215a0f_has_retired_meanwhile_is_revived() {
     let server = Server::start();
     declare(&server, "every 10s", "plain", true);
@@ -276,7 +276,7 @@ fn a_schedule_that_release_9215a0f_has_retired_meanwhile_is_revived() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads() {
     let (server, odd) = (Server::start(), r#"}"],"\"#);
     let Leader { chores, mut connection, .. } = Leader::new(&server);

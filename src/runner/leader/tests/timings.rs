@@ -4,7 +4,7 @@ use super::*;
 use crate::runner::store::InstanceReport;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn timings_are_in_one_measurement_each_and_the_last_average_is_kept() {
     let server = Server::start();
     let (mut leader, mut collected) = (Leader::new(&server).holds(&server), CollectedTimings::default());
@@ -40,7 +40,7 @@ fn timings_are_in_one_measurement_each_and_the_last_average_is_kept() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn neither_a_lost_reply_of_the_taking_nor_one_of_the_deletion_loses_or_doubles_a_timing() {
     let server = Server::start();
     let (mut leader, mut collected) = (Leader::new(&server).holds(&server), CollectedTimings::default());
@@ -65,7 +65,7 @@ fn neither_a_lost_reply_of_the_taking_nor_one_of_the_deletion_loses_or_doubles_a
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_deletion_that_comes_late_takes_nothing_with_it_that_was_taken_since() {
     let server = Server::start();
     let (mut leader, mut collected) = (Leader::new(&server).holds(&server), CollectedTimings::default());
@@ -82,7 +82,7 @@ fn a_deletion_that_comes_late_takes_nothing_with_it_that_was_taken_since() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn what_a_leader_that_died_had_taken_is_in_the_next_ones_measurement_once() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -108,7 +108,7 @@ fn instance(server: &Server, user: &str) -> TaskRunner {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "slow, needs a server"]
 fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_twice() {
     const INSTANCES: u64 = 4;
     const ROUNDS: u64 = 500;
@@ -164,7 +164,7 @@ fn of_a_million_increments_during_constant_taking_none_is_lost_and_none_counted_
 
 /// Else each sign of life costs the server as much as the group has instances.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_are_gone() {
     const INSTANCES: &str = "taskrunner:group:instances";
     let server = Server::start();
@@ -198,7 +198,7 @@ fn only_a_new_instance_looks_through_the_record_of_all_and_forgets_those_that_ar
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_report_that_comes_twice_or_late_is_counted_once_and_what_is_refused_of_one_comes_again() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);

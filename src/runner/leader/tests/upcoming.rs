@@ -4,7 +4,7 @@ use super::*;
 use crate::runner::leader::upcoming::UpcomingTasks;
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_server_leaves_a_task_whose_move_arrives_early() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
@@ -23,7 +23,7 @@ fn the_server_leaves_a_task_whose_move_arrives_early() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_shortcut_skips_a_cancelled_task_and_ends_at_one_with_a_lock() {
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);

@@ -427,7 +427,7 @@ mod tests {
     use servers::{CAP, Server};
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn a_read_of_claimed_entries_stops_at_its_budget_and_counts_those_it_skips() {
         let (server, ids) = (Server::start(), ["0-1", "0-2", "0-3", "0-4"]);
         for id in ids {

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn the_script_reads_the_same_entries_as_a_plain_read() {
         let server = Server::start();
         assert_eq!(read_as("early", &server.url(), MAX_PLAIN_READ + 1), []);

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn a_trim_deletes_exactly_the_acknowledged_entries() {
         // A command, an entry that is not acknowledged with the others, and the number of trims.
         let cases: [(&[&str], u32, u64); 9] = [
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn ids_go_to_the_script_only_while_it_drops_most_of_them() {
         let queue = TrimFixture::new();
         queue.server.command(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn locks_are_released_before_their_entries_are_acknowledged() {
         let TrimFixture { server, store } = TrimFixture::new();
         let locks = ["wrong", "held"].map(|name| UniqueLock { name: name.into(), value: "mine".into() });
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs a Redis server: tests/run.sh"]
+    #[ignore = "needs a server"]
     fn a_refused_deletion_after_a_trim_is_reported() {
         let queue = TrimFixture::new();
         assert!(queue.acknowledge(1..=500));

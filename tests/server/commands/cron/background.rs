@@ -11,6 +11,7 @@ pub(crate) const NOTIFY: [&str; 2] =
     ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
 
 #[test]
+#[ignore = "slow"]
 fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
     let job = JobFixture::new(Mode::Cron, "", "sleep 0.2; exit 7");
     job.fleet.write("crontab", &job.fleet.read("crontab").replace("job.sh", "job.sh >/dev/null 2>&1 &"));
@@ -20,6 +21,7 @@ fn a_line_that_ends_with_an_ampersand_has_the_result_of_its_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
     let job = detaching("until [ -e fail ]; do sleep 0.1; done; exit 7");
     let _machine = job.start("first", &NOTIFY);
@@ -32,6 +34,7 @@ fn a_failure_before_the_final_ampersand_replaces_a_recorded_success() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_other_processes() {
     let job = detaching("sleep 600 & exit 7");
     let _machine = job.start("first", &NOTIFY);
@@ -43,6 +46,7 @@ fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_oth
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_command_before_the_final_ampersand_may_succeed_or_be_stopped_without_a_failure() {
     for script in ["true", "exec sleep 600", "exec setsid sleep 600"] {
         let job = detaching(script);
@@ -78,6 +82,7 @@ fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_helper_that_outlasts_an_explicit_linger_is_no_problem() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "sleep 600 &");
@@ -92,6 +97,7 @@ fn a_helper_that_outlasts_an_explicit_linger_is_no_problem() {
 /// The process gets up to a third of the interval before SIGTERM, and another third before SIGKILL. A machine that cannot
 /// start a run in the last third rightly skips due times, so there the test is repeated with an interval that fits its speed.
 #[test]
+#[ignore = "slow"]
 fn a_background_process_costs_no_due_time_even_if_it_ignores_sigterm() {
     let script = format!("trap '' TERM; sleep 600 & {LOG_DUE}");
     let mut interval = Duration::from_secs(1);
@@ -122,6 +128,7 @@ fn shortest_interval(job: &JobFixture) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_background_process_does_not_hold_back_a_failure() {
     let job = JobFixture::new(Mode::Cron, "", "sleep 600 & exit 7");
     let _machine = job.lead(&[]);
@@ -130,12 +137,14 @@ fn a_background_process_does_not_hold_back_a_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_background_process_does_not_turn_a_success_into_a_timeout() {
     let (job, _machine) = lingering("timeout=4s retries=2");
     job.wait_for_runs(&[Succeeded]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_process() {
     for signal in [Signal::INT, Signal::KILL] {
         let (job, mut first) = lingering("");
@@ -155,6 +164,7 @@ fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_background_process_gives_way_to_an_edited_schedule() {
     let (job, machine) = lingering("");
     job.fleet.write("crontab", &job.fleet.read("crontab").replace(job.every, "500ms"));
@@ -163,6 +173,7 @@ fn a_background_process_gives_way_to_an_edited_schedule() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
     let (job, machine) = lingering("");
     job.control("run");

@@ -38,6 +38,7 @@ fn a_run_finishes_under_a_renewed_lease_and_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_jobs_move_while_a_run_finishes() {
     let (job, mut first) = busy(Mode::Cron, &["--ttl", "1h"], "true");
     let idle = ["a", "b", "c"];
@@ -58,6 +59,7 @@ fn idle_jobs_move_while_a_run_finishes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_fails_during_a_stop_is_recorded_and_notified() {
     in_both_modes(|mode| {
         let (job, mut first) =
@@ -90,21 +92,25 @@ fn assert_repeated(finish: &str, signal: Signal, second_signal: Option<Signal>) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_does_not_finish_in_time_is_repeated_elsewhere() {
     assert_repeated("100ms", Signal::TERM, None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_signal_interrupts_a_finishing_run() {
     assert_repeated("1h", Signal::TERM, Some(Signal::TERM));
 }
 
 #[test]
+#[ignore = "slow"]
 fn sigint_does_not_let_a_run_finish() {
     assert_repeated("1h", Signal::INT, None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_that_is_finishing_a_run_may_have_an_old_file() {
     let (job, first) = busy(Mode::Cron, &[], "true");
     let file = job.fleet.read("crontab") + "# taskrunner: name=ticks\n@every 200ms echo old >> ticks\n";

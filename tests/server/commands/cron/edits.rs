@@ -26,6 +26,7 @@ fn reload(fleet: &CronFixture, machine: &Process, text: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_that_a_rollback_restores_waits_for_its_next_due_time() {
     let fleet = CronFixture::new();
     let line = |file| format!("# taskrunner: name={file}\n@every 300ms echo $TASKRUNNER_DUE >> {file}\n");
@@ -43,6 +44,7 @@ fn a_line_that_a_rollback_restores_waits_for_its_next_due_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_was_removed_between_two_restarts_records_its_open_times_as_skipped() {
     let job = JobFixture::new(Mode::Cron, "", LOG_DUE);
     job.miss(2);
@@ -58,6 +60,7 @@ fn a_job_that_was_removed_between_two_restarts_records_its_open_times_as_skipped
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_job_leaves_nothing_for_an_older_release_to_catch_up_on() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let machine = job.lead(&[]);
@@ -91,6 +94,7 @@ fn a_job_that_gets_a_name_and_loses_it_again_keeps_its_run_history_and_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
     let job = JobFixture::every("200ms", Mode::Cron, "missed=all", LOG_DUE);
     let mut stale = job.lead(&[]);
@@ -105,6 +109,7 @@ fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_that_has_missed_a_reload_is_named_after_a_minute() {
     let fleet = CronFixture::new();
     let file = |database| format!("DB={database}\n0 3 29 2 * true\n");
@@ -134,6 +139,7 @@ fn a_machine_that_has_missed_a_reload_is_named_after_a_minute() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_requested_run_moves_with_a_renamed_job() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
     let machine = job.lead(&[]);
@@ -151,6 +157,7 @@ fn a_requested_run_moves_with_a_renamed_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rename_after_an_edit_keeps_the_pause_even_if_commands_may_differ() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let machine = job.lead(&["--commands-differ"]);
@@ -163,6 +170,7 @@ fn a_rename_after_an_edit_keeps_the_pause_even_if_commands_may_differ() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_began_before_a_rename_is_shown_and_aborted_under_the_new_name() {
     let job = JobFixture::new(Mode::Cron, "", "sleep 600");
     let machine = job.lead(&[]);
@@ -176,6 +184,7 @@ fn a_run_that_began_before_a_rename_is_shown_and_aborted_under_the_new_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_two_machines_know_by_different_names_has_each_problem_once() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let _stale = job.lead(&[]);
@@ -188,6 +197,7 @@ fn a_job_that_two_machines_know_by_different_names_has_each_problem_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_job_neither_keeps_nor_takes_a_request_to_run() {
     let job = JobFixture::new(Mode::Cron, "", WAIT_FOR_GO);
     let machine = job.lead(&[]);

@@ -21,6 +21,7 @@ fn assert_notified(job: &JobFixture, status: &str, detail: &str, due: SystemTime
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_output_of_a_failed_run_reaches_the_notification_as_data() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "cat output >&2; exit 2");
@@ -39,6 +40,7 @@ fn the_output_of_a_failed_run_reaches_the_notification_as_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_retry_that_keeps_later_due_times_waiting_is_critical_and_notified_once() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "retries=1 retry-delay=1h", "test -e fixed");
@@ -64,6 +66,7 @@ fn a_retry_that_keeps_later_due_times_waiting_is_critical_and_notified_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_run_that_was_interrupted_once_is_repeated_without_a_notification() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "echo started >> out; test -e fixed || sleep 600");
@@ -82,6 +85,7 @@ fn a_late_run_that_was_interrupted_once_is_repeated_without_a_notification() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_an_operator_has_started_and_aborted_is_only_a_warning() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "echo started >> out; sleep 600");
@@ -120,6 +124,7 @@ fn missed_times_that_are_skipped_are_recorded_and_notified_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_missed_times_beyond_the_limit_on_lateness_are_skipped() {
     in_both_modes(|mode| {
         let options = format!("missed=all max-late={}", rarely()[1]).leak();
@@ -133,6 +138,7 @@ fn only_the_missed_times_beyond_the_limit_on_lateness_are_skipped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_notification_that_fails_is_reported_and_the_job_goes_on() {
     in_both_modes(|mode| {
         let job = JobFixture::every("300ms", mode, "", &format!("{LOG_DUE}; exit 2"));
@@ -143,6 +149,7 @@ fn a_notification_that_fails_is_reported_and_the_job_goes_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_run_keeps_the_end_of_its_output_and_its_problem_shows_the_last_line() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", "seq 3000; echo disk full; echo; exit 2");
@@ -172,6 +179,7 @@ fn a_retry_waits_for_its_delay_and_its_success_is_not_notified() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_share_the_count_of_retries_and_only_the_last_failure_is_notified() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "retries=2 retry-delay=500ms", &format!("{LOG_DUE}; exit 2"));
@@ -185,6 +193,7 @@ fn machines_share_the_count_of_retries_and_only_the_last_failure_is_notified() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_job_is_listed_while_it_is_handed_over() {
     let job = JobFixture::new(Mode::Cron, "", "exit 2");
     job.miss(1);
@@ -196,6 +205,7 @@ fn a_failed_job_is_listed_while_it_is_handed_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_that_ends_the_retries_of_a_run_is_notified() {
     let job = JobFixture::new(Mode::Cron, "retries=1 retry-delay=1h", "exit 2");
     job.miss(1);
@@ -215,6 +225,7 @@ fn a_pause_that_ends_the_retries_of_a_run_is_notified() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_command_goes_on_in_its_input() {
     let fleet = CronFixture::new();
     fleet.write("input", "a\nb\n");
@@ -226,6 +237,7 @@ fn a_restarted_command_goes_on_in_its_input() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
     let (fleet, names) = (CronFixture::new(), ["a", "b", "c", "d"]);
     // The delay outlasts the ttl, after which a machine is owed its share.
@@ -261,6 +273,7 @@ fn a_broken_machine_is_reported_and_rebalancing_brings_no_retry_back_to_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_prompt_retry_runs_on_another_machine_too() {
     let job = JobFixture::new(
         Mode::Cron,
@@ -279,6 +292,7 @@ fn a_prompt_retry_runs_on_another_machine_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_run_is_logged_notified_and_critical() {
     in_both_modes(|mode| {
         let job = JobFixture::every("300ms", mode, "", &format!("{LOG_DUE}; sleep 600"));
@@ -298,6 +312,7 @@ fn a_hung_run_is_logged_notified_and_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_database_that_is_down_for_all_machines_is_no_fault_of_one() {
     let (fleet, names) = (CronFixture::new(), ["a", "b", "c", "d"]);
     fleet.write(

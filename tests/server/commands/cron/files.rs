@@ -24,6 +24,7 @@ fn sighup_adds_changes_and_removes_jobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_job_finishes_its_run_and_is_not_overdue_afterwards() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
     job.miss(1);
@@ -39,6 +40,7 @@ fn a_removed_job_finishes_its_run_and_is_not_overdue_afterwards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_with_an_error_names_its_line_and_the_old_jobs_go_on() {
     let job = JobFixture::every("300ms", Mode::Cron, "", LOG_DUE);
     let machine = job.lead(&[]);
@@ -50,6 +52,7 @@ fn a_reload_with_an_error_names_its_line_and_the_old_jobs_go_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_follows_the_link_in_which_cron_was_started() {
     // A shell names the link in PWD. Under systemd, only the crontab's path does.
     for is_in_shell in [true, false] {
@@ -86,6 +89,7 @@ fn a_reload_follows_the_link_in_which_cron_was_started() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
     let fleet = CronFixture::new();
     let current = fleet.dir.path().join("current");
@@ -130,6 +134,7 @@ fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
     let fleet = CronFixture::new();
     let header = "# /etc/cron.d/shop\nSHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/sbin:/bin:/usr/sbin:/usr/bin\n\n";
@@ -151,6 +156,7 @@ fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crontab_can_start_empty_and_become_empty_again() {
     let fleet = CronFixture::new();
     fleet.write("crontab", "# Nothing yet.\n");
@@ -172,6 +178,8 @@ fn a_crontab_can_start_empty_and_become_empty_again() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn a_reload_works_under_nohup() {
     let fleet = CronFixture::new();
     fleet.write("crontab", "@yearly true\n");
@@ -191,6 +199,8 @@ fn a_reload_works_under_nohup() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
     let fleet = CronFixture::new();
     // An empty warning stands for none.
@@ -251,6 +261,7 @@ fn check_warns_of_a_notify_command_whose_program_is_missing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_edit_that_nobody_reloads_is_logged() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let machine = job.lead(&[]);
@@ -259,6 +270,7 @@ fn an_edit_that_nobody_reloads_is_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
     let fleet = CronFixture::new();
     let check = |tz: &str, crontab: &str, flags: &[&str]| {
@@ -292,6 +304,8 @@ fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
     let memory_kb = |jobs: usize| {
         let fleet = CronFixture::new();
@@ -311,6 +325,8 @@ fn a_variable_for_each_job_takes_memory_in_proportion_to_the_jobs() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn checking_the_commands_leaves_no_process_behind() {
     let fleet = CronFixture::new();
     fleet.write("crontab", "0 3 29 2 * echo leap day\n");

@@ -8,6 +8,7 @@ use super::*;
 const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a ticks\n";
 
 #[test]
+#[ignore = "slow"]
 fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
     let job = JobFixture::new(Mode::Cron, "", "seq -f %01000g 6000");
     job.miss(1);
@@ -38,6 +39,7 @@ fn crowded(fleet: &CronFixture, limit: &str, jobs: usize) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
     for (limit, jobs) in [("-n 1024", 200), ("-S -n 64", 30)] {
         let fleet = CronFixture::new();
@@ -54,6 +56,7 @@ fn jobs_that_are_due_together_all_start_despite_the_limit_on_open_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
     let job = JobFixture::new(Mode::Cron, "", "echo > started");
     let busy = String::from_iter((0..60).map(|it| format!("@every 1s echo {it} >> out; exec sleep 600\n")));
@@ -70,6 +73,7 @@ fn the_polls_of_running_jobs_do_not_starve_a_start_on_a_slow_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_beyond_the_hard_limit_on_open_files_wait_for_their_turn() {
     let fleet = CronFixture::new();
     let machine = crowded(&fleet, "-n 72", 30);
@@ -102,6 +106,7 @@ fn other_jobs_keep_running_while_all_machines_stop_during_a_long_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopping_machine_does_not_keep_a_job_that_the_deploy_removes() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
     job.miss(1);
@@ -118,6 +123,7 @@ fn a_stopping_machine_does_not_keep_a_job_that_the_deploy_removes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; sleep 600"));
     job.miss(1);
@@ -136,6 +142,7 @@ fn a_second_signal_also_interrupts_a_run_that_began_during_the_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_would_outlast_the_stop_waits_for_the_restart() {
     let job = JobFixture::new(Mode::Cron, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
     job.miss(1);
@@ -168,6 +175,7 @@ fn a_run_that_would_outlast_the_stop_waits_for_the_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_begins_during_a_stop_does_not_extend_it() {
     // On a busy machine, the deadline can pass before that run begins, or its end can be recorded late.
     let is_cut_short = |finish: Duration| {

@@ -74,6 +74,7 @@ fn a_job_keeps_its_history_when_its_line_moves() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn the_end_of_one_job_leaves_the_processes_of_another_alone() {
     let script = format!("(setsid sh -c '{LOG_DUE}; {WAIT_FOR_GO}; {LOG_DUE}' &); sleep 600");
     let job = JobFixture::new(Mode::Cron, "", &script);

@@ -23,6 +23,7 @@ fn a_run_is_repeated_if_redis_restarts_empty_during_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn times_that_pass_while_redis_is_down_follow_the_policy_even_if_it_returns_empty() {
     in_both_modes(|mode| {
         let (mut job, interval) =
@@ -43,6 +44,7 @@ fn times_that_pass_while_redis_is_down_follow_the_policy_even_if_it_returns_empt
 }
 
 #[test]
+#[ignore = "slow"]
 fn times_that_pass_during_an_outage_within_the_ttl_get_one_late_run() {
     in_both_modes(|mode| {
         let (job, interval) = (JobFixture::every("1s", mode, "", LOG_DUE), Duration::from_secs(1));
@@ -67,6 +69,7 @@ fn times_that_pass_during_an_outage_within_the_ttl_get_one_late_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_whose_machines_have_all_stopped_becomes_overdue() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "", LOG_DUE);
@@ -76,6 +79,7 @@ fn a_job_whose_machines_have_all_stopped_becomes_overdue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_with_many_runs_stops_although_redis_hangs() {
     let fleet = CronFixture::new();
     let line = |number| format!("@every 300ms echo {number} >> out; sleep 600\n");
@@ -88,6 +92,7 @@ fn a_machine_with_many_runs_stops_although_redis_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_survives_a_redis_that_restarts_empty() {
     in_both_modes(|mode| {
         let mut job = JobFixture::new(mode, "", LOG_DUE);
@@ -103,6 +108,7 @@ fn a_pause_survives_a_redis_that_restarts_empty() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_afterwards() {
     let fleet = CronFixture::new();
     let line = |job| format!("# taskrunner: name={job}\n0 3 29 2 * echo >> out; {WAIT_FOR_GO} # {job}\n");
@@ -131,6 +137,7 @@ fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_aft
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
     let mut server = Server::start();
     let proxy = Proxy::to(&server);
@@ -147,6 +154,7 @@ fn the_jobs_of_a_crontab_share_their_attempts_to_reconnect() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn jobs_that_the_system_refuses_to_start_share_one_warning_and_record_the_reason() {
     let fleet = CronFixture::new();
     // With a stack of 8 MiB, a program's environment can have 2 MiB.

@@ -76,6 +76,7 @@ fn a_machine_is_live_while_it_lets_a_run_finish() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_metrics_follow_each_job_in_the_file() {
     let fleet = CronFixture::new();
     let job = |name, command| format!("# taskrunner: name={name}\n@every 500ms {command}\n");
@@ -95,6 +96,7 @@ fn the_metrics_follow_each_job_in_the_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_address_that_is_taken_prevents_the_start_but_not_a_check() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let taken = job.fleet.server.address().to_string();

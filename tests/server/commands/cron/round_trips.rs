@@ -10,6 +10,7 @@ use crate::monitoring::dashboard::Dashboard;
 const JOBS: usize = 100;
 
 #[test]
+#[ignore = "slow"]
 fn the_jobs_of_a_crontab_are_read_together() {
     let fleet = CronFixture::new();
     let mut machine = start_jobs(&fleet, JOBS);
@@ -29,6 +30,7 @@ fn the_jobs_of_a_crontab_are_read_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_without_a_recorded_schedule_does_not_hide_the_problems_of_later_ones() {
     let fleet = CronFixture::new();
     let mut machine = start_jobs(&fleet, 2);

@@ -10,6 +10,7 @@ const STALE: &str = "Group shop still runs 1 removed job on old";
 pub(crate) const MISSING: &str = "Group shop has no machine for 1 job";
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_that_was_down_during_an_edit_is_stale_even_after_the_others_have_died() {
     let (fleet, mut new) = edited();
     let old = start(&fleet, "old");
@@ -32,6 +33,7 @@ fn a_machine_that_was_down_during_an_edit_is_stale_even_after_the_others_have_di
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_start_with_a_restored_file_is_a_rollback() {
     let (fleet, _new) = edited();
     fleet.write("old", &fleet.read("old"));
@@ -40,6 +42,7 @@ fn a_start_with_a_restored_file_is_a_rollback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_takes_a_start_after_the_newest_file_has_stopped_to_roll_back_to_an_untouched_one() {
     let (fleet, mut new) = edited();
     let mut old = start(&fleet, "old");
@@ -72,6 +75,7 @@ fn a_stale_machine_leaves_an_edited_job_to_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_that_have_always_had_different_jobs_are_not_critical() {
     let fleet = two_files();
     let [old, _new] = ["old", "new"].map(|name| start(&fleet, name));
@@ -83,6 +87,7 @@ fn machines_that_have_always_had_different_jobs_are_not_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_older_file_with_an_unknown_job_does_not_become_the_newest() {
     let fleet = two_files();
     let _machines = ["new", "old"].map(|name| start(&fleet, name));
@@ -90,6 +95,7 @@ fn an_older_file_with_an_unknown_job_does_not_become_the_newest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_may_start_the_old_machines_before_it_stops_the_new_ones() {
     let fleet = two_files();
     stop(start(&fleet, "old"));
@@ -103,6 +109,7 @@ fn a_rollback_may_start_the_old_machines_before_it_stops_the_new_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restart_that_swaps_the_newest_file_for_an_older_one_is_a_rollback() {
     let (fleet, new) = edited();
     let other = Process::capture(&mut fleet.command(&["cron", "--group", "shop", "--name", "other", "new"]));
@@ -121,6 +128,7 @@ fn a_restart_that_swaps_the_newest_file_for_an_older_one_is_a_rollback() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_right_after_the_kill_of_a_canary_counts_under_any_name() {
     for name in ["again", "new"] {
         let (fleet, mut canary) = if name == "new" {
@@ -140,6 +148,7 @@ fn a_rollback_right_after_the_kill_of_a_canary_counts_under_any_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_jobs_of_a_crontab_may_be_without_machines_for_a_handover() {
     let fleet = two_files();
     stop(start(&fleet, "old"));

@@ -22,6 +22,7 @@ fn with_restart_a_broken_machine_hands_over_to_a_healthy_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_restart_the_command_runs_again_after_an_outage() {
     let mut scene = Scene::new();
     let run = scene.start(&["--restart", "--ttl", "5s", "--wait", "100ms"], SERVE);
@@ -33,6 +34,7 @@ fn with_restart_the_command_runs_again_after_an_outage() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_timeout_has_its_own_status_whatever_the_command_does() {
     let scene = Scene::new();
     for script in ["sleep 60", "trap 'exit 0' TERM; sleep 60", "trap '' TERM; sleep 60", "sleep 60 &"] {
@@ -44,6 +46,7 @@ fn a_timeout_has_its_own_status_whatever_the_command_does() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
     let supervisor = "$(cut -d ' ' -f 4 /proc/$PPID/stat)";
     for (script, timeout, outcome) in [

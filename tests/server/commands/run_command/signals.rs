@@ -47,6 +47,7 @@ fn other_signals_go_to_the_command_and_leave_a_standby_waiting() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_signal_that_is_ignored_from_the_start_stays_ignored() {
     let scene = Scene::new();
     let mut command = Command::new("nohup");
@@ -63,6 +64,7 @@ fn a_signal_that_is_ignored_from_the_start_stays_ignored() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn one_stop_signal_arrives_once_however_the_command_is_wrapped() {
     for (wrapper, signal) in [
         ("sh -c \"$0\"; true", Signal::TERM),
@@ -83,6 +85,7 @@ fn one_stop_signal_arrives_once_however_the_command_is_wrapped() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_stop_signal_reaches_a_job_under_timeout() {
     let scene = Scene::new();
     let run =
@@ -93,6 +96,7 @@ fn a_stop_signal_reaches_a_job_under_timeout() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_job_that_its_wrapper_shields_gets_sigterm_before_the_grace_period_ends() {
     let scene = Scene::new();
     let job = "trap 'exit 7' TERM; echo leads >> $OUT; sleep 60 & wait";
@@ -115,6 +119,7 @@ fn a_suspended_command_is_reported_and_can_still_stop_cleanly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspended_keeper_does_not_hold_the_lease_forever() {
     assert_eq!(end(Scene::new().start(&[], "kill -STOP $PPID; exit 7")).0, 7);
 }

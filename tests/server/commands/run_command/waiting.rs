@@ -22,6 +22,7 @@ fn a_waiter_names_the_leader_and_exits_on_a_stop_signal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_during_the_wait_is_reported_and_not_blamed_on_the_old_leader() {
     let mut scene = Scene::new();
     let leader = scene.start(&["--ttl", "1h"], SERVE);

@@ -84,6 +84,7 @@ fn crawl(dashboard: &Dashboard, starts: &[String]) -> Vec<(String, Answer)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hidden_payloads_are_on_no_page_and_in_no_search() {
     let server = Server::start();
     let (_runner, ended) = fill(&server);
@@ -121,6 +122,7 @@ fn a_search_whose_address_is_edited_starts_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mangled_link_is_never_a_server_error() {
     let server = Server::start();
     let _runner = fill(&server);

@@ -38,6 +38,7 @@ fn a_job_is_a_problem_when_it_fails_or_is_overdue_but_not_between_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_job_is_a_problem_while_it_crash_loops_or_holds_up_its_schedule() {
     let (server, dashboard) = safe_server();
     let elector = Elector::builder(server.url(), "sync").start().expect("it starts");
@@ -68,6 +69,7 @@ fn a_running_job_is_a_problem_while_it_crash_loops_or_holds_up_its_schedule() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_group_is_a_problem_after_a_handover_and_until_it_is_retired() {
     let (server, dashboard) = safe_server();
     let elector = Elector::builder(server.url(), "billing").name("web-1").start().expect("it starts");
@@ -94,6 +96,7 @@ fn a_stopped_group_is_a_problem_after_a_handover_and_until_it_is_retired() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_server_overdue_tasks_and_retries_without_workers_are_problems() {
     let (server, dashboard) = safe_server();
     let sync = Task::new("sync").retries(1).backoff(|_| 10 * CAP);
@@ -129,6 +132,7 @@ fn a_full_server_overdue_tasks_and_retries_without_workers_are_problems() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unheld_shards_and_an_unsafe_setting_are_problems() {
     let (server, dashboard) = safe_server();
     server.command(&["CONFIG", "SET", "maxmemory", "1gb"]);
@@ -143,6 +147,7 @@ fn unheld_shards_and_an_unsafe_setting_are_problems() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_group_with_only_a_gateway_is_a_problem() {
     let (server, dashboard) = safe_server();
     let _gateway =
@@ -151,6 +156,7 @@ fn a_sharded_group_with_only_a_gateway_is_a_problem() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_whose_shards_keep_failing_is_a_problem() {
     let (server, dashboard) = safe_server();
     let (ttl, wait) = (Duration::from_millis(500), Duration::from_millis(200));
@@ -217,6 +223,7 @@ fn add_old_tasks(server: &Server, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_served_queue_is_a_problem_when_backed_up() {
     let (server, dashboard) = safe_server();
     add_old_tasks(&server, &["slow"; 2]);
@@ -234,6 +241,7 @@ fn a_served_queue_is_a_problem_when_backed_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_served_queue_is_a_problem_when_failing_or_stalled() {
     let (server, dashboard) = safe_server();
     add_old_tasks(&server, &[&["sync"; 10][..], &["hang"; 2]].concat());
@@ -253,6 +261,7 @@ fn a_served_queue_is_a_problem_when_failing_or_stalled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn held_back_tasks_are_a_problem_once_no_worker_has_declared_their_limit_for_a_minute() {
     let (server, dashboard) = safe_server();
     let runner = TaskRunner::builder(server.url(), "shop").start().expect("it starts");

@@ -29,6 +29,7 @@ fn start(shop: &Shop, wait: Duration, failures: &Arc<AtomicU32>) -> Elector {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_healthy_job_is_listed_with_its_runs_and_is_a_problem_only_without_a_leader() {
     let shop = Shop::new();
     let elector = start(&shop, LONG, &Arc::default());
@@ -62,6 +63,7 @@ fn one_failure_is_a_warning_and_a_job_that_keeps_failing_is_critical_until_it_su
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_is_interrupted_in_every_run_is_reported_and_one_that_a_deploy_interrupts_is_not() {
     let shop = Shop::new();
     let (began, runs) = unbounded();
@@ -86,6 +88,7 @@ fn a_job_that_is_interrupted_in_every_run_is_reported_and_one_that_a_deploy_inte
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_run_that_outlasts_two_periods_is_reported() {
     let shop = Shop::new();
     let builder = Elector::builder(shop.server.url(), "report").ttl(LONG);
@@ -110,6 +113,7 @@ fn start_with_pause(shop: &Shop, pause: Duration, job: fn(Leadership) -> WorkRes
 }
 
 #[test]
+#[ignore = "slow"]
 fn during_a_backoff_the_failure_is_a_warning_and_groups_shows_the_next_try() {
     let shop = Shop::new();
     let elector = start_with_pause(&shop, HOUR + HOUR / 2, |_| Err("no table of sales".into()));
@@ -121,6 +125,7 @@ fn during_a_backoff_the_failure_is_a_warning_and_groups_shows_the_next_try() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failure_whose_backoff_outlasts_the_period_is_critical() {
     let shop = Shop::new();
     let _elector = start_with_pause(&shop, Duration::MAX, |_| Err("no table of sales".into()));
@@ -128,6 +133,7 @@ fn a_failure_whose_backoff_outlasts_the_period_is_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_has_lost_its_process_is_reported_with_its_next_try() {
     let shop = Shop::new();
     let lost = start_with_pause(&shop, HOUR, |it| Ok(it.sleep(LONG)?));

@@ -51,6 +51,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn neither_old_successes_nor_a_deploy_hide_a_broken_task_and_its_commonest_error() {
     let (shop, mail) = (Shop::new(), Task::new("mail").backoff(|_| HOUR));
     shop.deploy(&mail, &[&[1; 500]]);
@@ -67,6 +68,7 @@ fn neither_old_successes_nor_a_deploy_hide_a_broken_task_and_its_commonest_error
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_without_retries_are_critical_also_if_an_older_release_runs_them() {
     let (shop, mail) = (Shop::with_old_letters(), Task::new("mail").retries(0));
     shop.deploy(&mail, &[&[1000; 20]]);
@@ -79,6 +81,7 @@ fn tasks_without_retries_are_critical_also_if_an_older_release_runs_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_success_after_a_rollback_ends_a_streak() {
     let (shop, mail) = (Shop::new(), Task::new("mail").retries(0));
     shop.deploy(&mail, &[&[1000; 20]]);
@@ -89,6 +92,7 @@ fn a_success_after_a_rollback_ends_a_streak() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_coalescing_key_that_always_fails_is_named_among_healthy_ones_unless_payloads_are_hidden() {
     let shop = Shop::new();
     let sync = Task::new("sync").coalesce_by(|it: &u32| format!("tenant-{}", it % 1000)).backoff(|_| HOUR);
@@ -107,6 +111,7 @@ fn a_coalescing_key_that_always_fails_is_named_among_healthy_ones_unless_payload
 }
 
 #[test]
+#[ignore = "slow"]
 fn expired_tasks_are_reported_and_are_no_runs() {
     let shop = Shop::new();
     let late = shop.client.prepare("mail").expires_at(UNIX_EPOCH + HOUR).send_many(0..19);
@@ -152,6 +157,7 @@ fn leader_work_that_fails_everywhere_is_critical_until_a_term_lasts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_work_that_fails_every_ten_minutes_is_reported_across_a_deploy() {
     let (shop, term) = (Shop::new(), term_of(&key_of("relay")));
     let pass = |minutes: u64| {
@@ -202,6 +208,7 @@ fn leader_work_that_fails_every_ten_minutes_is_reported_across_a_deploy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shard_that_always_fails_is_named_until_it_is_removed() {
     let shop = Shop::new();
     let builder = Shards::builder(shop.server.url(), "feeds", ["good", "bad"]).wait(MOMENT);
@@ -215,6 +222,7 @@ fn a_shard_that_always_fails_is_named_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_instance_that_fails_where_others_succeed_is_named_until_it_stops() {
     let shop = Shop::new();
     let builder = || {
@@ -231,6 +239,7 @@ fn an_instance_that_fails_where_others_succeed_is_named_until_it_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pause_that_the_leader_ignores_is_said_to_be_not_in_force() {
     let shop = Shop::new();
     let older = Elector::builder(shop.server.url(), "backup").name("db-1").start().expect("it starts");

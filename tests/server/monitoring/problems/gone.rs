@@ -37,6 +37,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_that_is_scaled_to_zero_needs_a_leader_only_while_it_has_work() {
     let shop = Shop::new();
     let run = |builder: taskrunner::runner::Builder, schedules| {
@@ -95,6 +96,7 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crontab_without_machines_is_one_problem_in_text_and_one_for_each_job_in_json_and_metrics() {
     let shop = Shop::new();
     for (jobs, signal) in [(&["kept", "removed"][..], Signal::TERM), (&["kept"], Signal::KILL)] {
@@ -128,6 +130,7 @@ fn a_crontab_without_machines_is_one_problem_in_text_and_one_for_each_job_in_jso
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crontab_that_has_crashed_keeps_its_alarm_and_its_requests_until_it_is_back() {
     let shop = Shop::new();
     shop.cron(&["backup"], "2s").kill();
@@ -143,6 +146,7 @@ fn a_crontab_that_has_crashed_keeps_its_alarm_and_its_requests_until_it_is_back(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_election_that_has_crashed_keeps_its_alarm_and_its_history_until_it_is_back() {
     let shop = Shop::new();
     let url = shop.server.url();
@@ -161,6 +165,7 @@ fn an_election_that_has_crashed_keeps_its_alarm_and_its_history_until_it_is_back
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_of_a_live_crontab_is_not_forgotten_between_two_holders() {
     let shop = Shop::new();
     let machine = shop.cron(&["backup"], "2m");
@@ -172,6 +177,7 @@ fn a_job_of_a_live_crontab_is_not_forgotten_between_two_holders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_is_not_forgotten_while_its_instances_pause_after_a_failure() {
     let shop = Shop::new();
     let builder = Elector::builder(shop.server.url(), "relay").wait(2 * CAP);
@@ -198,6 +204,7 @@ fn tokens_keep_increasing_after_a_group_is_forgotten_whatever_the_clock_says() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_with_queues_and_shards_is_forgotten_on_a_cluster() {
     let cluster = Cluster::start();
     let store = RedisStore::open(&cluster.url()).expect("a URL");

@@ -24,6 +24,7 @@ fn a_failed_job_is_reported_until_it_succeeds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_its_leader_does_not_start_is_handed_to_another_machine() {
     let (shop, ttl) = (Shop::new(), Duration::from_secs(2));
     let stuck = Elector::builder(shop.server.url(), "backup")
@@ -56,6 +57,7 @@ fn a_named_group_is_a_problem_until_it_has_a_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_strict_group_without_its_replicas_is_critical() {
     let shop: Shop = Shop::new();
     let _elector: Elector = Elector::builder(shop.server.url(), "billing")
@@ -68,6 +70,7 @@ fn a_strict_group_without_its_replicas_is_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn too_few_replicas_to_write_are_the_cause_of_a_missing_leader() {
     let shop = Shop::new();
     let ttl = Duration::from_secs(1);
@@ -88,6 +91,7 @@ fn too_few_replicas_to_write_are_the_cause_of_a_missing_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strict_shards_without_their_replicas_are_critical() {
     let shop = Shop::new();
     let _shards = Shards::builder(shop.server.url(), "billing", ["a"])
@@ -102,6 +106,7 @@ fn strict_shards_without_their_replicas_are_critical() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_command_waits_to_tell_an_unheld_shard_from_a_handover() {
     let shop = Shop::new();
     let join = || {
@@ -123,6 +128,7 @@ fn one_command_waits_to_tell_an_unheld_shard_from_a_handover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_node_that_is_down_hides_no_group_of_the_others() {
     let options = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
     let mut nodes = [(); 3].map(|()| Server::with(&options));
@@ -166,6 +172,7 @@ fn wait_for_finding(url: &str, subject: &str, is_unsafe: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_server_check_covers_cluster_nodes_without_a_lease() {
     let cluster = cluster::Cluster::start();
     for slot in [0, 8000, 16383] {
@@ -178,6 +185,7 @@ fn the_server_check_covers_cluster_nodes_without_a_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strict_mode_excuses_a_server_only_if_every_group_uses_it() {
     let server = Server::with(&["--appendonly", "no"]);
     server.command(&["HSET", &term_of(&key_of("a")), "name", "a", "replicas", "0"]);

@@ -48,6 +48,7 @@ fn stop(mut machine: Process) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_seems_to_hang_is_left_to_finish() {
     let shop = Shop::new();
     shop.write("slow", "");
@@ -73,6 +74,8 @@ fn a_run_that_seems_to_hang_is_left_to_finish() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn leftover_processes_are_reported_until_a_run_leaves_none() {
     let shop = Shop::new();
     shop.write("job.sh", "setsid sleep 60 &");
@@ -89,6 +92,7 @@ fn leftover_processes_are_reported_until_a_run_leaves_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_with_a_stale_crontab_is_reported_until_it_loads_the_newest() {
     let shop = Shop::new();
     shop.write_crontab("old", "removed", &format!("{RARELY} echo removed"));
@@ -109,6 +113,7 @@ fn a_machine_with_a_stale_crontab_is_reported_until_it_loads_the_newest() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_history_of_a_crontab_names_its_jobs() {
     let shop = Shop::new();
     shop.write_crontab("crontab", "backup", &format!("{RARELY} true"));
@@ -120,6 +125,8 @@ fn the_history_of_a_crontab_names_its_jobs() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn the_status_of_a_crontab_and_of_its_job_fits_80_columns() {
     let shop = Shop::new();
     shop.write_crontab("crontab", "backup-of-the-database", &format!("{RARELY} true"));

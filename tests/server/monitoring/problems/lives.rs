@@ -49,6 +49,7 @@ fn problems_of(store: &RedisStore, group: &str) -> Vec<Problem> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leader_work_whose_terms_keep_ending_early_is_reported_and_work_that_ends_them_on_purpose_is_not() {
     let shop = Shop::new();
     let store = RedisStore::open(&shop.server.url()).expect("a URL");

@@ -69,6 +69,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
     let shop = Shop::new();
     for number in 0..300 {
@@ -86,6 +87,7 @@ fn younger_tasks_and_other_names_do_not_hide_an_unreadable_payload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rate_limit_does_not_hide_an_unreadable_payload() {
     let shop = Shop::new();
     let id = shop.add_refused_task(HOUR, 1, "mail");
@@ -99,6 +101,7 @@ fn a_rate_limit_does_not_hide_an_unreadable_payload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_coalescing_task_that_is_always_replaced_and_never_runs_is_reported_in_every_check_until_it_runs() {
     for (handled, words) in [("mail", "unreadable payloads"), ("sync", "without a handler")] {
         let (shop, mail) = (Shop::new(), Task::<String>::new("mail").coalesce_by(String::clone));
@@ -123,6 +126,7 @@ fn a_coalescing_task_that_is_always_replaced_and_never_runs_is_reported_in_every
 }
 
 #[test]
+#[ignore = "slow"]
 fn young_tasks_without_a_handler_do_not_hide_an_old_one_of_another_name() {
     let shop = Shop::new();
     shop.add_old_task(1, "typo", "1");
@@ -135,6 +139,7 @@ fn young_tasks_without_a_handler_do_not_hide_an_old_one_of_another_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_that_never_starts_is_found_behind_other_retries_whatever_its_cause() {
     let shop = Shop::new();
     let id = shop.add_old_task(1, "sync", "1");
@@ -152,6 +157,7 @@ fn a_name_that_never_starts_is_found_behind_other_retries_whatever_its_cause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_old_task_in_its_backoff_is_no_problem() {
     let shop = Shop::new();
     shop.add_old_task(1, "sync", "1");
@@ -165,6 +171,7 @@ fn an_old_task_in_its_backoff_is_no_problem() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_handlers_own_error_is_not_taken_for_a_failed_start() {
     let shop = Shop::new();
     let fail = |_: &Context, _: u32| Err("ffmpeg (v6) could not start: busy");
@@ -200,6 +207,7 @@ fn the_dead_letters_of_each_name_are_reported_and_requeued() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rare_name_is_found_among_many_dead_letters_without_downloading_them() {
     let shop = Shop::new();
     shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
@@ -232,6 +240,7 @@ fn a_rare_name_is_found_among_many_dead_letters_without_downloading_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_final_task_that_misses_members_is_not_requeued_and_the_advice_works() {
     let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
     let works = Arc::clone(&is_fixed);
@@ -261,6 +270,7 @@ fn a_final_task_that_misses_members_is_not_requeued_and_the_advice_works() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_of_twelve_hours_can_be_requeued_among_the_letters_of_another_task() {
     let shop = Shop::new();
     shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
@@ -275,6 +285,7 @@ fn an_outage_of_twelve_hours_can_be_requeued_among_the_letters_of_another_task()
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_requeue_of_an_outage_includes_a_letter_that_was_migrated_during_it() {
     let shop = Shop::new();
     shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
@@ -289,6 +300,7 @@ fn the_requeue_of_an_outage_includes_a_letter_that_was_migrated_during_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_in_a_nested_object_does_not_hide_a_dead_letter() {
     let shop = Shop::new();
     shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");

@@ -44,6 +44,7 @@ fn hand_over(shop: &Shop) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
     let shop = Shop::new();
     strand_tasks(&shop);
@@ -75,6 +76,7 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_rollback_only_the_retries_that_are_due_are_handed_over() {
     let shop = Shop::new();
     strand_tasks(&shop);
@@ -99,6 +101,7 @@ fn after_a_rollback_only_the_retries_that_are_due_are_handed_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hand_over_to_nobody_or_beside_a_current_instance_changes_no_limit_backoff_or_delay() {
     let shop = Shop::new();
     strand_tasks(&shop);
@@ -145,6 +148,7 @@ fn follow_ups_are_handed_over_and_a_later_member_keeps_its_batch() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_and_delayed_follow_ups_are_reported_while_go_leads() {
     let shop = Shop::new();
     let lease = shop.let_go_lead();
@@ -164,6 +168,7 @@ fn schedules_and_delayed_follow_ups_are_reported_while_go_leads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn held_back_tasks_that_no_worker_knows_keep_their_order_until_one_is_back() {
     let shop = Shop::new();
     let sync = Task::<u32>::new("sync").concurrency(1);

@@ -143,6 +143,7 @@ fn the_warning_about_one_setting_can_be_ignored_alone() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_terminal_of_80_columns_gets_shorter_lines_than_a_pipe_and_whole_commands() {
     let shop = Shop::new();
     let error = "the disk is full, ".repeat(8) + "really";
@@ -169,6 +170,7 @@ fn a_terminal_of_80_columns_gets_shorter_lines_than_a_pipe_and_whole_commands() 
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_mistyped_setting_gets_no_tip_to_ignore_the_whole_server() {
     let error = refused(taskrunner(&["problems", "--ignore-warning", "server:aof", "--redis", &nowhere()]));
     assert!(error.contains("server:persistence") && !error.contains("tip"), "{error}");

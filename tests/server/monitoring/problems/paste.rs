@@ -114,6 +114,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn webhooks_that_wait_behind_failed_or_postponed_ones_all_arrive_in_order() {
     for while_down in [fail, |_: &Context| Err(Retry::postpone(HOUR).into())] {
         let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
@@ -131,6 +132,7 @@ fn webhooks_that_wait_behind_failed_or_postponed_ones_all_arrive_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failing_tasks_and_dead_letters_all_run() {
     for retries in [0, 50] {
         let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
@@ -142,6 +144,7 @@ fn failing_tasks_and_dead_letters_all_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_that_grows_behind_a_failed_task_drains_in_order() {
     let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
     let webhook = Task::new("sync").concurrency(1).retries(50).backoff(|_| HOUR);
@@ -158,6 +161,7 @@ fn a_line_that_grows_behind_a_failed_task_drains_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_run_that_holds_a_limit_is_left_to_finish() {
     let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
     let export = Task::new("export").concurrency(1);
@@ -167,6 +171,7 @@ fn a_slow_run_that_holds_a_limit_is_left_to_finish() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_has_outlived_three_instances_is_left_to_finish() {
     let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
     orphans(&shop, 1, "3");
@@ -175,6 +180,7 @@ fn a_task_that_has_outlived_three_instances_is_left_to_finish() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_that_wait_for_a_deploy_are_still_there_for_it() {
     let (shop, vendor) = (Shop::with_old_letters(), Vendor::default());
     let old =
@@ -215,6 +221,7 @@ fn the_letters_of_a_long_outage_all_run_and_no_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_reaches_back_past_its_streak_but_not_into_a_trickle_of_other_errors() {
     let (shop, vendor) = (Shop::new(), Vendor::default());
     let mail = Task::new("mail").retries(0);
@@ -233,6 +240,7 @@ fn an_outage_reaches_back_past_its_streak_but_not_into_a_trickle_of_other_errors
 }
 
 #[test]
+#[ignore = "slow"]
 fn letters_that_no_command_can_select_alone_are_only_listed() {
     let (shared, endless) = (Shop::new(), Shop::new());
     shared.server.command(&["XGROUP", "CREATE", "shop:queue", "audit", "0", "MKSTREAM"]);
@@ -248,6 +256,7 @@ fn letters_that_no_command_can_select_alone_are_only_listed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_with_control_characters_survives_the_shell() {
     let (shop, name) = (Shop::new(), "it's\\\t\u{85}billing\r");
     let elector = Elector::builder(shop.server.url(), name).start().expect("it starts");

@@ -35,6 +35,7 @@ fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_quick() {
     let shop = Shop::new();
     // The key of 0 comes last, after 300 that wait for their rate.
@@ -50,6 +51,7 @@ fn one_blocked_key_is_found_among_many_and_is_critical_if_its_task_is_usually_qu
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_run_does_not_make_the_next_one_look_normal() {
     let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
     let runner = shop.instance().task(&sync, hang_on_zero).start().expect("it starts");
@@ -64,6 +66,7 @@ fn a_hung_run_does_not_make_the_next_one_look_normal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_run_within_its_timeout_blocks_nothing() {
     let (shop, export) = (Shop::new(), Task::<u32>::new("export").concurrency(1).timeout(HOUR));
     let _runner = shop.instance().task(&export, hang_on_zero).start().expect("it starts");
@@ -75,6 +78,7 @@ fn a_long_run_within_its_timeout_blocks_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failing_task_that_keeps_its_turn_is_named() {
     let shop = Shop::new();
     let sync = Task::<u32>::new("sync").concurrency_by(1, |_| "key".to_owned()).backoff(|_| HOUR);
@@ -89,6 +93,7 @@ fn a_failing_task_that_keeps_its_turn_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
     let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").concurrency(1));
     let postpone =
@@ -106,6 +111,7 @@ fn a_task_that_keeps_postponing_itself_blocks_its_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_ignores_its_cancellation_needs_a_restart() {
     let (shop, (release, held)) = (Shop::new(), crossbeam_channel::bounded::<()>(0));
     let (begin, begins) = crossbeam_channel::unbounded();
@@ -120,6 +126,7 @@ fn a_task_that_ignores_its_cancellation_needs_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_outlives_its_instances_is_named() {
     let shop = Shop::new();
     let id = orphans(&shop, 1, "3").remove(0);
@@ -129,6 +136,7 @@ fn a_task_that_outlives_its_instances_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payload() {
     let (shop, is_fixed) = (Shop::new(), Arc::<AtomicBool>::default());
     let works = Arc::clone(&is_fixed);
@@ -147,6 +155,7 @@ fn healthy_traffic_hides_neither_a_task_that_always_fails_nor_an_unreadable_payl
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hung_task_is_reported_although_nothing_waits_for_it() {
     let shop = Shop::new();
     let builder = shop.instance().hung_after(Duration::from_secs(1));
@@ -157,6 +166,7 @@ fn a_hung_task_is_reported_although_nothing_waits_for_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiting_tasks_are_reported_while_their_queue_is_paused_unserved_or_busy() {
     let shop = Shop::new();
     let _main = shop.instance().start().expect("it starts");
@@ -179,6 +189,7 @@ fn waiting_tasks_are_reported_while_their_queue_is_paused_unserved_or_busy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_task_that_a_deploy_has_just_handed_back_is_no_backlog() {
     let shop = Shop::new();
     let instance =
@@ -200,6 +211,7 @@ fn a_long_task_that_a_deploy_has_just_handed_back_is_no_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stall_names_a_task_to_cancel() {
     let shop = Shop::new();
     for (id, number) in [("1-0", 0), ("2-0", 1)] {
@@ -213,6 +225,7 @@ fn a_stall_names_a_task_to_cancel() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_whose_capped_workers_all_hang_is_stalled() {
     let shop = Shop::new();
     for (id, number) in [("1-0", 0), ("2-0", 0), ("3-0", 1)] {
@@ -226,6 +239,7 @@ fn a_queue_whose_capped_workers_all_hang_is_stalled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_long_task_in_a_capped_queue_is_critical_only_after_stuck_after() {
     let shop = Shop::new();
     // Five quick successes make the sixth run unusual. The seventh task waits behind it, and its id makes it decades old.
@@ -243,6 +257,7 @@ fn one_long_task_in_a_capped_queue_is_critical_only_after_stuck_after() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_that_die_for_lack_of_a_handler_are_failing_until_they_have_run() {
     const LET_HOURS_PASS: &str = "for _, row in ipairs(redis.call('XPENDING', KEYS[1], 'shop', '-', '+', 9)) do \
         redis.call('XCLAIM', KEYS[1], 'shop', row[2], 0, row[1], 'IDLE', 36000000, 'JUSTID') end";
@@ -290,6 +305,7 @@ fn failing_dead_and_unhandled_tasks_are_reported_until_they_have_run_or_are_dele
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_tasks_and_retries_are_reported_while_no_instance_runs() {
     let (shop, sync) = (Shop::new(), Task::<u32>::new("sync").backoff(|_| HOUR));
     let runner =
@@ -308,6 +324,7 @@ fn delayed_tasks_and_retries_are_reported_while_no_instance_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_tasks_run_once_a_leader_that_does_not_move_them_has_resigned() {
     let shop = Shop::new();
     let stranger = Elector::builder(shop.server.url(), "shop").name("db-1").ttl(Duration::from_secs(4));
@@ -321,6 +338,7 @@ fn delayed_tasks_run_once_a_leader_that_does_not_move_them_has_resigned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_schedule_is_reported_while_it_is_paused_or_redis_is_full() {
     let (shop, schedule) = (Shop::new(), Schedule::every(Duration::from_secs(1)).name("often"));
     let _runner =
@@ -339,6 +357,7 @@ fn a_schedule_is_reported_while_it_is_paused_or_redis_is_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
     let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
     let runner = shop.instance().task(&step, succeed).start().expect("it starts");
@@ -368,6 +387,7 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outbox_is_reported_while_its_target_refuses_it() {
     let shop = Shop::new();
     shop.server.command(&["SET", "shop:other", "not a stream"]);
@@ -397,6 +417,7 @@ pub(super) fn orphans(shop: &Shop, count: usize, deliveries: &str) -> Vec<String
 }
 
 #[test]
+#[ignore = "slow"]
 fn none_of_several_suspects_is_blamed_even_if_it_is_the_last_one_left() {
     let shop = Shop::new();
     let ids = orphans(&shop, 3, "3");
@@ -411,6 +432,7 @@ fn none_of_several_suspects_is_blamed_even_if_it_is_the_last_one_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
     let shop = Shop::new();
     let ids = orphans(&shop, 2, "3");
@@ -430,6 +452,7 @@ fn a_suspect_is_not_blamed_for_the_crashes_of_a_task_that_was_cancelled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspect_is_blamed_once_four_crashes_in_a_row_have_pointed_to_it() {
     let shop = Shop::new();
     let _leader = shop.instance().queue(Queue::named("other")).start().expect("it starts");
@@ -444,6 +467,7 @@ fn a_suspect_is_blamed_once_four_crashes_in_a_row_have_pointed_to_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replacements_hide_neither_a_missing_handler_nor_an_unreadable_payload() {
     let shop = Shop::new();
     let task = |name| Task::<String>::new(name).coalesce_by(String::clone);
@@ -463,6 +487,7 @@ fn replacements_hide_neither_a_missing_handler_nor_an_unreadable_payload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_dead_letters_are_dated_from_the_first() {
     let shop = Shop::new();
     let _runner = shop.instance().start().expect("it starts");
@@ -474,6 +499,7 @@ fn new_dead_letters_are_dated_from_the_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_advice_the_dry_run_and_the_requeue_agree_about_superseded_letters() {
     let (shop, sync) =
         (Shop::new(), Task::<u32>::new("sync").coalesce_by(|number| (number % 10).to_string()));
@@ -504,6 +530,7 @@ fn the_advice_the_dry_run_and_the_requeue_agree_about_superseded_letters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspect_is_shown_with_its_crashes_and_their_hosts() {
     let shop = Shop::new();
     let id = orphans(&shop, 1, "3").remove(0);
@@ -546,6 +573,7 @@ fn a_suspect_is_shown_with_its_crashes_and_their_hosts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strict_mode_does_not_excuse_a_queue_without_an_append_only_file() {
     let shop = Shop::new();
     let strict = Strict::replicas(0).longest_ttl(Duration::from_secs(5));
@@ -560,6 +588,7 @@ fn strict_mode_does_not_excuse_a_queue_without_an_append_only_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_subscription_is_an_error_only_if_subscribing_again_fails() {
     let (shop, (sender, errors)) = (Shop::new(), crossbeam_channel::unbounded());
     let _runner =

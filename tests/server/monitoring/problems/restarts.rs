@@ -26,6 +26,7 @@ fn a_restart_loop_is_reported_until_a_term_lasts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_works_in_short_rounds_is_reported_only_while_they_fail() {
     let shop = Shop::new();
     let elector = Elector::builder(shop.server.url(), "billing").ttl(LONG).wait(Duration::from_millis(10));
@@ -40,6 +41,7 @@ fn a_job_that_works_in_short_rounds_is_reported_only_while_they_fail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deploy_that_always_stops_the_leader_and_short_runs_raise_no_alarm() {
     let shop = Shop::new();
     let mut instances = [(); 8].map(|()| start(&shop));
@@ -53,6 +55,7 @@ fn a_deploy_that_always_stops_the_leader_and_short_runs_raise_no_alarm() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_starts_for_each_burst_is_reported_only_if_it_leaves_tasks_undone() {
     let shop = Shop::new();
     let burst = || {

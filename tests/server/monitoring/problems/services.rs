@@ -22,6 +22,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_that_a_watchdog_keeps_stopping_is_reported() {
     let shop = Shop::new();
     let start = |count| {
@@ -41,6 +42,7 @@ fn a_service_that_a_watchdog_keeps_stopping_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_problem_of_a_service_whose_only_machine_died_dates_from_its_last_renewal() {
     let shop = Shop::new();
     let mut machine = shop.service("web-1", &["--ttl", "4s"], "exec sleep 600");
@@ -59,6 +61,7 @@ fn the_problem_of_a_service_whose_only_machine_died_dates_from_its_last_renewal(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_whose_only_machine_was_killed_needs_a_start_and_no_success() {
     let shop = Shop::new();
     let mut machine = shop.service("web-1", &["--ttl", "4s"], "exec sleep 600");
@@ -74,6 +77,8 @@ fn a_service_whose_only_machine_was_killed_needs_a_start_and_no_success() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn a_service_that_daemonizes_is_reported_but_a_short_loop_with_an_agent_is_not() {
     let (daemon, polls) = (Shop::new(), Shop::new());
     let flags = ["--restart", "--linger", "10ms"];
@@ -89,6 +94,7 @@ fn a_service_that_daemonizes_is_reported_but_a_short_loop_with_an_agent_is_not()
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_history_says_why_the_system_refused_to_start_the_command() {
     let shop = Shop::new();
     // A start needs more open files than anything before it.

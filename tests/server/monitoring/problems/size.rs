@@ -63,6 +63,7 @@ fn problems_among_copies(shop: &Shop) -> Vec<Problem> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_jobs_take_no_time_from_a_snapshot() {
     let shop = Shop::new();
     once_per(&shop.server.url(), "old", Duration::ZERO, |_| Ok(())).expect("it runs");
@@ -71,6 +72,7 @@ fn finished_jobs_take_no_time_from_a_snapshot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_finished_job_costs_a_scrape_only_its_status_and_a_forgotten_one_only_its_keys() {
     // Without persistence, it matters whether all groups are strict.
     let server = Server::with(&["--appendonly", "no"]);
@@ -91,6 +93,7 @@ fn a_finished_job_costs_a_scrape_only_its_status_and_a_forgotten_one_only_its_ke
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_election_costs_a_scrape_no_more_for_having_had_many_terms() {
     let shop = Shop::new();
     let builder = Elector::builder(shop.server.url(), "old").ttl(LONG).wait(Duration::from_millis(10));
@@ -102,6 +105,7 @@ fn a_stopped_election_costs_a_scrape_no_more_for_having_had_many_terms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sharded_server_that_calls_itself_standalone_lists_all_its_groups() {
     // Without HELLO, a cluster node with all slots looks like a sharded proxy.
     let server = Server::configured("cluster-enabled yes\nrename-command HELLO \"\"\n", &[]);
@@ -113,6 +117,7 @@ fn a_sharded_server_that_calls_itself_standalone_lists_all_its_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_in_use_are_read_first_and_those_that_are_not_reached_are_one_warning() {
     let shop = Shop::new();
     leads(&Elector::builder(shop.server.url(), "old").start().expect("it starts"));

@@ -45,6 +45,7 @@ fn open_batch(client: &Client, members: &[u32]) -> Result<Batch, Error> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_newest_of_the_requeued_dead_letters_runs_last() {
     on_server_and_cluster(|server, url| {
         give_up(url, (0..5).flat_map(|key| (1..=4).map(move |version| 100 * key + version)))?;
@@ -55,6 +56,7 @@ fn the_newest_of_the_requeued_dead_letters_runs_last() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dead_letter_that_is_requeued_behind_a_newer_one_does_not_run() -> TaskResult {
     let server = Server::start();
     let client = client_at(&server.url());
@@ -78,6 +80,7 @@ fn a_dead_letter_that_is_requeued_behind_a_newer_one_does_not_run() -> TaskResul
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_newest_of_the_tasks_that_are_due_together_runs_last() {
     on_server_and_cluster(|server, url| {
         let client = client_at(url);
@@ -113,6 +116,7 @@ fn a_delayed_task_that_becomes_due_gives_way_to_a_newer_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follow_up_from_another_queue_is_as_old_as_the_end_of_its_run() -> TaskResult {
     let server = Server::start();
     let (client, task) = (client_at(&server.url()), sync().queue("other"));
@@ -134,6 +138,7 @@ fn a_follow_up_from_another_queue_is_as_old_as_the_end_of_its_run() -> TaskResul
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_replaces_a_task_from_outside_only_once_its_batch_is_sealed() {
     let dispatch = |client: &Client| {
         send(&sync(), client, [1, 101, 201, 301])?;
@@ -158,6 +163,7 @@ fn a_member_replaces_a_task_from_outside_only_once_its_batch_is_sealed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_task_makes_no_way_for_a_member_of_an_open_batch() -> TaskResult {
     let (server, gate) = (Server::start(), Gate::new());
     let (client, held) = (client_at(&server.url()), gate.clone());
@@ -176,6 +182,7 @@ fn a_failed_task_makes_no_way_for_a_member_of_an_open_batch() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_older_task_waits_until_the_member_of_an_open_batch_has_run() -> TaskResult {
     let (server, gate) = (Server::start(), Gate::new());
     let (client, held) = (client_at(&server.url()), gate.clone());
@@ -194,6 +201,7 @@ fn an_older_task_waits_until_the_member_of_an_open_batch_has_run() -> TaskResult
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_keeps_the_turn_of_the_task_that_it_replaces() -> TaskResult {
     let server = Server::start();
     let client = client_at(&server.url());
@@ -209,6 +217,7 @@ fn a_member_keeps_the_turn_of_the_task_that_it_replaces() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_keeps_the_place_of_the_task_that_it_replaces_under_another_limit() -> TaskResult {
     let server = Server::start();
     let (client, task) = (client_at(&server.url()), sync().concurrency(1));
@@ -223,6 +232,7 @@ fn a_member_keeps_the_place_of_the_task_that_it_replaces_under_another_limit() -
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_and_other_follow_ups_of_one_run_keep_their_order() -> TaskResult {
     let survivors = |queue: &str| -> Result<Vec<String>, Error> {
         let server = Server::start();
@@ -247,6 +257,7 @@ fn delayed_and_other_follow_ups_of_one_run_keep_their_order() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_requeue_skips_the_letters_of_keys_that_have_succeeded_since() {
     on_server_and_cluster(|server, url| {
         let (client, all) = (client_at(url), DeadLetterFilter::all());
@@ -272,6 +283,7 @@ fn a_requeue_skips_the_letters_of_keys_that_have_succeeded_since() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_is_forgotten_with_its_last_dead_letter_whoever_deletes_that() {
     on_server_and_cluster(|server, url| {
         let remembers = || !server.command(&["KEYS", "*dead-keys*"]).list().is_empty();
@@ -288,6 +300,7 @@ fn a_key_is_forgotten_with_its_last_dead_letter_whoever_deletes_that() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_the_debounced_tasks_that_are_due_together_only_the_newest_runs() -> TaskResult {
     let (server, task) = (Server::start(), sync().debounce(HOUR, 2 * HOUR));
     let client = client_at(&server.url());

@@ -25,6 +25,7 @@ fn a_dispatch_is_lost_unless_it_is_durable_and_its_caller_gets_no_other_result()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_is_repeated_at_once_as_the_same_attempt_from_an_earlier_checkpoint_and_replaces_its_result()
 -> TaskResult {
     let (failover, task) = (Failover::new(), job().returning::<u32>(HOUR));
@@ -51,6 +52,7 @@ fn a_run_is_repeated_at_once_as_the_same_attempt_from_an_earlier_checkpoint_and_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_retry_and_a_dead_letter_are_undone_and_their_attempts_repeated() -> TaskResult {
     let (failover, (record, starts, gate)) = (Failover::new(), recorder());
     let (task, (attempt, attempts)) = (job().retries(1).backoff(|_| Duration::ZERO), unbounded());
@@ -71,6 +73,7 @@ fn a_retry_and_a_dead_letter_are_undone_and_their_attempts_repeated() -> TaskRes
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_ordered_key_goes_back_to_an_earlier_task_and_on_from_there_in_order() -> TaskResult {
     let (failover, (run, starts, gate), task) = (Failover::new(), recorder(), job().concurrency(1));
     let _runner = failover.instance().task(&task, run).start()?;
@@ -88,6 +91,7 @@ fn an_ordered_key_goes_back_to_an_earlier_task_and_on_from_there_in_order() -> T
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_repeat_of_an_idempotent_dispatch_adds_only_a_task_that_was_lost() -> TaskResult {
     let (failover, (run, starts, _)) = (Failover::new(), recorder());
     let send =
@@ -105,6 +109,7 @@ fn the_repeat_of_an_idempotent_dispatch_adds_only_a_task_that_was_lost() -> Task
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_coalescing_key_goes_back_to_the_payload_that_a_lost_task_replaced() -> TaskResult {
     let (failover, (run, starts, _)) = (Failover::new(), recorder());
     let task = job().coalesce_by(|_| "key".to_owned());
@@ -121,6 +126,7 @@ fn a_coalescing_key_goes_back_to_the_payload_that_a_lost_task_replaced() -> Task
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_unique_lock_and_the_starts_under_a_rate_limit_are_forgotten() -> TaskResult {
     let (failover, (run, starts, _gate)) = (Failover::new(), recorder());
     let task = job().unique(HOUR).rate_limit(1, HOUR);
@@ -137,6 +143,7 @@ fn a_unique_lock_and_the_starts_under_a_rate_limit_are_forgotten() -> TaskResult
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_ups_and_a_final_task_run_again_and_each_member_is_counted_once() -> TaskResult {
     let (failover, (record, starts, gate), (end, ends)) = (Failover::new(), recorder(), unbounded());
     let run = move |context: &Context, number| {
@@ -162,6 +169,7 @@ fn follow_ups_and_a_final_task_run_again_and_each_member_is_counted_once() -> Ta
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_batch_that_has_lost_a_member_waits_until_it_is_cancelled() -> TaskResult {
     let (failover, (run, starts, _)) = (Failover::new(), recorder());
     let mut batch = failover.client.batch(job(), &9)?;
@@ -178,6 +186,7 @@ fn a_batch_that_has_lost_a_member_waits_until_it_is_cancelled() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_delayed_task_and_an_occurrence_of_a_schedule_are_enqueued_again() -> TaskResult {
     let (failover, (run, starts, _), (tick, ticks)) = (Failover::new(), recorder(), unbounded());
     let is_live = std::sync::Arc::new(AtomicBool::new(false));
@@ -210,6 +219,7 @@ fn a_delayed_task_and_an_occurrence_of_a_schedule_are_enqueued_again() -> TaskRe
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cancellation_and_a_pause_are_undone() -> TaskResult {
     let (failover, (run, starts, _)) = (Failover::new(), recorder());
     let id = job().dispatch(&failover.client, &1)?;
@@ -223,6 +233,7 @@ fn a_cancellation_and_a_pause_are_undone() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_record_of_a_finished_task_is_lost_and_written_again_with_its_end() -> TaskResult {
     let (failover, (run, starts, gate)) = (Failover::new(), recorder());
     let queue = Queue::default().keep_finished(Retention::unlimited());

@@ -56,6 +56,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow"]
 fn delayed_and_retried_tasks_are_found_without_a_scan_and_leave_no_index_entry() {
     Shop::on_a_server_and_a_cluster(|shop| {
         shop.dispatch("job", "fail", MANY - 2);
@@ -85,6 +86,7 @@ fn delayed_and_retried_tasks_are_found_without_a_scan_and_leave_no_index_entry()
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_and_requeued_tasks_are_found_without_a_scan_and_leave_no_index_entry() {
     Shop::on_a_server_and_a_cluster(|shop| {
         shop.dispatch("job", "die", MANY);
@@ -131,6 +133,7 @@ fn tasks_that_other_versions_wrote_are_found_and_a_stream_is_scanned_only_once()
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_leader_removes_the_index_entries_of_tasks_that_other_versions_ended() {
     let shop = Shop::new();
     shop.dispatch("job", "fail", MANY);

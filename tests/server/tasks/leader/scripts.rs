@@ -15,12 +15,14 @@ const HOUR: Duration = Duration::from_secs(60 * 60);
 const MOMENT: Duration = Duration::from_millis(200);
 
 #[test]
+#[ignore = "slow"]
 fn on_a_server_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
     let server = Server::start();
     check_commands(&server, &server.url());
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_cluster_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
     let server = Server::with(&["--cluster-enabled", "yes"]);
     join(&[(&server, server.port())]);

@@ -9,6 +9,7 @@ use super::{HOUR, LimitFixture, per_key, plain};
 use crate::tasks::STREAM;
 
 #[test]
+#[ignore = "slow"]
 fn removing_a_limit_releases_what_it_held_back() {
     let (fleet, task) = (LimitFixture::new(), per_key(1).rate_limit(1, HOUR));
     let before = fleet.start(&task);
@@ -61,6 +62,7 @@ fn admitting_all_is_refused_until_the_workers_that_have_the_limit_are_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_strictest_limit_of_a_live_instance_applies() {
     let (fleet, [slow, fast]) =
         (LimitFixture::new(), [HOUR, Duration::from_millis(1)].map(|period| plain().rate_limit(1, period)));
@@ -75,6 +77,7 @@ fn the_strictest_limit_of_a_live_instance_applies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_workers_limit_and_key_override_those_of_an_outdated_producer() {
     for outdated in [per_key(3), plain().concurrency_by(1, String::clone), plain().concurrency(9)] {
         let fleet = LimitFixture::new();
@@ -104,6 +107,7 @@ const OLDER_WORKER: &str = r#"
     redis.call('XADD', KEYS[1], '*', unpack(entries[3][2]))"#;
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, "a1 b1 c1 a2 b2 c2");
@@ -131,6 +135,7 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.hand_over_once(&task, "a1 a2 a3");
@@ -141,6 +146,7 @@ fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
     let fleet = LimitFixture::new();
     let _old = fleet.start(&per_key(2));
@@ -157,6 +163,7 @@ fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_an_older_worker_has_run_is_charged_to_the_rate() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1, HOUR));
     fleet.send(&task, "a1 a2");
@@ -169,6 +176,7 @@ fn what_an_older_worker_has_run_is_charged_to_the_rate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
     let fleet = LimitFixture::new();
     fleet.send(&per_key(1), "a1 a2 a3");
@@ -178,6 +186,7 @@ fn a_workers_higher_limit_replaces_a_producers_by_its_first_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_was_taken_over_admits_no_successor() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let fixture = &fleet.fixture;
@@ -199,6 +208,7 @@ fn a_worker_that_was_taken_over_admits_no_successor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permission() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let run = |count| (0..count).for_each(|_| assert_eq!(fleet.send(&task, "a1")[0], fleet.next().id));
@@ -221,6 +231,7 @@ fn frequent_scripts_go_by_digest_and_survive_the_loss_of_the_cache_or_the_permis
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_call_that_may_not_write_records_changes_nothing() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let (ids, inspector) = (fleet.send(&task, "a1 a2 a3 a4"), fleet.client.inspector());

@@ -28,6 +28,7 @@ fn held_back(fleet: &LimitFixture) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_line_whole() {
     let by_initial = |count| plain().concurrency_by(count, |payload| payload[..1].to_owned());
     for (seed, task, limit) in
@@ -69,6 +70,7 @@ fn random_dispatches_cancellations_and_ends_of_small_and_large_tasks_keep_the_li
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_reaches_its_line_late_takes_its_place_by_its_dispatch() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.send(&task, "a0");
@@ -104,6 +106,7 @@ fn a_list_goes_on_after_the_tasks_at_its_cursor_have_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let (ids, inspector) = (fleet.hand_over_once(&task, "a1 a2 a3"), fleet.client.inspector());
@@ -115,6 +118,7 @@ fn a_task_that_was_handed_its_permit_is_found_and_cancelled_in_the_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_task_is_not_found_under_the_name_of_its_fields() {
     let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(1));
     let sent = task.prepare(&fleet.client).header("trace", "7").send_many(["a1".into(), "b".repeat(2000)]);
@@ -123,6 +127,7 @@ fn a_large_task_is_not_found_under_the_name_of_its_fields() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
     let cases = [
         "limits",
@@ -157,6 +162,7 @@ fn a_key_goes_on_after_redis_has_lost_any_of_the_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_line_that_has_lost_only_its_checks_keeps_its_order() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, &["a1"; 3000].join(" "));

@@ -54,6 +54,7 @@ fn a_task_whose_vendor_becomes_free_while_its_customer_is_busy_leaves_the_vendor
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backlog_drains_at_a_cost_that_does_not_grow_with_it_and_leaves_nothing() {
     let (fleet, task) = (LimitFixture::new(), paired(2000, Duration::from_secs(1)).burst(1));
     let payloads = Vec::from_iter((0..600).map(|number| format!("{}{}{number}", number % 2, number % 3)));

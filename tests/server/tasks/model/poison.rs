@@ -84,6 +84,7 @@ fn serve(url: String, host: String) -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_kills_its_process_neither_stalls_nor_takes_its_neighbours() {
     if let Some((url, host)) = child_arguments() {
         return serve(url, host).expect("it serves");

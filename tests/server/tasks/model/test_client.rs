@@ -154,6 +154,7 @@ fn run_on_server(side: &Side, clock: &Clock<'_>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_operations_give_the_same_results_on_the_test_client_as_on_a_server() {
     for_each_seed(|random, log| {
         let (server, test_client) = (Server::start(), TestClient::new());

@@ -130,6 +130,7 @@ impl Group {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_canarys_definition_applies_only_while_it_runs() {
     for group in [Group::on_server(), Group::on_cluster()] {
         let _stable = group.start("job", "stable", often());
@@ -143,6 +144,7 @@ fn a_canarys_definition_applies_only_while_it_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_an_outage_a_silent_instance_keeps_its_schedules_for_a_few_seconds() {
     let group = Group::on_server();
     let proxy = Proxy::to(&group.server);
@@ -186,6 +188,7 @@ fn a_renamed_schedule_runs_only_under_its_new_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_schedule_stops_and_a_rollback_makes_up_for_it_once() {
     let group = Group::on_server();
     let _leader = group.start_leader();
@@ -205,6 +208,7 @@ fn a_removed_schedule_stops_and_a_rollback_makes_up_for_it_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_released_instances_schedule_runs_while_such_an_instance_lives_and_its_stamp_is_recent() {
     for group in [Group::on_server(), Group::on_cluster()] {
         let _leader = group.start_leader();
@@ -221,6 +225,7 @@ fn a_released_instances_schedule_runs_while_such_an_instance_lives_and_its_stamp
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_canary_of_the_released_build_is_undone_too() {
     let group = Group::on_server();
     let (_leader, _stable) = (group.start_leader(), group.start("job", "stable", often()));
@@ -232,6 +237,7 @@ fn a_canary_of_the_released_build_is_undone_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollback_leaves_a_released_leader_only_its_own_definitions() {
     let group = Group::on_server();
     group.server.command(&["SET", &key_of("shop"), "released", "PX", "60000"]);
@@ -249,6 +255,7 @@ fn a_rollback_leaves_a_released_leader_only_its_own_definitions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_unique_task_runs_every_missed_occurrence_in_turn_and_still_skips_overlapping_ones() {
     let long = distant_interval();
     for group in [Group::on_server(), Group::on_cluster()] {

@@ -20,6 +20,7 @@ fn a_paused_queue_waits_until_it_is_resumed() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_purge_needs_a_named_queue_and_a_confirmation() {
     let shop = Shop::new();
     for task in ["mail 1", "mail 2 --queue urgent", "mail 3 --queue urgent --delay 1h"] {

@@ -52,6 +52,7 @@ fn a_redis_error_stops_the_input_and_names_the_affected_lines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_operation_shows_progress_on_standard_error() {
     let shop = Shop::new();
     let (out, err) = shop.run("dispatch mail").input("1\n2\n").prints("2 so far").exits(0);

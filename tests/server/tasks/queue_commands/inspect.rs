@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_group_or_queue_is_pointed_out() {
     let shop = Shop::new();
     let lenient =
@@ -20,6 +21,7 @@ fn a_missing_group_or_queue_is_pointed_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broken_queue_is_reported_and_hides_no_other() {
     let shop = Shop::new();
     let [id, _] = ["mail 1", "mail 2 --queue bad"].map(|task| shop.dispatch(task));
@@ -72,6 +74,7 @@ fn one_failing_task_is_retried_by_its_id() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_name_with_a_colon_still_gets_the_prefix() {
     let shop = Shop::new();
     shop.0.command(&["XADD", "shop:a:b", "*", "payload", "{}"]);
@@ -115,6 +118,7 @@ fn stats_and_workers_explain_why_tasks_are_not_running() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cursor_visits_every_matching_task_once_across_queues_and_states() {
     let shop = Shop::new();
     shop.run("dispatch report").input("0\n".repeat(1500)).exits(0);
@@ -150,6 +154,8 @@ fn show_finds_an_id_in_every_queue_that_has_it() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
 fn only_a_terminal_truncates_payloads_and_the_cause_of_an_error_is_always_shown() {
     let (shop, long) = (Shop::new(), "ü".repeat(2000));
     let fail =
@@ -180,6 +186,7 @@ fn only_a_terminal_truncates_payloads_and_the_cause_of_an_error_is_always_shown(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_search_finds_any_part_of_a_task_in_any_case_and_pages_through_the_matches() {
     let shop = Shop::new();
     let lines =

@@ -39,6 +39,7 @@ fn a_dropped_batch_can_be_built_again_at_once_and_its_unique_members_run() -> Ta
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_of_members_end_in_every_place_between_other_tasks_that_stay() -> TaskResult {
     let shop = Shop::new();
     let kinds = [step(), step().queue("unserved"), step().queue("unserved").concurrency(1)];

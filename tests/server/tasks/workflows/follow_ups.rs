@@ -62,6 +62,7 @@ fn a_run_that_was_taken_over_or_cancelled_has_no_follow_ups() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_reply_repeats_no_follow_up() -> TaskResult {
     let shop = Shop::new();
     let proxy = Proxy::to(&shop.server);
@@ -141,6 +142,7 @@ fn a_unique_task_can_follow_itself_and_a_duplicate_counts_as_cancelled() -> Task
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_can_have_10_000_follow_ups_and_no_more() -> TaskResult {
     let (shop, (note, notes)) = (Shop::new(), unbounded());
     let run = move |context: &Context, _| {

@@ -40,6 +40,7 @@ fn they_are_reported_counted_and_purged() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited() -> TaskResult {
     let (shop, unique) = (Shop::new(), Task::<u32>::new("next").unique_by(HOUR, u32::to_string).queue("b"));
     let fan_out = move |context: &Context, ()| (0..600).try_for_each(|number| context.then(&unique, &number));

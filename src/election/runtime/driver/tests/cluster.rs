@@ -62,7 +62,7 @@ fn ok(node: &Server, command: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_slot_that_is_moved_key_by_key_keeps_its_leader() {
     let cluster = Cluster::start();
     let [from, to] = &cluster.nodes;
@@ -103,7 +103,7 @@ fn a_slot_that_is_moved_key_by_key_keeps_its_leader() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_release_at_one_node_wakes_a_follower_that_listens_at_the_other_and_anybody_can_look() {
     let cluster = Cluster::start();
     let day = Duration::from_secs(24 * 60 * 60);

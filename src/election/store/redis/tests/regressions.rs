@@ -11,7 +11,7 @@ use crate::election::model::Rank;
 /// Seen elsewhere: a client crashed between two commands, and left a lease without expiry that kept everybody out for
 /// ever.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_the_expiry() {
     let server = Server::start();
     let mut admin = server.admin();

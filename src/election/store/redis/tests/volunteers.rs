@@ -60,6 +60,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn an_answer_counts_after_ten_seconds_for_its_own_lockout_and_key() {
     let mut pair = Pair::start();
     let key = "a key\nof two lines";
@@ -82,6 +83,7 @@ fn an_answer_counts_after_ten_seconds_for_its_own_lockout_and_key() {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
     let mut pair = Pair::start();
     pair.finds_volunteer(100, "first");
@@ -96,6 +98,7 @@ fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn a_standby_ignores_an_old_or_damaged_request() {
     let mut pair = Pair::start();
     for request in ["1700000000000000 ", "9000000000000000 ", "no time"] {
@@ -106,6 +109,7 @@ fn a_standby_ignores_an_old_or_damaged_request() {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn a_standby_does_not_answer_if_the_lease_could_expire_meanwhile() {
     let mut pair = Pair::start();
     pair.finds_volunteer(100, "");
@@ -117,6 +121,7 @@ fn a_standby_does_not_answer_if_the_lease_could_expire_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn a_late_answer_leaves_a_request_about_another_key() {
     let mut pair = Pair::start();
     pair.finds_volunteer(100, "second");
@@ -134,6 +139,7 @@ fn a_late_answer_leaves_a_request_about_another_key() {
 }
 
 #[test]
+#[ignore = "needs a server"]
 fn a_standby_that_is_locked_out_too_tries_once_for_each_request() {
     let mut pair = Pair::start();
     pair.let_standby_try();

@@ -17,7 +17,7 @@ fn delay_snapshots(server: &Server) {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_backup_costs_neither_the_term_nor_the_quorum() {
     fn case<const REPLICAS: usize>() {
         let (server, replicas) = primary_with::<REPLICAS>();
@@ -48,7 +48,7 @@ fn a_backup_costs_neither_the_term_nor_the_quorum() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn replicas_that_share_an_address_count_separately() {
     let server = Server::with(&["--repl-diskless-sync-delay", "0"]);
     let port = server.port().to_string();
@@ -74,7 +74,7 @@ fn replicas_that_share_an_address_count_separately() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_replica_with_two_channels_counts_once() {
     let ((server, [_configured]), extra) = (primary_with(), Server::start());
     let mut a = instance(&server.url(), "a").strict(1);
@@ -94,7 +94,7 @@ fn a_replica_with_two_channels_counts_once() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn each_kind_of_connection_in_info_counts_as_it_should() {
     const RDB: &str = "ip=::1,port=7,state=wait_bgsave,offset=0,lag=0,type=rdb-channel";
     const MAIN: &str = "ip=db,port=7,state=bg_transfer,offset=0,lag=0,type=main-channel";
@@ -122,7 +122,7 @@ fn each_kind_of_connection_in_info_counts_as_it_should() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_migration_of_another_slot_raises_no_alarm() {
     // Only from Redis 8.4 on does a migration connect as a replica does.
     if Server::start()
@@ -154,7 +154,7 @@ fn the_migration_of_another_slot_raises_no_alarm() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_full_server_lacks_memory_and_not_rights() {
     let server = Server::with(&["--maxmemory", "1"]);
     let refuses = !matches!(server.admin().try_command(&["SUBSCRIBE", "any"]), Ok(Reply::List(_)));

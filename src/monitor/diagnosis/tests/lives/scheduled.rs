@@ -187,11 +187,13 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_work_is_critical_until_it_succeeds_and_healthy_work_never_is() -> Result<(), String> {
     search(seeds(), |seed| live(seed, |_| {}))
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_not() {
     let timetable = Timetable {
         schedule: Schedule::every(MINUTE),
@@ -213,6 +215,7 @@ fn a_restart_with_a_new_schedule_restarts_the_clock_and_one_with_the_same_does_n
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_that_is_resumed_without_a_machine_is_critical_even_if_its_last_run_was_by_hand() -> Result<(), String>
 {
     let mut life = Life::new(1, |_| {});
@@ -225,6 +228,7 @@ fn a_job_that_is_resumed_without_a_machine_is_critical_even_if_its_last_run_was_
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_judge_notices_planted_bugs() {
     let bugs: [(Bug, &str); 5] = [
         // A new leader, a skip and a repeat each restart the clock.

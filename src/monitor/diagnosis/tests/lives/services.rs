@@ -148,12 +148,14 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_service_that_does_not_stay_up_is_reported_until_it_does_and_a_healthy_one_is_not() -> Result<(), String>
 {
     search(seeds(), |seed| live(seed, |_| {}))
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_judge_notices_planted_bugs() {
     fn keep_while(group: &mut GroupSnapshot, is_kept: fn(&RunRecord) -> bool) {
         group.runs = Vec::from_iter(group.runs.drain(..).take_while(is_kept));

@@ -271,11 +271,13 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_that_has_stopped_running_is_reported_once_and_a_healthy_one_is_not() -> Result<(), String> {
     search(seeds(), |seed| live(seed, |_| {}))
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_judge_notices_planted_bugs() {
     let bugs: [(Bug, &str); 4] = [
         // A new offer restarts the clock.

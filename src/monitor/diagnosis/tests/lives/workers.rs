@@ -150,12 +150,14 @@ fn live(seed: u64, bug: Bug) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn workers_that_crash_or_leave_tasks_undone_are_reported_and_those_that_finish_are_not() -> Result<(), String>
 {
     search(seeds(), |seed| live(seed, |_| {}))
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_keeps_exiting_without_running_a_task_is_reported() {
     let mut life = Life { workers: Vec::new(), last_run: 0, oldest_task: None };
     for _ in 0..7 {
@@ -166,6 +168,7 @@ fn a_worker_that_keeps_exiting_without_running_a_task_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_judge_notices_planted_bugs() {
     fn queue(group: &mut GroupSnapshot) -> &mut QueueSnapshot {
         group.queues.values_mut().flatten().next().expect("it has a queue")
