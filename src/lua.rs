@@ -2,6 +2,8 @@
 //!
 //! `build.rs` assembles the scripts at build time, by the rules in `assemble.rs`.
 
+pub(crate) mod constants;
+
 /// The assembled text of the script at this path within `src`.
 macro_rules! lua {
     ($($path:literal),+) => {

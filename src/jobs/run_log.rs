@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use crate::base::{Backoff, Instant, OutageGate, locked};
-use crate::election::store::record::KEPT;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
+use crate::lua::constants::RING_SIZE;
 use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
@@ -325,7 +325,7 @@ impl EndedRun<'_> {
             updates.extend([fields::RUNS.set(run.number), fields::LAST_RUN.set(entry.clone())]);
             updates.extend(output.clone().map(|output| fields::LAST_OUTPUT.set(output)));
         }
-        if later_runs < KEPT {
+        if later_runs < RING_SIZE {
             updates.push(fields::run(run.number).set(entry));
             updates.extend(output.map(|output| fields::output(run.number).set(output)));
         }

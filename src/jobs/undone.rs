@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use crate::base::{from_unix_ms, unix_ms};
-use crate::election::store::record::KEPT;
+use crate::lua::constants::RING_SIZE;
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 use crate::schedule::ScheduleTiming;
 
@@ -47,7 +47,7 @@ impl UndoneWork {
         let lost_dues = BTreeSet::from_iter(lost.iter().filter_map(|run| run.due));
 
         // A full history may no longer have the first lost one.
-        let is_history_full = tried.len() >= KEPT as usize;
+        let is_history_full = tried.len() >= RING_SIZE as usize;
         let forgotten = clock_start.filter(|_| is_history_full).and_then(|start| due_after(status, start));
         let oldest = [forgotten, lost_dues.first().copied(), open].into_iter().flatten().min();
         let since = oldest.filter(|due| *due <= status.now)?;
@@ -104,7 +104,7 @@ pub(crate) fn hang_limit(history: &[RunRecord]) -> Duration {
 
 /// The same, but the hour of a job without a success is only for one that may still be in its first run.
 fn time_allowed(history: &[RunRecord]) -> Duration {
-    let has_had_its_chance = history.iter().any(RunRecord::has_failed) || history.len() >= KEPT as usize;
+    let has_had_its_chance = history.iter().any(RunRecord::has_failed) || history.len() >= RING_SIZE as usize;
     if has_had_its_chance && longest_success(history).is_none() { HUNG_AT_LEAST } else { hang_limit(history) }
 }
 

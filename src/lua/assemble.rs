@@ -28,6 +28,23 @@ pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
     Ok(assembled)
 }
 
+/// Replaces the name of each constant with its value. Unlike a `local`, that adds nothing to send or to run.
+pub(crate) fn with_values(script: &str, constants: &[(&str, u64)]) -> String {
+    let mut text = String::new();
+    for piece in script.split_inclusive(ends_name) {
+        let word = piece.trim_end_matches(ends_name);
+        match constants.iter().find(|(name, _)| *name == word) {
+            Some((name, value)) => text.push_str(&piece.replace(name, &value.to_string())),
+            None => text.push_str(piece),
+        }
+    }
+    text
+}
+
+fn ends_name(next: char) -> bool {
+    !next.is_alphanumeric() && next != '_'
+}
+
 struct Assembly<'a> {
     files: &'a Files,
     /// The code so far, still indented.
@@ -72,9 +89,7 @@ fn without_unused_functions(lines: &[&str]) -> String {
     for block in lines.chunk_by(|_, next| next.starts_with(' ') || *next == "end").rev() {
         let function = block[0].strip_prefix("local function ").and_then(|rest| rest.split_once('('));
         if function.is_none_or(|(name, _)| named.contains(name)) {
-            named.extend(
-                block.iter().flat_map(|line| line.split(|it: char| !it.is_alphanumeric() && it != '_')),
-            );
+            named.extend(block.iter().flat_map(|line| line.split(ends_name)));
             kept.push(block);
         }
     }

@@ -1,12 +1,13 @@
 //! The crate's build script. It assembles the Lua scripts into `$OUT_DIR/lua`, under their paths within `src`.
 
 mod assemble;
+mod constants;
 
 use std::error::Error;
 use std::path::Path;
 use std::{env, fs, io};
 
-use assemble::{Files, assemble_all};
+use assemble::{Files, assemble_all, with_values};
 
 /// The folders of `src` that can have Lua files.
 const FOLDERS: [&str; 4] = ["lua", "election/store", "records/store", "runner/store"];
@@ -25,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (path, script) in assemble_all(&files)? {
         let path = out.join(path);
         fs::create_dir_all(path.parent().unwrap_or(&out))?;
-        fs::write(path, script)?;
+        fs::write(path, with_values(&script, constants::ALL))?;
     }
     Ok(())
 }

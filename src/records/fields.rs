@@ -9,8 +9,9 @@ use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::failed_runs::FailedRuns;
 use super::streak::FailedTerms;
 use super::value::Field;
-use crate::election::store::record::{KEPT, ring_field};
+use crate::election::store::record::ring_field;
 use crate::election::store::standbys::slot_fields;
+use crate::lua::constants::RING_SIZE;
 
 /// Declares a constant for each field, and a function that lists their names.
 macro_rules! fields {
@@ -127,6 +128,6 @@ pub(crate) fn of_status() -> Vec<String> {
 
 /// The same, and its recent terms and runs.
 pub(crate) fn of_history() -> Vec<String> {
-    let rings = (0..KEPT).flat_map(|number| [term(number).name, run(number).name, output(number).name]);
+    let rings = (0..RING_SIZE).flat_map(|number| [term(number).name, run(number).name, output(number).name]);
     rings.map(Cow::into_owned).chain(of_status()).collect()
 }

@@ -9,9 +9,9 @@ use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
-use crate::election::store::record::KEPT;
 use crate::election::store::{LeaseStore, RedisStore};
 use crate::election::{Error, Group, ShardInspection};
+use crate::lua::constants::RING_SIZE;
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
@@ -44,7 +44,7 @@ pub(crate) fn recent_history(
     // The latest term is hidden while strict mode has not confirmed it.
     names.extend([count, count.saturating_sub(1)].map(|number| fields::term(number).name.into_owned()));
     if with_runs {
-        let runs = (0..KEPT).flat_map(|number| [fields::run(number).name, fields::output(number).name]);
+        let runs = (0..RING_SIZE).flat_map(|number| [fields::run(number).name, fields::output(number).name]);
         names.extend(runs.map(Cow::into_owned));
     }
 
@@ -82,7 +82,7 @@ pub(crate) fn job_statuses(
 
 /// Like [`recent_history`] for many jobs of one crontab, in the same order. The list ends before the first that cannot be read.
 pub(crate) fn job_histories(store: &RedisStore, jobs: &[&GroupStatus], with_runs: bool) -> Vec<History> {
-    let terms = (0..KEPT).map(|number| fields::term(number).name.into_owned());
+    let terms = (0..RING_SIZE).map(|number| fields::term(number).name.into_owned());
     let names = if with_runs { fields::of_history() } else { terms.chain(fields::of_status()).collect() };
     let Ok(mut session) = lend_records(store) else { return Vec::new() };
 

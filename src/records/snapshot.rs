@@ -11,8 +11,8 @@ use super::streak::FailedTerms;
 use super::value::Field;
 use crate::base::{MetricsText, between, since_epoch, unix_us};
 use crate::election::model::PARKED_PREFIX;
-use crate::election::store::record::KEPT;
 use crate::election::{GroupKind, Inspection, Leader};
+use crate::lua::constants::RING_SIZE;
 use crate::redis::shortened;
 
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
@@ -207,7 +207,7 @@ impl RawRecord {
             && terms.first().is_none_or(|newest| newest.token != latest.token)
         {
             terms.insert(0, latest);
-            terms.truncate(KEPT as usize);
+            terms.truncate(RING_SIZE as usize);
         }
         let runs = self.recent(fields::RUNS).filter_map(|it| self.run(fields::run(it), fields::output(it)));
         History { status: self.status(key, Some(name)), terms, runs: runs.collect() }
@@ -266,6 +266,6 @@ impl RawRecord {
 
     /// The numbers of the terms or runs that are kept, newest first.
     fn recent(&self, count: Field<u64>) -> impl Iterator<Item = u64> {
-        (1..=self.get(count).unwrap_or(0)).rev().take(KEPT as usize)
+        (1..=self.get(count).unwrap_or(0)).rev().take(RING_SIZE as usize)
     }
 }

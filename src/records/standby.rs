@@ -6,7 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::store::RawRecord;
 use crate::base::{MetricsText, escaped, from_unix_ms, unix_ms};
 use crate::election::model::name_in;
-use crate::election::store::standbys::{SLOTS, StandbyEntry, slot_fields};
+use crate::election::store::standbys::{StandbyEntry, slot_fields};
+use crate::lua::constants::STANDBY_SLOTS;
 
 /// A live candidate that does not lead, as listed in [`GroupStatus::standbys`](super::GroupStatus::standbys).
 ///
@@ -53,7 +54,7 @@ pub struct Standby {
 
 impl Standby {
     /// The most standbys that a group lists: 32.
-    pub const MAX_LISTED: usize = SLOTS;
+    pub const MAX_LISTED: usize = STANDBY_SLOTS;
 
     /// The name that the instance was given: the part of its id before the last slash.
     #[must_use]

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use assemble::{Files, assemble_all};
+use assemble::{Files, assemble_all, with_values};
 use harness::run;
 use harness::scripts::lua_files;
 use harness::tools::luacheck;
@@ -32,6 +32,12 @@ fn a_script_gets_each_include_once_and_loses_only_comments_and_indentation() {
     ]);
     let scripts = files(&[("a/script.lua", "one\ntwo\nx = ' -- ü' -- y\n"), ("plain.lua", "- 1\n")]);
     assert_eq!(assemble_all(&sources), Ok(scripts));
+}
+
+#[test]
+fn a_shared_constant_is_replaced_only_as_a_whole_name() {
+    let script = with_values("f(SIZE,MAX_SIZE) + SIZE2 % SIZE", &[("SIZE", 50)]);
+    assert_eq!(script, "f(50,MAX_SIZE) + SIZE2 % 50");
 }
 
 /// Git may convert line ends in a checkout on Windows.

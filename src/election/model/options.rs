@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Strictness;
 use super::error::Error;
 use crate::base::Instant;
+use crate::lua::constants::LONGEST_LEASE_MS;
 
 /// What the leader does when a renewal fails. If the store answers that the lease is lost, the leader always steps down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -172,7 +173,7 @@ pub(crate) struct Timing {
 }
 
 const SHORTEST_TTL: Duration = Duration::from_millis(100);
-const LONGEST_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_TTL: Duration = Duration::from_millis(LONGEST_LEASE_MS);
 const SHORTEST_WAIT: Duration = Duration::from_millis(10);
 const SHORTEST_SILENCE: Duration = Duration::from_millis(10);
 /// Practically never. Sums of such waits do not overflow.

@@ -26,22 +26,20 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::election::model::{Rank, Timing};
+use crate::lua::constants;
 
 /// How long after the reply to a release the other followers are notified. Woken together, they would slow the successor.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(2);
-/// How long a better standby has to answer. `reserve.lua` has the same number.
-pub(crate) const RESERVATION: Duration = Duration::from_millis(250);
-/// When an instance that has given way tries again. `attempt.lua` has the same number.
-pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(50);
+/// How long a better standby has to answer.
+pub(crate) const RESERVATION: Duration = Duration::from_millis(constants::RESERVATION_MS);
+/// When an instance that has given way tries again.
+pub(crate) const RESERVED_RETRY: Duration = Duration::from_millis(constants::RESERVED_RETRY_MS);
 /// How long higher priorities get to return after an outage: the longest pause of a listener that reconnects.
-/// `reserve.lua` has the same number.
-pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_secs(5);
-/// `terms.lua` has the same three numbers.
-pub(crate) const UNSTABLE_TERMS: usize = 5;
-pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_secs(60 * 60);
-pub(crate) const SHORT_TERM: Duration = Duration::from_secs(60);
-/// `turn.lua` has the same number.
-pub(crate) const TERMS_PER_TURN: usize = 20;
+pub(crate) const OUTAGE_RESERVATION: Duration = Duration::from_millis(constants::OUTAGE_RESERVATION_MS);
+pub(crate) const UNSTABLE_TERMS: usize = constants::UNSTABLE_TERMS;
+pub(crate) const UNSTABLE_PERIOD: Duration = Duration::from_micros(constants::UNSTABLE_PERIOD_US);
+pub(crate) const SHORT_TERM: Duration = Duration::from_micros(constants::SHORT_TERM_US);
+pub(crate) const TERMS_PER_TURN: usize = constants::TERMS_PER_TURN;
 /// Long enough for a nightly job to get past several broken machines.
 const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a single failure lowers an instance's rank.

@@ -7,10 +7,9 @@
 //! A term that fails gets its reason at once. The latest such term is also in the field `failure`, as `TOKEN TIME HOLDER`, a
 //! newline and the error. Shards have only that field and `streak`.
 
-/// How many terms, and how many runs, a group keeps. The scripts have the same number.
-pub(crate) const KEPT: u64 = 50;
+use crate::lua::constants::RING_SIZE;
 
 /// The field of the `term` or `run` with this number.
 pub(crate) fn ring_field(ring: &str, number: u64) -> String {
-    format!("{ring}:{}", number % KEPT)
+    format!("{ring}:{}", number % RING_SIZE)
 }

@@ -11,9 +11,7 @@
 //! plus the follower's ttl, which covers its jitter and its call limit.
 
 use crate::election::model::{Rank, parse_token};
-
-/// How many standbys a group records. `slots.lua` has the same number.
-pub(crate) const SLOTS: usize = 32;
+use crate::lua::constants::STANDBY_SLOTS;
 
 pub(crate) struct StandbyEntry<'a> {
     /// The time of the last attempt, in Unix milliseconds by the store's clock.
@@ -50,5 +48,5 @@ impl<'a> StandbyEntry<'a> {
 
 /// The fields of each slot: its entry and its rank.
 pub(crate) fn slot_fields() -> impl Iterator<Item = [String; 2]> {
-    (0..SLOTS).map(|slot| [format!("standby:{slot}"), format!("standby:{slot}:rank")])
+    (0..STANDBY_SLOTS).map(|slot| [format!("standby:{slot}"), format!("standby:{slot}:rank")])
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::RunLog;
-use crate::election::store::record::KEPT;
 use crate::election::{Error, Group};
 use crate::jobs::crontab::CrontabRecord;
+use crate::lua::constants::RING_SIZE;
 use crate::records::fields::*;
 use crate::records::store::RawRecord;
 
@@ -60,7 +60,7 @@ impl RunLog {
         self.update(token, |record, updates| {
             // Without the lease, the other name may have the job again.
             record.current_token().ok_or_else(|| Error::not_leading(token))?;
-            let rings = (0..KEPT).flat_map(|number| [run(number).name, output(number).name]);
+            let rings = (0..RING_SIZE).flat_map(|number| [run(number).name, output(number).name]);
             let moved = rings
                 .filter(|name| source.fields.contains_key(&**name))
                 .chain([

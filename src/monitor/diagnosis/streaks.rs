@@ -6,14 +6,14 @@ mod tests;
 use std::time::Duration;
 
 use crate::base::between;
+use crate::lua::constants::LONGEST_TRIAL_US;
 use crate::records::{FailedTerms, RunOutcome, RunRecord};
 use crate::runner::diagnosis::outcomes::{Check, LONG_STREAK};
 use crate::runner::model::{Streak, commonest_error};
 
 /// Two terms that each fail after a long time can have unrelated causes.
 const MIN_SLOW_FAILURES: u64 = 3;
-/// Work without an end has recovered after this long, however long it took to fail before.
-const LONGEST_TRIAL: Duration = Duration::from_secs(3600);
+const LONGEST_TRIAL: Duration = Duration::from_micros(LONGEST_TRIAL_US);
 
 /// The streak of leader work or of a shard, if that keeps failing.
 pub(super) fn failing_terms(check: Check, terms: &FailedTerms) -> Option<Streak> {

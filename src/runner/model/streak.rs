@@ -7,15 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::error_pattern::error_pattern;
 use crate::base::text::excerpt;
+use crate::lua::constants::{MAX_FAILING_KEYS, MAX_STREAK_CAUSES};
 use crate::runner::text::cause;
 
-/// How many causes are counted. `streaks.lua` has the same number.
-const MAX_CAUSES: usize = 5;
 const EXAMPLE_CHARS: usize = 300;
 /// How many coalescing keys of a task an instance follows between two reports.
 const MAX_KEYS: usize = 500;
-/// How many of them it reports as failing. `streaks.lua` keeps as many.
-const MAX_FAILING_KEYS: usize = 10;
 
 /// A period in which most attempts at some work have failed. Times are by the server's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +53,7 @@ impl ErrorTally {
     /// A new cause inherits the count of the rarest one, so that a common cause always gets in.
     fn add(&mut self, error: &str) {
         let pattern = error_pattern(error);
-        let replaced = match self.0.len() < MAX_CAUSES || self.0.contains_key(&pattern) {
+        let replaced = match self.0.len() < MAX_STREAK_CAUSES || self.0.contains_key(&pattern) {
             true => Some(&pattern),
             false => self.0.iter().min_by_key(|(_, (count, _))| *count).map(|(rarest, _)| rarest),
         };
@@ -119,7 +116,7 @@ mod tests {
                 report.add(Some("7".to_owned()), Some(&format!("order {number} is locked")));
             }
         }
-        assert_eq!((report.keys.len(), report.errors.0.len()), (MAX_KEYS, MAX_CAUSES));
+        assert_eq!((report.keys.len(), report.errors.0.len()), (MAX_KEYS, MAX_STREAK_CAUSES));
         let OutcomeReport { errors, keys } = report.bounded();
         assert!(keys.len() == MAX_FAILING_KEYS && keys.contains_key("7"));
         assert_eq!((errors.total(), &*errors.commonest()), (1899, "order 999 is locked"));

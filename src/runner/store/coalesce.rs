@@ -42,8 +42,8 @@
 
 pub(super) mod refusals;
 
-use super::script::lua_constant;
 use super::settle::command::eval_ending;
+use crate::lua::constants::KEYLESS_WAIT_MS;
 use crate::runner::error::Error;
 use crate::runner::model::UNKNOWN_TASK_WAIT;
 use crate::runner::store::{Script, Session, script};
@@ -53,8 +53,7 @@ pub(super) const READ_WAIT: Script = script!("coalesce/read_wait");
 const SEAL: Script = script!("coalesce/seal");
 
 // A key must remember its last run for as long as a keyless task can come back.
-const _: () =
-    assert!(lua_constant!("coalesce/keyless", KEYLESS_WAIT) as u128 == 2 * UNKNOWN_TASK_WAIT.as_millis());
+const _: () = assert!(KEYLESS_WAIT_MS as u128 == 2 * UNKNOWN_TASK_WAIT.as_millis());
 
 /// How many members one script looks at.
 const MAX_MEMBERS: usize = 100;

@@ -9,14 +9,12 @@ use redis::Value;
 use serde_json::value::RawValue;
 
 use super::reply::{bytes, lossy, malformed};
-use super::script::lua_constant;
 use super::workflow::records::{PRUNE, PRUNED_AT_ONCE, READ};
 use super::{QueueKeys, Session};
 use crate::base::from_unix_ms;
+use crate::lua::constants::FINISHED_MESSAGE_BYTES;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, FinalState, FinishedTask, dispatched_at};
-
-const KEPT_BYTES: usize = lua_constant!("finished/keep", KEPT_BYTES) as usize;
 
 impl QueueKeys {
     /// The hash of the finished tasks, and the sorted set of when they expire. They are in the stream's slot.
@@ -58,7 +56,7 @@ impl FinishedStore<'_> {
 /// As much of an entry's message as a record has.
 pub(super) fn kept_message(entry: &Entry) -> &[u8] {
     let message = entry.message().unwrap_or_default();
-    &message[..message.len().min(KEPT_BYTES)]
+    &message[..message.len().min(FINISHED_MESSAGE_BYTES)]
 }
 
 /// Reads a record, whose form the top of this file describes.

@@ -19,18 +19,6 @@ macro_rules! script {
 }
 pub(crate) use script;
 
-/// A constant of the Lua file at this path within the store, so that Rust need not repeat its value. The file must define it
-/// on a line of its own, as a whole number or a product of them.
-macro_rules! lua_constant {
-    ($path:literal, $name:ident) => {
-        $crate::runner::store::script::product_after(
-            include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/runner/store/", $path, ".lua")),
-            concat!("\nlocal ", stringify!($name), " = ").as_bytes(),
-        )
-    };
-}
-pub(super) use lua_constant;
-
 /// What a script that includes `fence.lua` checks first, so that a former leader cannot write. `token` is the fencing token
 /// of the caller's term.
 #[derive(Clone, Copy)]
@@ -74,27 +62,6 @@ impl Script {
         eval.arg(arguments);
         eval
     }
-}
-
-/// The product on the rest of the line that begins with `start`. It runs at compile time, where a panic fails the build.
-pub(super) const fn product_after(source: &[u8], start: &[u8]) -> u64 {
-    let (mut at, mut matched) = (0, 0);
-    while matched < start.len() {
-        assert!(at + matched < source.len(), "the Lua file does not define this constant");
-        (at, matched) = if source[at + matched] == start[matched] { (at, matched + 1) } else { (at + 1, 0) };
-    }
-
-    at += matched;
-    let (mut product, mut factor) = (1, 0);
-    while source[at] != b'\n' {
-        match source[at] {
-            digit @ b'0'..=b'9' => factor = 10 * factor + (digit - b'0') as u64,
-            b'*' => (product, factor) = (product * factor, 0),
-            other => assert!(other.is_ascii_whitespace(), "the constant is not a product of whole numbers"),
-        }
-        at += 1;
-    }
-    product * factor
 }
 
 /// The random number from which `append.lua` makes ids.

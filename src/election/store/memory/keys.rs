@@ -20,10 +20,11 @@ use crate::election::model::{
     PARKED_PREFIX, ScriptReply, StrictHolder, Strictness, most_replicas, next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
+use crate::lua::constants::LONGEST_LEASE_MS;
 use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// For a standby's lifetime, a lease without an expiry counts as this long.
-const LONGEST_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_LEASE: Duration = Duration::from_millis(LONGEST_LEASE_MS);
 
 /// The lease key and the term key of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

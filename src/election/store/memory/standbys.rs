@@ -13,7 +13,8 @@ use std::time::Duration;
 use super::terms::PastTerms;
 use crate::election::model::{InstanceId, Rank};
 use crate::election::rules::succession::{OUTAGE_RESERVATION, RESERVATION};
-use crate::election::store::standbys::{SLOTS, slot_fields};
+use crate::election::store::standbys::slot_fields;
+use crate::lua::constants::STANDBY_SLOTS;
 
 /// Tells a standby that it should succeed the term with this token. Returns whether it is listening.
 pub(crate) type WakeFunction<'a> = &'a dyn Fn(&InstanceId, u64) -> bool;
@@ -53,10 +54,10 @@ impl StoredStandbys {
         }
 
         self.entries.retain(|entry| entry.id != standby.id);
-        if self.entries.len() == SLOTS {
+        if self.entries.len() == STANDBY_SLOTS {
             self.make_room_for(&standby, after_outage);
         }
-        if self.entries.len() < SLOTS {
+        if self.entries.len() < STANDBY_SLOTS {
             self.entries.push(standby);
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::election::model::{InstanceId, Rank};
 use crate::election::rules::succession::{SHORT_TERM, TERMS_PER_TURN, UNSTABLE_PERIOD, UNSTABLE_TERMS};
-use crate::election::store::record::KEPT;
+use crate::lua::constants::RING_SIZE;
 
 /// A group's latest terms, including the current one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl PastTerms {
     pub(super) fn begin(&mut self, leader: InstanceId, rank: Rank, since: Duration, standbys: usize) {
         let terms = Arc::make_mut(&mut self.terms);
         terms.insert(0, PastTerm { leader, rank, since, standbys, released_at: None, ending: "open" });
-        terms.truncate(KEPT as usize);
+        terms.truncate(RING_SIZE as usize);
 
         self.count_term_towards_next_turn();
     }

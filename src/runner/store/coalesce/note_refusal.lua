@@ -12,7 +12,7 @@ local now = server_millis()
 if why == 'unreadable' and not redis.call('HGET', tasks, id) then
   redis.call('HSET', history, keyless_field(name), digits(math.floor(now / 1000)))
   -- This may have created the history.
-  if redis.call('PTTL', history) < KEYLESS_WAIT then redis.call('PEXPIRE', history, KEYLESS_WAIT) end
+  if redis.call('PTTL', history) < KEYLESS_WAIT_MS then redis.call('PEXPIRE', history, KEYLESS_WAIT_MS) end
 end
 
 local limit = cjson.decode(redis.call('HGET', limits, name) or '{}')

@@ -4,7 +4,6 @@
 --#include "../includes/lists.lua"
 --#include "../workflow/records.lua"
 
-local KEPT_BYTES = 8192
 -- Beyond as many records as it adds, a script deletes this many, so that a lower limit takes effect.
 local EXTRA_DELETIONS = 100
 
@@ -24,7 +23,7 @@ local function open_finished(queue)
   function finished.add(task, outcome)
     local run = task.run or string.match(task.fields and value_of(task.fields, 'retry') or '', '^%S+ (%d+)') or '0'
     push_pair(expiries, lasts, task.id)
-    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. string.sub(message_of(task), 1, KEPT_BYTES))
+    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. string.sub(message_of(task), 1, FINISHED_MESSAGE_BYTES))
   end
 
   local function delete_range(...) in_parts(redis.call('ZRANGE', queue.finished_expiries, ...), records.delete) end

@@ -3,7 +3,6 @@
 -- Returns the time in Unix ms; for each of the first four keys its size and its first score; the names and expiries of
 -- unfinished batches; and the names of some schedules.
 --#include "../../../lua/time.lua"
---#include "../workflow/lifetimes.lua"
 
 local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
 
@@ -25,8 +24,8 @@ local function add_batches(...)
 end
 -- Other records lie among the batches, so these ranges begin with the batches that have just become suspect.
 if add_batches(digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES') then
-  add_batches(digits(now + OPEN_BATCH_LASTS - 600000), digits(now), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
-  add_batches(digits(now + SEALED_BATCH_LASTS - 60000), digits(now + OPEN_BATCH_LASTS), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  add_batches(digits(now + OPEN_BATCH_LASTS_MS - 600000), digits(now), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  add_batches(digits(now + SEALED_BATCH_LASTS_MS - 60000), digits(now + OPEN_BATCH_LASTS_MS), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
 end
 
 if redis.call('EXISTS', schedules) == 1 then

@@ -13,21 +13,19 @@ use std::time::Duration;
 use super::queue::InspectionStore;
 use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
+use crate::lua::constants::{OPEN_BATCH_LASTS_MS, SEALED_BATCH_LASTS_MS};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
     TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::reply::parse_id;
-use crate::runner::store::script::lua_constant;
 use crate::runner::store::{DelayedSet, Registry, Script, Session, is_denied, script};
 
 const PROBE: Script = script!("inspect/probe");
 
-const OPEN_BATCH_LASTS: Duration =
-    Duration::from_millis(lua_constant!("workflow/lifetimes", OPEN_BATCH_LASTS));
-const SEALED_BATCH_LASTS: Duration =
-    Duration::from_millis(lua_constant!("workflow/lifetimes", SEALED_BATCH_LASTS));
+const OPEN_BATCH_LASTS: Duration = Duration::from_millis(OPEN_BATCH_LASTS_MS);
+const SEALED_BATCH_LASTS: Duration = Duration::from_millis(SEALED_BATCH_LASTS_MS);
 /// How many unfinished batches are read, those that have been idle for longest first.
 const MAX_BATCHES: usize = 5;
 /// How many tasks are read in a search for one that is known to be there.

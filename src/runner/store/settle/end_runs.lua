@@ -20,14 +20,14 @@ local queue = new_queue(KEYS, ARGV)
 local dead_keys, lock_keys = open_dead_keys(KEYS[OWN]), slice(KEYS, OWN + 1)
 local values, needs_memory, letter, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', ARGV[8], slice(ARGV, 9)
 
-local STEP, SUCCESS = 8, {'succeeded'}
+local SUCCESS = {'succeeded'}
 local endings, follow_ups = open_endings(queue, lock_keys, dead_keys), nil
 dead_keys.letter = letter ~= '' and letter
 if needs_memory then check_memory(queue.cancelled) end
 local pending, consumer, has_charged, has_cancelled = {}, nil, false, endings.has_cancelled()
 -- One table for all, which is faster.
 local task = {is_deleted = queue.deletes}
-for i = 1, #values, STEP do
+for i = 1, #values, VALUES_PER_TASK do
   local entry, next_consumer, deliveries, task_id, lane, is_uncharged, effects =
     values[i], values[i + 1], values[i + 2], values[i + 3], values[i + 4], values[i + 5] == 1, values[i + 6]
   consumer = next_consumer or consumer
@@ -37,7 +37,7 @@ for i = 1, #values, STEP do
   end
   if not pending[entry] then
     -- Entries that end together are usually neighbours, so one call finds most of them.
-    local rows = redis.call('XPENDING', queue.stream, queue.group, entry, '+', i == 1 and math.floor(#values / STEP) or 8, consumer)
+    local rows = redis.call('XPENDING', queue.stream, queue.group, entry, '+', i == 1 and math.floor(#values / VALUES_PER_TASK) or 8, consumer)
     for j = 1, #rows do pending[rows[j][1]] = rows[j] end
   end
   local row = pending[entry]

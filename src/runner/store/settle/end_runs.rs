@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::EndingStore;
 use super::command::eval_ending;
 use crate::base::{Instant, millis};
+use crate::lua::constants::VALUES_PER_TASK;
 use crate::redis::CallError;
 use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
 use crate::runner::store::delayed::micros_of;
@@ -34,8 +35,6 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// A task with more follow-ups than this has them packed in parts, which the script unpacks one by one.
 const FOLLOW_UPS_PER_PART: usize = 250;
-/// How many values [`EndRequest::pack`] writes.
-const VALUES_PER_TASK: usize = 8;
 
 /// A task that has ended on this instance.
 pub(crate) struct EndRequest<'a> {

@@ -6,7 +6,7 @@
 local function add_to_history(key, succeeded, failed, depth)
   check_access(key, 'HDEL')
   local now = math.floor(server_millis() / 1000)
-  for _, ring in ipairs({{'hour', 60, 60}, {'day', 600, 144}}) do
+  for _, ring in ipairs({{'hour', HOUR_STEP_SECONDS, HOUR_STEPS}, {'day', DAY_STEP_SECONDS, DAY_STEPS}}) do
     local name, step, length = unpack(ring)
     local field, start = name .. ':' .. math.floor(now / step) % length, now - now % step
     local old = {string.match(redis.call('HGET', key, field) or '', '^' .. start .. ' (%d+) (%d+) ?(%d*)$')}

@@ -4,7 +4,6 @@
 -- how many ended in any way, their total time in µs, how many tasks expired, the longest success in µs, and an
 -- OutcomeReport as JSON.
 --#include "../../../lua/time.lua"
---#include "../coalesce/keyless.lua"
 --#include "history.lua"
 --#include "steps.lua"
 --#include "streaks.lua"
@@ -15,7 +14,7 @@ local host, running = ARGV[1], ARGV[2]
 local now, MONTH = server_millis(), 32 * 86400000
 local second = math.floor(now / 1000)
 -- For how many ms a field is kept after its last change. A task's last runs tell how long it usually takes.
-local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600000, replaced = 3600000, keyless = KEYLESS_WAIT}
+local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600000, replaced = 3600000, keyless = KEYLESS_WAIT_MS}
 
 -- Returns whether the task is new here.
 local function add_to_task(task)

@@ -2,12 +2,11 @@
 -- start in Unix seconds, and some numbers.
 --#include "../../../lua/time.lua"
 
-local STEP_SECONDS = 600
 local KEPT_STEPS = 6
 
 -- Lets `change` update the numbers of the current step. Returns the field's old value.
 local function update_step(history, field, now, size, change)
-  local stored, start = redis.call('HGET', history, field), digits(now - now % STEP_SECONDS)
+  local stored, start = redis.call('HGET', history, field), digits(now - now % TASK_STEP_SECONDS)
   local newest, older = string.match(stored or '', '^([^,]*)(.*)')
   local numbers = {string.match(newest, '^' .. start .. string.rep(' (%d+)', size) .. '$')}
   -- A new step begins, and the oldest may have to go.

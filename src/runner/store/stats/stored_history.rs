@@ -8,14 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::streaks::{from_unix_seconds, parse_streaks};
 use crate::base::from_unix_ms;
+use crate::lua::constants::{DAY_STEP_SECONDS, DAY_STEPS, HOUR_STEP_SECONDS, HOUR_STEPS, TASK_STEP_SECONDS};
 use crate::runner::model::{
     HistoryPoint, HistorySpan, LongRun, QueueHistory, RunReport, Streak, TaskHistory, TaskStreaks,
 };
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
-use crate::runner::store::script::lua_constant;
 
-/// The length of the steps in which a task's runs are counted.
-const STEP_SECONDS: u64 = lua_constant!("stats/steps", STEP_SECONDS);
 /// The Unix second from which all stored steps count.
 const ALL_STEPS: u64 = 0;
 
@@ -33,7 +31,7 @@ struct Ring {
     length: u64,
 }
 
-/// A task's runs within [`STEP_SECONDS`].
+/// A task's runs within [`TASK_STEP_SECONDS`].
 struct RunStep {
     /// In Unix s.
     start: u64,
@@ -51,8 +49,8 @@ impl StoredHistory {
     /// The queue's throughput and depth over this span, and each task's runs in the last hour.
     pub(in crate::runner::store) fn over(&self, span: HistorySpan) -> QueueHistory {
         let ring = match span {
-            HistorySpan::Hour => Ring { name: "hour", step_seconds: 60, length: 60 },
-            HistorySpan::Day => Ring { name: "day", step_seconds: 600, length: 144 },
+            HistorySpan::Hour => Ring { name: "hour", step_seconds: HOUR_STEP_SECONDS, length: HOUR_STEPS },
+            HistorySpan::Day => Ring { name: "day", step_seconds: DAY_STEP_SECONDS, length: DAY_STEPS },
         };
         let now = self.now_ms / 1000;
         let last_step = now / ring.step_seconds;
@@ -169,7 +167,7 @@ impl StoredHistory {
 
     /// When a step ended, or now if it has not.
     fn end_of(&self, step: &RunStep) -> Option<SystemTime> {
-        from_unix_seconds(step.start.saturating_add(STEP_SECONDS).min(self.now_ms / 1000))
+        from_unix_seconds(step.start.saturating_add(TASK_STEP_SECONDS).min(self.now_ms / 1000))
     }
 
     /// Adds up a task's steps from this Unix second on. `None` if they count nothing.

@@ -1,5 +1,4 @@
 -- The streaks of one task, in the field `streaks:<name>` of a history. streaks.rs has the format. Times are Unix seconds.
-local MOST_CAUSES, MOST_FOLLOWED = 5, 10
 -- However long a streak was, it ends once successes outnumber failures by this many.
 local MOST_LEAD = 100
 -- A success ends a streak, unless it lies between two failures that are this close.
@@ -27,7 +26,7 @@ end
 local function add_errors(known, errors)
   for pattern, cause in pairs(errors) do
     local count, rarest = find_least(known, 1)
-    local replaced = (known[pattern] or count < MOST_CAUSES) and pattern or rarest
+    local replaced = (known[pattern] or count < MAX_STREAK_CAUSES) and pattern or rarest
     local before = known[replaced] and known[replaced][1] or 0
     known[replaced] = nil
     known[pattern] = {before + cause[1], cause[2]}
@@ -58,7 +57,7 @@ local function extend_keys(streaks, now, reported)
     if errors ~= cjson.null then
       streaks[key] = extend_streak(streaks[key], now, 0, 0, count_errors(errors), errors)
       local count, oldest = find_least(streaks, 'last_failure')
-      if count > MOST_FOLLOWED then
+      if count > MAX_FAILING_KEYS then
         local is_stale = now - streaks[oldest].last_failure > KEY_YIELDS_AFTER
         streaks[is_stale and oldest or select(2, find_least(streaks, 'failed'))] = nil
       end

@@ -30,7 +30,7 @@ local function open_batches(queue, records, outbox)
       batch.cancelled, batch.is_uncounted, open = batch.cancelled + open, true, 0
     end
     if not open or open > 0 then
-      local lasts = batch.members and SEALED_BATCH_LASTS or OPEN_BATCH_LASTS
+      local lasts = batch.members and SEALED_BATCH_LASTS_MS or OPEN_BATCH_LASTS_MS
       records.put(final, lasts)
       return records.put(name, lasts, cjson.encode(batch))
     end

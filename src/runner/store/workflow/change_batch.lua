@@ -8,7 +8,6 @@
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../settle/end.lua"
---#include "lifetimes.lua"
 --#include "records.lua"
 
 local queue = new_queue(KEYS, ARGV)
@@ -24,7 +23,7 @@ workflow.check()
 local batch = batches.load(id)
 if action == 'open' and not batch then
   batch = {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
-  records.put('final:' .. id, OPEN_BATCH_LASTS, detail)
+  records.put('final:' .. id, OPEN_BATCH_LASTS_MS, detail)
 end
 if not batch then return 'missing' end
 if batch.is_finished then return 'finished' end

@@ -10,20 +10,19 @@ use std::time::Duration;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::records::RecordName;
+use crate::lua::constants::RUN_RECORD_LASTS_MS;
 use crate::runner::error::Error;
 use crate::runner::model::{
     CrashRecord, Entry, LongRun, MIN_CRASHES, Progress, SavedRun, TaskInfo, due_time,
 };
 use crate::runner::store::reply::text;
-use crate::runner::store::script::lua_constant;
 use crate::runner::store::{MAX_IDS, QueueKeys, Script, Session, script};
 
 const SAVE_CRASHES: Script = script!("workflow/save_crashes");
 const SAVE_RUN: Script = script!("workflow/save_run");
 
 /// How long `save_run.lua` keeps a record after each write.
-const RUN_RECORD_LASTS: Duration =
-    Duration::from_millis(lua_constant!("workflow/lifetimes", RUN_RECORD_LASTS));
+const RUN_RECORD_LASTS: Duration = Duration::from_millis(RUN_RECORD_LASTS_MS);
 
 pub(crate) enum RunUpdate {
     /// Only makes sure that the record exists.

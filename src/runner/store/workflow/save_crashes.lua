@@ -2,7 +2,6 @@
 -- KEYS: records, expiries, stream.
 -- ARGV: group, the entry's id, its consumer, the record's name, the numbers; for a start, the crashes before it and its host.
 --#include "../includes/access.lua"
---#include "lifetimes.lua"
 --#include "records.lua"
 
 local hash, expiries, stream = KEYS[1], KEYS[2], KEYS[3]
@@ -27,5 +26,5 @@ local old_shared, old_excused = string.match(record, '^(%d+) (%d+)')
 local numbers = string.format('%.0f %.0f', math.max(shared, tonumber(old_shared) or 0), math.max(excused, tonumber(old_excused) or 0))
 -- Older releases need a space after the numbers.
 local lines = starts[1] and ' ' .. table.concat(starts, '', math.max(#starts - KEPT_STARTS + 1, 1)) or ''
-records.put(name, RUN_RECORD_LASTS, numbers .. lines)
+records.put(name, RUN_RECORD_LASTS_MS, numbers .. lines)
 records.commit()

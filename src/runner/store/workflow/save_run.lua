@@ -3,7 +3,6 @@
 -- ARGV: group, the entry's id, its consumer, its number of deliveries, the record's name, the line (1, 2 or 0 for none), its text.
 -- Returns whether it was stored.
 --#include "../includes/access.lua"
---#include "lifetimes.lua"
 --#include "records.lua"
 
 local hash, expiries = KEYS[1], KEYS[2]
@@ -17,6 +16,6 @@ if not pending or pending[4] ~= deliveries then return 0 end
 check_access(hash, 'HDEL')
 local lines = {string.match(records.get(name) or '\n', '^(.-)\n(.*)$')}
 lines[line_number] = text
-records.put(name, RUN_RECORD_LASTS, table.concat(lines, '\n'))
+records.put(name, RUN_RECORD_LASTS_MS, table.concat(lines, '\n'))
 records.commit()
 return 1

@@ -19,7 +19,7 @@ extend_streak(term_key, now, message)
 redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(now) .. ' ' .. id .. '\n' .. message)
 
 -- The history gets the reason now, because a job that hangs prevents the release.
-local field = 'term:' .. (tonumber(term[3]) or 0) % 50
+local field = 'term:' .. (tonumber(term[3]) or 0) % RING_SIZE
 local start = (redis.call('HMGET', term_key, field)[1] or ''):match('^(' .. token .. ' %d+ %- )open ')
 if start then redis.call('HSET', term_key, field, start .. reason .. ' ' .. id) end
 return {'recorded'}

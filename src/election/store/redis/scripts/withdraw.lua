@@ -18,7 +18,7 @@ redis.call('DEL', lease)
 if term[1] == token and term[2] == id then
   -- All versions treat a holder with this prefix as one without a term.
   redis.call('HSET', term_key, 'holder', 'hold/' .. id, 'until', '0')
-  local field = 'term:' .. (tonumber(term[3]) or 0) % 50
+  local field = 'term:' .. (tonumber(term[3]) or 0) % RING_SIZE
   if (redis.call('HMGET', term_key, field)[1] or ''):match('^%d+') == token then
     redis.call('HDEL', term_key, field)
     redis.call('HSET', term_key, 'terms', term[3] - 1)

@@ -25,7 +25,7 @@ end
 -- Returns the new term's fencing token, or nil and the reason why there is none.
 local function next_token(term_key, last_token, floor, now_us)
   -- Lua's numbers are exact up to 2^53 - 1. Tokens above that could repeat.
-  local limit = 9007199254740991
+  local limit = TOKEN_LIMIT
   if not last_token:find('^%d+$') or tonumber(last_token) >= limit then
     return nil, 'field token of ' .. term_key .. ' is not a number below 2^53 - 1; '
       .. 'set it to the last token in use, or delete the field if that is lost'
@@ -43,9 +43,9 @@ local function give_way(lease, term_key, caller, last, now_ms)
   -- A damaged record must not stop the election.
   local ok, reserved = pcall(is_reserved, lease, term_key, caller, last, now_ms)
   if not (ok and reserved) then return end
-  pcall(record_standby, term_key, caller, 50)
-  -- The reply looks like a lease without a leader that ends in 50 ms, so the caller soon tries again.
-  return {'held', 'hold/', 50, ''}
+  pcall(record_standby, term_key, caller, RESERVED_RETRY_MS)
+  -- The reply looks like a lease without a leader that is about to end, so the caller soon tries again.
+  return {'held', 'hold/', RESERVED_RETRY_MS, ''}
 end
 
 -- Deletes the entry of a caller that wins, and the expired ones. Returns how many standbys remain.

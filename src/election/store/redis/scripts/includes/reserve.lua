@@ -23,8 +23,8 @@ local function is_reserved(lease, term_key, caller, last, now)
   local since, has_better = after == token and tonumber(recorded) or now, false
   for _, it in ipairs(standbys) do
     -- A rank's priority follows its five digits for failures.
-    local limit = caller.after_outage and it.rank:sub(6) > caller.rank:sub(6) and 5000 or 250
-    if tonumber(it.seen) >= since then limit = limit + 250 end
+    local limit = caller.after_outage and it.rank:sub(6) > caller.rank:sub(6) and OUTAGE_RESERVATION_MS or RESERVATION_MS
+    if tonumber(it.seen) >= since then limit = limit + RESERVATION_MS end
     if it.rank > caller.rank and it.id ~= caller.id and math.abs(now - since) < limit then
       has_better = true
       if after ~= token then wake(lease, it.id, token) end

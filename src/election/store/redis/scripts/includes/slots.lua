@@ -1,7 +1,5 @@
 -- The slots in which a group records its standbys. store/standbys.rs has the format.
 
-local SLOTS = 32
-
 -- The field of the slot at this position, which counts from 1.
 local function slot_field(at) return string.format('standby:%d', at - 1) end
 
@@ -22,7 +20,7 @@ end
 -- expired entry is no sign that its standby has gone.
 local function drop_expired(entries, now, after_outage)
   local expired, match = {}, string.match
-  for at = 1, SLOTS do
+  for at = 1, STANDBY_SLOTS do
     if entries[at] then
       local seen, lifetime = match(entries[at], '^(%d+) (%d+) [^\n]')
       local age = seen and now - seen

@@ -7,7 +7,7 @@
 -- The slot with this instance's entry. Without one, it returns nil and the first empty slot.
 local function find_slot(entries, id)
   local empty, find = nil, string.find
-  for at = 1, SLOTS do
+  for at = 1, STANDBY_SLOTS do
     local entry = entries[at]
     if not entry then
       empty = empty or slot_field(at)
@@ -41,7 +41,7 @@ local function record_standby(term_key, caller, left)
   end
   local field = own or free
   if not field then
-    local last = is_ranked and (ranked(term_key, now, keeps_expired) or {})[SLOTS]
+    local last = is_ranked and (ranked(term_key, now, keeps_expired) or {})[STANDBY_SLOTS]
     if not last or last.rank >= caller.rank then return request end
     field = last.field
   end
@@ -49,7 +49,7 @@ local function record_standby(term_key, caller, left)
   if not own and not redis.call('HMGET', term_key, 'name')[1] then
     redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
   end
-  local seen, lifetime = digits(now), math.min(caller.wait, left < 0 and 86400000 or left) + caller.ttl
+  local seen, lifetime = digits(now), math.min(caller.wait, left < 0 and LONGEST_LEASE_MS or left) + caller.ttl
   local metadata = caller.metadata == '' and '' or '\n' .. caller.metadata:sub(2)
   redis.call('HSET', term_key, field, string.format('%s %d ', seen, lifetime) .. caller.id .. metadata)
   if caller.rank ~= DEFAULT_RANK then

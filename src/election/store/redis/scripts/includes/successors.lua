@@ -8,7 +8,7 @@ local function ranked(term_key, now, after_outage)
   local standbys, fields = {}, {'token', 'successor', 'ranked'}
   local entries = read_slots(term_key)
   drop_expired(entries, now, after_outage)
-  for at = 1, SLOTS do
+  for at = 1, STANDBY_SLOTS do
     if entries[at] then
       local seen, id = entries[at]:match('^(%d+) %d+ ([^\n]+)')
       standbys[#standbys + 1] = {field = slot_field(at), seen = seen, id = id}

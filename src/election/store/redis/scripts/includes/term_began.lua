@@ -8,7 +8,7 @@ local function record_instability(term_key, last, now, standbys)
   local count, first, latest, lasted = (last.unstable or ''):match('^(%d+) (%d+) (%d+) (%d+)')
   -- Equals that have had more such terms than a deploy explains stay unstable with each further short term. Their
   -- successor then need not wait while dozens of terms are read again.
-  local continues = count and tonumber(count) > standbys + 2 and math.abs(now - latest) < 60e6
+  local continues = count and tonumber(count) > standbys + 2 and math.abs(now - latest) < SHORT_TERM_US
   if last.runs or last.ranked or not continues then
     local since
     count, since = unstable_terms(term_key, now)
@@ -25,10 +25,10 @@ local function record_term(term_key, caller, last, token, since, standbys)
   local count = last.terms and #last.terms < 15 and tonumber(last.terms:match('^%d+$') or '') or 0
   local function append(...)
     count = count + 1
-    redis.call('HSET', term_key, 'terms', digits(count), 'term:' .. count % 50, table.concat({...}, ' '))
+    redis.call('HSET', term_key, 'terms', digits(count), 'term:' .. count % RING_SIZE, table.concat({...}, ' '))
   end
   -- Older versions record no terms.
-  local newest = redis.call('HMGET', term_key, 'term:' .. count % 50)[1] or ''
+  local newest = redis.call('HMGET', term_key, 'term:' .. count % RING_SIZE)[1] or ''
   if last.token and last.since and last.holder and not is_parked(last.holder) and newest:match('^%d+') ~= last.token then
     append(last.token, last.since, '- unknown', last.holder)
   end
@@ -36,6 +36,6 @@ local function record_term(term_key, caller, last, token, since, standbys)
   if caller.rank ~= DEFAULT_RANK then redis.call('HSET', term_key, 'ranked', 1) end
   -- Up to two standbys make no difference to what is unstable.
   if caller.rank ~= DEFAULT_RANK or standbys > 2 then
-    redis.call('HSET', term_key, 'rank:' .. count % 50, token .. ' ' .. caller.rank .. ' ' .. standbys)
+    redis.call('HSET', term_key, 'rank:' .. count % RING_SIZE, token .. ' ' .. caller.rank .. ' ' .. standbys)
   end
 end

@@ -12,7 +12,7 @@ local function record_end(key, token, since, reason)
   -- Such a term is healthy, however short it was. A job that works in rounds has no other success.
   if reason == 'stepped_down' then redis.call('HDEL', key, 'unstable', 'streak') end
   if reason == 'resigned' then redis.call('HDEL', key, 'unstable') end
-  local field = 'term:' .. count % 50
+  local field = 'term:' .. count % RING_SIZE
   local id = (redis.call('HMGET', key, field)[1] or ''):match('^' .. token .. ' %d+ %- %S+ (.*)$')
   if not id then return end
   redis.call('HSET', key, field, table.concat({token, since, digits(now), reason, id}, ' '))

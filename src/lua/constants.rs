@@ -1,0 +1,66 @@
+//! The numbers that Rust and Lua share. A script uses them by name, and the build puts in their values.
+
+#![allow(
+    dead_code,
+    reason = "only the build uses the list, and only the feature `runner` the queue's numbers"
+)]
+
+macro_rules! constants {
+    ($($(#[$doc:meta])* $name:ident: $type:ty = $value:expr;)*) => {
+        $($(#[$doc])* pub(crate) const $name: $type = $value;)*
+
+        /// The name and value of each.
+        pub(crate) const ALL: &[(&str, u64)] = &[$((stringify!($name), $name as u64)),*];
+    };
+}
+
+const HOUR_MS: u64 = 60 * 60 * 1000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+constants! {
+    /// Every token is below this. Lua and many JSON readers are exact up to there.
+    TOKEN_LIMIT: u64 = (1 << 53) - 1;
+    /// The longest ttl. A standby assumes it for a lease without an expiry.
+    LONGEST_LEASE_MS: u64 = DAY_MS;
+    /// How many terms, and how many runs, a group keeps.
+    RING_SIZE: u64 = 50;
+    /// How many standbys a group records. `slots.lua` lists their fields.
+    STANDBY_SLOTS: usize = 32;
+    /// Work without an end has recovered after this long, however long it took to fail before.
+    LONGEST_TRIAL_US: u64 = 1000 * HOUR_MS;
+
+    // `election/rules/succession.rs` explains these.
+    RESERVATION_MS: u64 = 250;
+    RESERVED_RETRY_MS: u64 = 50;
+    OUTAGE_RESERVATION_MS: u64 = 5000;
+    UNSTABLE_TERMS: usize = 5;
+    UNSTABLE_PERIOD_US: u64 = 1000 * HOUR_MS;
+    SHORT_TERM_US: u64 = 60_000_000;
+    TERMS_PER_TURN: usize = 20;
+
+    /// How long a coalescing key's last run is kept for tasks whose key no instance could read yet.
+    KEYLESS_WAIT_MS: u64 = 2 * HOUR_MS;
+    /// How much of a finished task's message is kept.
+    FINISHED_MESSAGE_BYTES: usize = 8192;
+    /// How many values `end_runs.lua` gets for each task.
+    VALUES_PER_TASK: usize = 8;
+
+    /// How long an open batch is kept after its last change. Its expiry therefore tells when that was.
+    OPEN_BATCH_LASTS_MS: u64 = DAY_MS;
+    /// The same for a batch that is sealed but unfinished.
+    SEALED_BATCH_LASTS_MS: u64 = 30 * DAY_MS;
+    /// The same for a task's progress, checkpoint and crashes.
+    RUN_RECORD_LASTS_MS: u64 = 30 * DAY_MS;
+
+    // The two rings of a queue's history.
+    HOUR_STEP_SECONDS: u64 = 60;
+    HOUR_STEPS: u64 = 60;
+    DAY_STEP_SECONDS: u64 = 600;
+    DAY_STEPS: u64 = 144;
+    /// The length of the steps in which a task's runs are counted.
+    TASK_STEP_SECONDS: u64 = 600;
+    /// How many causes a task's streak counts.
+    MAX_STREAK_CAUSES: usize = 5;
+    /// How many keys of a task are reported as failing.
+    MAX_FAILING_KEYS: usize = 10;
+}
