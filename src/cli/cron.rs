@@ -34,7 +34,8 @@ use super::output::{CliError, io_error, report};
 use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output};
 use crate::base::Instant;
 use crate::base::text::counted;
-use crate::election::{Error, ErrorKind, RunLog, Shards, ShardsBuilder};
+use crate::election::{Error, ErrorKind, Shards, ShardsBuilder};
+use crate::jobs::RunLog;
 use crate::jobs::crontab::edition::LoadCause;
 
 /// How long the start waits to learn whether Redis accepts this machine's login.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::unheld::UnheldShards;
 use crate::base::{Instant, locked};
-use crate::election::{self, GroupKind, GroupStatus, RedisStore};
-use crate::records::GroupKeyList;
+use crate::election::{self, GroupKind, RedisStore};
+use crate::records::{GroupKeyList, GroupStatus};
 use crate::runner::{Client, Error, ErrorKind, ServerQueues, Stats};
 
 /// A scan that took more requests than this is not repeated at once.

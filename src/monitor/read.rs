@@ -10,12 +10,10 @@ use super::handle::{Monitor, read_queues};
 use super::scratch::is_scratch_name;
 use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::base::{Instant, locked};
-use crate::election::{
-    self, GroupKind, GroupStatus, History, Reason, RedisStore, RunOutcome, TermEnd, group_status,
-    inspect_shards,
-};
+use crate::election::{self, GroupKind, Reason, RedisStore, inspect_shards};
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
+use crate::records::{GroupStatus, History, RunOutcome, TermEnd, group_status, history};
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 use crate::runner::model::{QueueSnapshots, note_if_idle};
 use crate::runner::{Error, Inspector};
@@ -228,7 +226,7 @@ impl GroupSnapshot {
             self.set_history(records::recent_history(store, name, &self.status, self.needs_runs())?);
         }
         if self.status.kind == Some(GroupKind::Queue) && self.status.unstable_terms.is_some() {
-            self.terms = election::history(store, name)?.terms;
+            self.terms = history(store, name)?.terms;
         }
         Ok(())
     }

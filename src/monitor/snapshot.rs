@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{self, Finding, ShardsInspection};
+use crate::checks::Finding;
+use crate::election::{self, ShardsInspection};
 use crate::jobs::crontab::CrontabRecord;
 use crate::records::{FailedTerms, GroupStatus, Roster, RunOutcome, RunRecord, TermRecord};
 use crate::runner::{Error, QueueSnapshot};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use super::snapshot::Snapshot;
-use crate::election::RunOutcome;
+use crate::records::RunOutcome;
 use crate::runner::{Problem, ProblemKind};
 
 impl Snapshot {

@@ -363,6 +363,22 @@ fn imports_follow_the_layers_and_only_the_machine_has_a_large_circle() {
 }
 
 #[test]
+fn records_jobs_and_checks_are_not_imported_through_the_election() {
+    let modules = Modules::of_library();
+    for (module, imports) in &modules.files {
+        for import in imports {
+            let Some((through, Some(name))) = modules.find(module, &import.path) else { continue };
+            if through == ["election"]
+                && let Some(home) = modules.exports.get(&(through, name.clone()))
+            {
+                let is_above = ["records", "jobs", "checks"].contains(&&*home[0]);
+                assert!(!is_above, "{module:?} should import {name} from {}", home[0]);
+            }
+        }
+    }
+}
+
+#[test]
 fn imports_in_the_election_follow_its_layers() {
     check_layers("election", &ELECTION_LAYERS);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use humantime::DurationError;
 
 use crate::cli::output::secrets::{MASK, is_pem, is_secret, may_be_secret};
-use crate::election::Standby;
+use crate::records::Standby;
 
 pub(super) const PEM_TEXT: &str = "expected the path of a PEM file, not its contents";
 

@@ -9,10 +9,10 @@ use std::process::ExitCode;
 
 use crate::base::text::counted;
 use crate::base::{Instant, escape_controls};
+use crate::checks::Finding;
 use crate::cli::args::CheckOptions;
 use crate::cli::output::{CliError, Format, JsonObject, Layout, print};
 use crate::cli::process::EarlyExit;
-use crate::election::Finding;
 use crate::monitor::scratch::new_scratch_name;
 
 /// The exit status if there is a problem.

@@ -4,7 +4,8 @@ use crate::base::text::span;
 use crate::cli::args::GroupsOptions;
 use crate::cli::output::group_status::{status_json, until_due};
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
-use crate::election::{GroupKind, GroupStatus, RunOutcome, groups, instance_name};
+use crate::election::{GroupKind, instance_name};
+use crate::records::{GroupStatus, RunOutcome, groups};
 
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;

@@ -9,9 +9,8 @@ use crate::base::{escape_controls, unix_us};
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{outcome, run_json, timestamp};
 use crate::cli::output::{CliError, Format, JsonObject, Layout, print_all, report};
-use crate::election::{
-    GroupStatus, RedisStore, RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name,
-};
+use crate::election::{RedisStore, instance_name};
+use crate::records::{GroupStatus, RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 /// How many of a crontab's jobs a message names.
 const NAMED_JOBS: usize = 20;

@@ -3,7 +3,8 @@
 use crate::cli::args::JobCommand;
 use crate::cli::output::group_status::control_outcome;
 use crate::cli::output::{CliError, print, report};
-use crate::election::{JobControl, control_job, group_status};
+use crate::jobs::{JobControl, control_job};
+use crate::records::group_status;
 
 pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
     let (target, control) = match command {

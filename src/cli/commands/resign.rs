@@ -7,10 +7,9 @@ use crate::base::text::span;
 use crate::base::{Instant, escape_controls};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
-use crate::election::{
-    Error, GroupKind, GroupStatus, Inspection, RunLog, group_status, inspect, instance_name, resign,
-    resign_to,
-};
+use crate::election::{Error, GroupKind, Inspection, inspect, instance_name, resign, resign_to};
+use crate::jobs::RunLog;
+use crate::records::{GroupStatus, group_status};
 
 /// How long the leader's work may take to stop, by default.
 const STOP_LIMIT: Duration = Duration::from_secs(90);

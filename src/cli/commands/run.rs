@@ -20,7 +20,7 @@ use crate::cli::process::{
     EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
 };
 use crate::cli::release_link::WorkingDirectory;
-use crate::election::RunLog;
+use crate::jobs::RunLog;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{Definition, RunEnding, Timetable};
 

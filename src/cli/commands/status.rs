@@ -10,11 +10,9 @@ use crate::cli::output::group_status::{
     NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
 };
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
-use crate::election::{
-    GroupKind, GroupStatus, RedisStore, RunOutcome, Standby, group_status, inspect_shards, instance_name,
-};
+use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name};
 use crate::jobs::crontab::read_crontab;
-use crate::records::read_roster;
+use crate::records::{GroupStatus, RunOutcome, Standby, group_status, read_roster};
 use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{report, report_repeated};
-use crate::election::{
-    Error, GroupStatus, Leadership, LockoutWatch, RunLog, RunOutcome, RunRecord, is_record_inaccessible,
-};
+use crate::election::{Error, Leadership, LockoutWatch, is_record_inaccessible};
+use crate::jobs::RunLog;
 use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
 use crate::jobs::run_log::JobChange;
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// The pause after each of the first failed Redis calls in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -2,7 +2,9 @@
 
 mod confirmation;
 
-use crate::election::{JobControl, RunOutcome, control_job, group_status, inspect, resign};
+use crate::election::{inspect, resign};
+use crate::jobs::{JobControl, control_job};
+use crate::records::{RunOutcome, group_status};
 use crate::runner::{Cancellation, Client, DeadLetterFilter, Error, TaskState};
 
 pub(crate) use self::confirmation::Confirmation;

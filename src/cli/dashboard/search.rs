@@ -11,7 +11,7 @@ use super::source::{Source, count, knows_task};
 use super::text;
 use crate::base::{Instant, locked};
 use crate::cli::search::SearchText;
-use crate::election::group_status;
+use crate::records::group_status;
 use crate::runner::{Client, TaskInfo, TaskQuery, TaskState};
 
 /// How many matches are shown.

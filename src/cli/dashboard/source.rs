@@ -8,7 +8,8 @@ use super::link::Link;
 use super::recent::Recent;
 use super::text;
 use crate::base::locked;
-use crate::election::{GroupStatus, RedisStore, group_status};
+use crate::election::RedisStore;
+use crate::records::{GroupStatus, group_status};
 use crate::runner::{
     Client, DeadLetter, DeadLetterCause, DeadLetterFilter, DeadLetterSummary, Error, Monitor, Stats,
     TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState,

@@ -6,7 +6,8 @@ use super::link::Link;
 use super::problems::{ProblemRow, Tone};
 use super::text;
 use crate::cli::output::group_status::{standby_count, until_due};
-use crate::election::{GroupKind, GroupStatus};
+use crate::election::GroupKind;
+use crate::records::GroupStatus;
 use crate::runner::{GroupSnapshot, Snapshot, Stats};
 
 type Badge = (Tone, String);

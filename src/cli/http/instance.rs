@@ -9,7 +9,8 @@ use super::message::{Request, Response};
 use super::server::{HttpServer, Reply};
 use crate::base::{millis, unix_us};
 use crate::cli::output::{CliError, JsonObject, io_error, log_targets};
-use crate::election::{Elector, Error, Role, RunLog, Shards};
+use crate::election::{Elector, Error, Role, Shards};
+use crate::jobs::RunLog;
 
 /// The address of `--http`, bound before the election begins, so that a wrong one prevents that.
 pub(crate) struct BoundAddress {

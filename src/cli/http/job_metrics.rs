@@ -7,7 +7,8 @@ use std::{io, thread};
 
 use crate::base::locked;
 use crate::cli::output::log_targets;
-use crate::election::{Error, RunLog, Shards, join_metrics};
+use crate::election::{Error, Shards, join_metrics};
+use crate::jobs::RunLog;
 
 /// The pause after each pass over the jobs, and after each failed read.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::group_status::until_due;
 use crate::base::text::relative;
-use crate::election::{Error, GroupStatus, RedisStore, ShardMember, instance_name};
-use crate::records::job_statuses;
+use crate::election::{Error, RedisStore, ShardMember, instance_name};
+use crate::records::{GroupStatus, job_statuses};
 use crate::runner::{GroupSnapshot, Problem, Snapshot};
 
 pub(crate) struct CrontabView {

@@ -7,7 +7,9 @@ use super::json::JsonObject;
 use super::time::utc_time;
 use crate::base::text::span;
 use crate::base::unix_us;
-use crate::election::{GroupKind, GroupStatus, JobControl, RunOutcome, RunRecord, Standby, TermFailure};
+use crate::election::GroupKind;
+use crate::jobs::JobControl;
+use crate::records::{GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
 

@@ -14,10 +14,11 @@ use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
 use crate::base::text::counted;
 use crate::cli::output::{CliError, io_error, report, report_repeated};
-use crate::election::{Error, RunLog, RunOutcome, RunRecord};
+use crate::election::Error;
+use crate::jobs::RunLog;
 use crate::jobs::planner::{RunEnding, RunResult};
 use crate::jobs::run_log::{EndedRun, JobChange};
-use crate::records::are_agents;
+use crate::records::{RunOutcome, RunRecord, are_agents};
 
 pub(crate) struct Executor<'a> {
     pub(crate) signals: &'a Signals,

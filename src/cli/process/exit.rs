@@ -8,7 +8,8 @@ use signal_hook::low_level::emulate_default_handler;
 
 use crate::base::unix_us;
 use crate::cli::output::{CliError, exit_with, flush_messages, time_of_day};
-use crate::election::{Error, PastRun};
+use crate::election::Error;
+use crate::jobs::PastRun;
 use crate::jobs::planner::RunEnding;
 
 // The first four are from sysexits.h, and the last is that of timeout(1).

@@ -11,8 +11,8 @@ use super::signals::Signals;
 use super::supervisor::{OnDemotion, Supervisor};
 use super::term::Term;
 use crate::cli::output::report;
-use crate::election::RunOutcome;
 use crate::jobs::planner::{RunEnding, RunResult};
+use crate::records::RunOutcome;
 
 const NOTIFY_LIMIT: Duration = Duration::from_secs(30);
 

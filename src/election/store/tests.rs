@@ -973,7 +973,8 @@ fn a_shard_records_no_standby() {
 fn a_run_is_recorded_by_the_holder_of_the_lease_and_outlasts_its_term(
     store: &(impl super::LeaseStore + Clone),
 ) {
-    use crate::election::{Elector, ErrorKind, PeriodicRun};
+    use crate::election::{Elector, ErrorKind};
+    use crate::jobs::PeriodicRun;
 
     let run = PeriodicRun::request(store, "job", 100 * TTL).expect("the store answers");
     let lead = || {

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::base::text::{counted, excerpt};
-use crate::election::{RunOutcome, ShardsInspection, instance_name};
+use crate::election::{ShardsInspection, instance_name};
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::monitor::snapshot::GroupSnapshot;
+use crate::records::RunOutcome;
 use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
 use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::{Problem, ProblemKind};

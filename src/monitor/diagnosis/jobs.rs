@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{relative, span};
-use crate::election::{GroupStatus, RunOutcome, RunRecord, instance_name};
+use crate::election::instance_name;
 use crate::jobs::undone::{UndoneWork, hang_limit, is_scheduled};
 use crate::monitor::snapshot::GroupSnapshot;
-use crate::records::{FailedRuns, are_agents};
+use crate::records::{FailedRuns, GroupStatus, RunOutcome, RunRecord, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};
 use crate::runner::model::{Streak, commonest_error};

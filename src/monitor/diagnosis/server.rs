@@ -1,8 +1,10 @@
 //! The problems of the server itself.
 
 use crate::base::text::capitalized;
-use crate::election::{Finding, Reason, RunOutcome, TermEnd};
+use crate::checks::Finding;
+use crate::election::Reason;
 use crate::monitor::snapshot::GroupSnapshot;
+use crate::records::{RunOutcome, TermEnd};
 use crate::runner::{Problem, ProblemKind};
 
 pub(super) fn problem(finding: &Finding) -> Option<Problem> {

@@ -8,9 +8,10 @@ mod queues;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::election::{GroupKind, GroupStatus, Leader, Reason, TermEnd, TermRecord};
+use crate::election::{GroupKind, Leader, Reason};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::store::RawRecord;
+use crate::records::{GroupStatus, TermEnd, TermRecord};
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const NOTHING: [&str; 0] = [];

@@ -9,9 +9,10 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use super::scratch::ScratchGroup;
 use super::steps::{Producer, STEPS, Sent};
 use crate::base::Instant;
+use crate::checks::Finding;
 use crate::cli::output::{CliError, io_error, report};
 use crate::cli::process::{EarlyExit, Signals};
-use crate::election::{Finding, RedisStore};
+use crate::election::RedisStore;
 use crate::runner::TaskRunner;
 
 // These count from the start of the command, which must end within 30 s.

@@ -5,7 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use rand::random_range;
 
-use crate::election::{Elector, Leadership, RedisStore, RunLog, RunOutcome, Shards, WorkResult};
+use crate::election::{Elector, Leadership, RedisStore, Shards, WorkResult};
+use crate::jobs::RunLog;
+use crate::records::RunOutcome;
 
 const MACHINES: [&str; 3] = ["app-1", "app-2", "app-3"];
 const REGIONS: [&str; 9] = ["au", "br", "ca", "de", "fr", "in", "jp", "uk", "us"];

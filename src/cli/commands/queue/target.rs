@@ -6,7 +6,7 @@ use super::console::Console;
 use crate::cli::args::GroupOptions;
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::{CliError, usage};
-use crate::election::group_status;
+use crate::records::group_status;
 use crate::runner::text::queue_options;
 use crate::runner::{Client, ClientBuilder, Error, ErrorKind, Inspector, Queue, Stats};
 

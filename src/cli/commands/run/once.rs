@@ -7,8 +7,10 @@ use crate::cli::args::{OnFailure, RunOptions};
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
 use crate::cli::process::{EarlyExit, Executor, Signals};
-use crate::election::{PeriodicRun, Reason, RedisStore, RunOutcome};
+use crate::election::{Reason, RedisStore};
+use crate::jobs::PeriodicRun;
 use crate::jobs::planner::RunEnding;
+use crate::records::RunOutcome;
 
 pub(crate) fn run(
     candidate: &Candidate<'_>,

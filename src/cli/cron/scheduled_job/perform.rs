@@ -11,9 +11,9 @@ use crate::base::Instant;
 use crate::base::text::rfc3339;
 use crate::cli::output::{CliError, io_error};
 use crate::cli::process::{Background, EarlyExit, Executor, Term, ended_run};
-use crate::election::{RunOutcome, RunRecord};
 use crate::jobs::planner::{DueRun, FinishedRun, RunEnding, RunResult, Start, Work};
 use crate::jobs::run_log::{EndedRun, JobChange};
+use crate::records::{RunOutcome, RunRecord};
 
 /// What became of the write of a run's result.
 enum ResultWrite {

@@ -8,9 +8,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, select};
 use super::ScheduledJob;
 use crate::base::Instant;
 use crate::cli::process::Background;
-use crate::election::{GroupStatus, RunOutcome, RunRecord};
 use crate::jobs::planner::{DueRun, POLL_INTERVAL, RunEnding, RunResult};
 use crate::jobs::run_log::{EndedRun, JobChange};
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// A success is recorded after this long, even if its background processes go on.
 const RECORD_AFTER: Duration = Duration::from_secs(5);

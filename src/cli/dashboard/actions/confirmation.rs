@@ -7,7 +7,8 @@ use crate::cli::dashboard::problems::Tone;
 use crate::cli::dashboard::search::Searches;
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text::{counted, number};
-use crate::election::{JobControl, inspect, instance_name};
+use crate::election::{inspect, instance_name};
+use crate::jobs::JobControl;
 
 pub(crate) struct Confirmation {
     /// The question without its question mark, and the button's label.

@@ -14,9 +14,8 @@ use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text;
 use crate::cli::http::Response;
 use crate::cli::output::group_status;
-use crate::election::{
-    GroupKind, GroupStatus, Reason, RunOutcome, RunRecord, TermEnd, TermRecord, history, instance_name,
-};
+use crate::election::{GroupKind, Reason, instance_name};
+use crate::records::{GroupStatus, RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 /// The narrowest bar, in percent of the timeline.
 const MIN_WIDTH: f64 = 0.6;

@@ -5,7 +5,7 @@ mod replicas;
 use servers::wait_until;
 
 use super::*;
-use crate::election::Finding;
+use crate::checks::Finding;
 use crate::election::model::StrictHolder;
 use crate::election::store::redis::codec::command;
 
@@ -602,7 +602,8 @@ fn without_a_right_for_strict_mode_the_error_names_it_and_nobody_wins() {
 #[test]
 #[ignore = "needs a server"]
 fn an_unconfirmed_win_is_no_leader_and_no_term() {
-    use crate::election::{history, inspect};
+    use crate::election::inspect;
+    use crate::records::history;
 
     let (server, [replica]) = primary_with();
     let mut a = instance(&server.url(), "a").strict(1);

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::{NOTHING, ago, group, stopped, verdicts};
-use crate::election::RunOutcome::{self, Abandoned, Failed, Running, Succeeded};
-use crate::election::{
-    GroupKind, Reason, RunRecord, ShardInspection, ShardMember, ShardsInspection, Standby,
-};
+use crate::election::{GroupKind, Reason, ShardInspection, ShardMember, ShardsInspection};
 use crate::jobs::planner::RunEnding;
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
-use crate::records::{FailedTerms, Roster};
+use crate::records::RunOutcome::{self, Abandoned, Failed, Running, Succeeded};
+use crate::records::{FailedTerms, Roster, RunRecord, Standby};
 use crate::runner::Problem;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
