@@ -19,6 +19,7 @@ fn connect<T: Send + 'static>(serve: impl FnOnce(Served) -> T + Send + 'static) 
     let key = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("a good name");
     let certificate = params.self_signed(&key).expect("a certificate");
+    #[allow(deprecated, reason = "the library uses this provider")]
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has them")

@@ -113,6 +113,10 @@ impl Verifier {
 }
 
 /// Named at each use: the process may have no default, or another library's.
+#[allow(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but another provider would change what users need to build"
+)]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

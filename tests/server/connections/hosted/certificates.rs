@@ -63,6 +63,7 @@ fn an_opt_out_warns_once_affects_no_other_store_and_yields_to_trusted_certificat
 
 #[test]
 fn a_server_without_its_certificates_key_is_refused_even_if_pinned_or_unverified() {
+    #[allow(deprecated, reason = "the library uses this provider")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let key = PrivateKeyDer::from_pem_slice(self_signed(Validity::Now).1.as_bytes()).expect("a key");
     let wrong_key = provider.key_provider.load_private_key(key).expect("a supported key");
