@@ -335,7 +335,10 @@ impl Trial {
         let terms =
             Vec::from_iter(electors.iter().map(|it| it.wait_for_leadership(STAGE_LIMIT).expect("it leads")));
         let proxy = delay.map(|delay| proxy::start(&self.server, delay));
-        let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(self.server.port(), |it| it.port));
+        let url = format!(
+            "redis://127.0.0.1:{}",
+            proxy.as_ref().map_or(self.server.port(), |it| it.address.port())
+        );
         let before = megabytes("used_memory");
         let runner =
             TaskRunner::builder(url, "bench").task("job", |_: &Context, _: Payload| TaskResult::Ok(()));

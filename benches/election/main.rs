@@ -19,8 +19,8 @@ mod shards;
 
 use std::process::ExitCode;
 
+use harness::Server;
 use harness::bench::report;
-use harness::{Admin, Reply, Server};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 type Measure = fn(quick: bool);

@@ -287,7 +287,7 @@ impl Bug {
             }
             (Self::VolunteerIgnored, Action::SeekVolunteer { .. }, answer) => *answer = Answer::Recorded,
             (Self::RequestCountsAsAnswer, Action::SeekVolunteer { .. }, answer) => {
-                *answer = Answer::Volunteered
+                *answer = Answer::Volunteered;
             }
             (Self::OnlyAttachedReplicasCount, ..) => {
                 said.counted = Some(CountedReplicas { replicas: server.replicas, missing_since: None });

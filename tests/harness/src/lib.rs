@@ -1,5 +1,9 @@
 //! The test harness: servers, faults, candidates in processes of their own, and checks of what they printed.
 
+#![forbid(unsafe_code)]
+#![cfg_attr(clippy, deny(warnings))]
+#![allow(clippy::new_without_default, reason = "no test needs a default")]
+
 pub mod calendar;
 pub mod electors;
 pub mod gate;

@@ -14,8 +14,7 @@ use harness::history::assert_one_leader_at_a_time;
 use harness::leaks::{counts, expect_counts, expect_flat, expect_growth_below, short_lease};
 use harness::procfs::{expect_no_threads_of_ours, memory_kb};
 use harness::{
-    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group,
-    wait_until,
+    CAP, Campaign, Flow, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group, wait_until,
 };
 use rand::RngExt;
 use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspect};

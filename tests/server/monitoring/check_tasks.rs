@@ -1,7 +1,5 @@
 //! `taskrunner check --tasks` passes where the queue works, and names the cause where it does not.
 
-use std::io::{self, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 

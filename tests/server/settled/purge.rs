@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use harness::command_line::taskrunner;
+use harness::dashboard::Dashboard;
 use harness::electors::key_of;
 use harness::fleet::{child_arguments, child_command};
 use harness::{CAP, Gate, Process, Proxy, Server, cluster, run, wait_until};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{Builder, Client, Context, Monitor, Task, TaskResult, TaskRunner, TaskState};
-
-use crate::monitoring::dashboard::Dashboard;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const STREAM: &str = "shop:queue";

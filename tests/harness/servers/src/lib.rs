@@ -3,6 +3,9 @@
 //! It must not depend on taskrunner, because the unit tests and programs of older releases use it. All other tests get it
 //! through `harness`.
 
+#![forbid(unsafe_code)]
+#![cfg_attr(clippy, deny(warnings))]
+
 pub mod cases;
 pub mod rounds;
 pub mod wait;

@@ -1,11 +1,11 @@
 //! Looking at a crontab takes far fewer round trips than it has jobs, whatever state they are in.
 
+use harness::dashboard::Dashboard;
 use harness::electors::side_by_side;
 use harness::{BULK_CAP, Proxy};
 use taskrunner::election::groups;
 
 use super::*;
-use crate::monitoring::dashboard::Dashboard;
 
 const JOBS: usize = 100;
 

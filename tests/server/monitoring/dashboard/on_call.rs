@@ -7,20 +7,8 @@ use harness::dashboard::Dashboard;
 use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Client, Context, Queue, Retention, Schedule, Task, TaskResult, TaskRunner};
 
-use super::Answer;
-
 const QUEUE: &str = "group=shop&queue=queue";
 const HOUR: Duration = Duration::from_secs(3600);
-
-impl Dashboard {
-    /// Follows redirects.
-    fn visit(&self, path: &str) -> Answer {
-        match self.get(path) {
-            page if page.status == 303 => self.visit(page.between("Location: .", '\r')),
-            page => page,
-        }
-    }
-}
 
 /// A task in every state, with `SECRET` wherever a user's data goes. Returns the id of a task that has a result.
 fn fill(server: &Server) -> (TaskRunner, String) {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::dashboard::Dashboard;
 use harness::electors::{key_of, term_of};
 use harness::{CAP, wait_until};
 use taskrunner::election::{Elector, Leadership, Shards, group_status};
 use taskrunner::runner::{Context, HistorySpan, Task};
 
 use super::{HOUR, Shop, completes, succeed};
-use crate::monitoring::dashboard::Dashboard;
 
 const HISTORY: &str = "shop:queue:history:shop";
 const MOMENT: Duration = Duration::from_millis(10);

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use harness::dashboard::Dashboard;
 use harness::electors::leads;
 use harness::{CAP, Proxy, eventually, wait_until};
 use taskrunner::election::{Elector, Strict};
 use taskrunner::runner::{Context, Queue, Retry, Schedule, Task, TaskRunner};
 
 use super::{HOUR, Shop, completes, hang_on_zero, succeed};
-use crate::monitoring::dashboard::Dashboard;
 
 #[test]
 fn a_hung_task_that_holds_a_limit_is_named_with_the_wait_behind_it() {

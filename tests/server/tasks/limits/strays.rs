@@ -68,7 +68,7 @@ fn leave_final_task(fleet: &LimitFixture, payload: &str) -> String {
 }
 
 /// A client whose scripts fail when they reach this code.
-fn client_failing_at(fleet: &LimitFixture, code: &'static str) -> (CommandProxy, Client) {
+fn client_failing_at(fleet: &LimitFixture, code: &'static str) -> (harness::Relay, Client) {
     let proxy = command_proxy::with_script_texts(&fleet.fixture.server, move |command| {
         if command[0] == b"EVAL" {
             let failing = format!("error('refused') {code}");
