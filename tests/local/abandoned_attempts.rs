@@ -4,10 +4,9 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::Command;
 
+use harness::{CAP, Process};
 use redis::{Parser, Value};
 use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size, set_socket_timeout};
-
-use crate::support::{CAP, Process};
 
 const HELLO: &[u8] = b"%2\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n";
 

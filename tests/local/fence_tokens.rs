@@ -5,10 +5,9 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
+use harness::electors::{LONG, MS, demotion, follows, leads, next, slow};
+use harness::{CAP, eventually, wait_until};
 use taskrunner::election::{Elector, ErrorKind, Leadership, MemoryStore, Reason, Shards};
-
-use crate::support::electors::{LONG, MS, demotion, follows, leads, next, slow};
-use crate::support::{CAP, eventually, wait_until};
 
 /// An hour of tokens, so the clock does not catch up during a test.
 const HOUR: u64 = 3_600_000_000;

@@ -146,7 +146,7 @@ impl Phase {
         match self {
             // A renewal waits behind it.
             Self::Releasing(releasing) if releasing.renews_for_job() => {
-                step.raise_floor(step.timing.look_limit())
+                step.raise_floor(step.timing.look_limit());
             }
             Self::Releasing(_) | Self::Following(_) => step.raise_floor(step.timing.call_limit),
             Self::Leading(_) | Self::Stopped => {}

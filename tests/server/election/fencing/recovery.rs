@@ -1,14 +1,14 @@
 //! A group whose token has fallen behind a fence gets a larger one.
 
+use harness::electors::{
+    LONG, MS, demotion, follows, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
+};
+use harness::{CAP, Proxy, Reply, Server, wait_until};
 use redis::pipe;
 use taskrunner::election::{Elector, ErrorKind, Fence, Reason, RedisStore, Strict, history};
 
 use super::writes::connect;
 use crate::connections::logins::{rights, set_user};
-use crate::support::electors::{
-    LONG, MS, demotion, follows, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
-};
-use crate::support::{CAP, Proxy, Reply, Server, wait_until};
 
 /// An hour of tokens, so the clock does not catch up during a test.
 const HOUR: u64 = 3_600_000_000;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use harness::CAP;
+use harness::dashboard::Dashboard;
 use harness::{Server, wait_until};
 use taskrunner::election::Elector;
 use taskrunner::election::RunOutcome::{Failed, Running};
 
-use super::*;
 use crate::commands::cron::{JobFixture, Mode, in_both_modes};
 
 #[test]

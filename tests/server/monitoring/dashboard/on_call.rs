@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use harness::dashboard::Dashboard;
+use harness::dashboard::{Answer, Dashboard};
 use harness::{CAP, Server, eventually};
 use taskrunner::runner::{Client, Context, Queue, Retention, Schedule, Task, TaskResult, TaskRunner};
 
