@@ -13,8 +13,9 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The last release, its data format, its program in tests/soak/upgrade, and the release before it.
-release=0.1.4 format=9 program=backoff previous=0.1.3
+# The releases, newest first, and the newest data format. Format 1 lacks what the instances of `upgrade` need.
+releases=($(awk '/^[^#]/ && $3 > 1 { print $1 }' tests/releases.txt | tac))
+format=$(awk '/^[^#]/ { format = $3 } END { print format }' tests/releases.txt)
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
@@ -37,7 +38,7 @@ logins       3  `every` and tasks while tokens expire and their refresh is slow,
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       1  fenced writes that are held back until another instance leads
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     40  each release since 4f39bc6 and this build in one group, rolled forward and back; needs the git history
+upgrade     40  each release but the first, and this build, in one group, rolled forward and back; needs the git history
 released    17  every check on every data format, and the tests of the last two releases on this build; needs the git history
 versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 windows      5  the library under Wine, alone and in a group with Linux; installs Wine and MinGW
@@ -65,17 +66,6 @@ soak() { cargo test --test soak -- --test-threads=1 --show-output "$@"; }
 
 simulate() {
     cargo test --profile "$profile" --lib -- --include-ignored --test-threads=$((short ? 2 : 1)) "$@"
-}
-
-# Takes a release, its data format, the program of its instances, and arguments for the tests.
-upgrade_from() {
-    local instance
-    # The README's program is built only against the last release.
-    [ "$1" = "$release" ] || set -- "$@" --skip readme::
-    instance=$(tests/scripts/build_against_release.sh "$1" "tests/soak/upgrade/$3.rs")
-    # These tests mostly wait and measure no time, so they run side by side.
-    UPGRADE_RELEASE=$1 UPGRADE_FORMAT=$2 UPGRADE_INSTANCE=$instance \
-        cargo test --test soak -- --test-threads=3 --show-output upgrade:: "${@:4}"
 }
 
 run() {
@@ -109,7 +99,7 @@ run() {
     chaos-bugs) tests/scripts/plant_chaos_bugs.sh ;;
     cron)
         if ((!short)); then
-            CRON_RELEASE=$(tests/scripts/build_against_release.sh "$release" taskrunner)
+            CRON_RELEASE=$(tests/scripts/build_against_release.sh "${releases[0]}" taskrunner)
             export CRON_RELEASE
         fi
         soak cron::
@@ -122,24 +112,13 @@ run() {
         SOAK_FULL=1 cargo test --test local --test server -- --include-ignored come_and_go lost_leases_leave nobody_reads_any_channel
         ;;
     upgrade)
-        # Each skipped test is about a feature that only some of the releases lack.
-        local skip=(--skip a_release_without_limits --skip delays:: --skip keys_with_a_postponement)
-        UPGRADE_README=$(tests/scripts/build_against_release.sh "$release" src/guide/examples/election.rs)
-        export UPGRADE_README
-        upgrade_from "$release" "$format" "$program" "${skip[@]}"
-        ((!short)) || return 0
-        upgrade_from 0.1.3 8 every "${skip[@]}"
-        upgrade_from 0.1.2 7 services "${skip[@]}"
-        upgrade_from 0.1.1 6 bulk "${skip[@]}" --skip suspects::
-        upgrade_from aed8c8dc 5 priorities "${skip[@]}" --skip dead_letters:: --skip suspects::
-        upgrade_from e903b6a8 4 dispatch --skip a_release_without_limits --skip delays:: --skip dead_letters:: --skip suspects::
-        upgrade_from 9215a0f 3 workflows --skip a_release_without_limits --skip dead_letters:: --skip suspects::
-        upgrade_from 4f39bc6 2 basic --skip delays:: --skip coalescing:: --skip dead_letters:: --skip suspects::
+        local release
+        for release in "${releases[@]:0:$((short ? 1 : ${#releases[@]}))}"; do tests/scripts/upgrade_from.sh "$release"; done
         ;;
     released)
         local tested status=0
-        cargo test --test server formats:: || status=1
-        for tested in "$release" "$previous"; do
+        cargo test --test server formats:: -- --include-ignored || status=1
+        for tested in "${releases[@]:0:2}"; do
             SOAK_FULL=0 tests/scripts/run_old_tests.sh "$tested" || status=1
         done
         return "$status"

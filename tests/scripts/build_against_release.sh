@@ -15,7 +15,7 @@ fail() {
 }
 
 [[ $# -ge 2 && (-f $2 || $2 = taskrunner) ]] || fail "expected a release and a source file; see the head of this file"
-commit=$(tests/released/commit.sh "$1")
+commit=$(tests/scripts/commit_of_release.sh "$1")
 name=$(basename "$2" .rs)-$commit
 target=${CARGO_TARGET_DIR:-$PWD/target}
 source=$target/releases/$commit
@@ -33,9 +33,9 @@ cp Cargo.lock "$source"
 export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
 # Cargo tells the two libraries apart only if their versions differ.
 git show "$commit:Cargo.toml" | sed "s/^version = \"\(.*\)\"/version = \"\1-g$commit\"/" >"$source/Cargo.toml"
-# The README's programs need this crate, which releases up to 0.1.4 lack.
-grep -q '^ctrlc = ' "$source/Cargo.toml" ||
-    printf '\n%s\n' "[target.'cfg(unix)'.dev-dependencies]" "$(grep '^ctrlc = ' Cargo.toml)" >>"$source/Cargo.toml"
+# The programs get our `ctrlc` and `servers`, which older releases lack. A release's own harness would clash with the latter.
+grep -E '^(ctrlc|servers) = ' Cargo.toml | sed "s|path = \"|&$PWD/|" |
+    sed -i -E -e '/^(ctrlc|harness|servers) = /d' -e '/^\[dev-dependencies\]/r /dev/stdin' "$source/Cargo.toml"
 cat >>"$source/Cargo.toml" <<TOML
 
 [[example]]

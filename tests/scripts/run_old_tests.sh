@@ -4,7 +4,7 @@
 #   tests/scripts/run_old_tests.sh RELEASE             all of them
 #   tests/scripts/run_old_tests.sh RELEASE FILTER...   those whose path contains one of the filters
 #
-# It passes if the failures are exactly those that exceptions.txt lists for this release.
+# It passes if the failures are exactly those that tests/compat/exceptions.txt lists for this release.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -16,8 +16,8 @@ fail() {
 
 [ "$#" -ge 1 ] || fail "expected a release; see the head of this file"
 release=$1 filters=("${@:2}")
-commit=$(tests/released/commit.sh "$release")
-exceptions=tests/released/exceptions.txt
+commit=$(tests/scripts/commit_of_release.sh "$release")
+exceptions=tests/compat/exceptions.txt
 target=${CARGO_TARGET_DIR:-$PWD/target}
 package=$target/released/$commit
 # This test runs by itself. Its proxy lets one script pass at a time, and beside other tests that takes too long.
@@ -59,6 +59,11 @@ link_package() {
     local program
     ln -sf "$PWD"/{src,tests,benches,README.md} "$package"
     cp Cargo.toml Cargo.lock "$package"
+    # If the release's harness is a package, it replaces ours, and uses the current library.
+    if [ -d "$package/release/tests/harness" ]; then
+        sed -i 's|path = "tests/harness|path = "release/tests/harness|' "$package/Cargo.toml"
+        sed -i 's|path = "\.\./\.\."|path = "../../.."|' "$package/release/tests/harness/Cargo.toml"
+    fi
     for program in local server; do
         printf '\n[[test]]\nname = "%s"\npath = "%s"\n' "$program-$commit" "release/tests/$program/main.rs"
     done >>"$package/Cargo.toml"
@@ -95,8 +100,7 @@ complain() {
     status=1
 }
 
-awk '/^(skip|fails) / { print $2 }' "$exceptions" | tr , '\n' | grep -xF "$release" >/dev/null ||
-    fail "$exceptions has no entry for $release; name a release as it does"
+grep -q "^$release " tests/releases.txt || fail "$release is not a name in tests/releases.txt"
 cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)

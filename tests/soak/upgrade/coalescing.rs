@@ -7,9 +7,9 @@ use harness::{CAP, Server, wait_until};
 use taskrunner::runner::{Client, Context, Error, Retry, Task, TaskResult, TaskRunner};
 
 use super::fleet::MixedGroup;
-use super::instance::basic::Payload;
 use super::ledger::Build;
-use super::{GROUP, create_users};
+use super::release_4f39bc6::Payload;
+use super::{GROUP, create_users, format, is_skipped_unless};
 
 const STREAM: &str = "shop:queue";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -46,6 +46,9 @@ fn wait_for_version(fleet: &mut MixedGroup, keys: Range<u32>, version: u64) {
 
 #[test]
 fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
+    if is_skipped_unless(format() >= 3) {
+        return Ok(());
+    }
     let server = Server::start();
     create_users(&server, "");
     let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
@@ -87,6 +90,9 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
 
 #[test]
 fn the_release_finishes_keys_with_a_postponement_a_last_run_or_an_open_batch() -> TaskResult {
+    if is_skipped_unless(matches!(format(), 3 | 4)) {
+        return Ok(());
+    }
     let server = Server::start();
     create_users(&server, "");
     // Otherwise the first scripts of a runner can fail with NOGROUP.

@@ -7,13 +7,16 @@ use taskrunner::runner::{Client, Context, Error, Queue, Task, TaskResult, TaskRu
 
 use super::fleet::MixedGroup;
 use super::ledger::Build;
-use super::{GROUP, create_users};
+use super::{GROUP, create_users, format, is_skipped_unless};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SET: &str = "shop:other:workflow-delayed:shop";
 
 #[test]
 fn they_wait_for_this_build_and_are_then_counted() -> TaskResult {
+    if is_skipped_unless(format() == 3) {
+        return Ok(());
+    }
     let server = Server::start();
     create_users(&server, "");
     let client = Client::builder(server.url(), GROUP).queue(Queue::named("other")).connect()?;

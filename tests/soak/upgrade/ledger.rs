@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::instance::basic::TICK_MS;
+use super::release_4f39bc6::TICK_MS;
 use super::timeline::Timeline;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

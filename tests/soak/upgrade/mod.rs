@@ -1,7 +1,8 @@
 //! A release and the current build in one group, rolled forward and back under load, with the ACL permissions that the
 //! release documents.
 //!
-//! `tests/soak.sh` runs these tests once for each release. The instances use the features of its `UPGRADE_FORMAT`.
+//! `tests/soak.sh` runs these tests once for each release. The instances of both builds run its program, `release_*.rs`, or else
+//! the last one before it. A program wraps the previous one, and can use only what its release has.
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
@@ -9,11 +10,17 @@ mod coalescing;
 mod dead_letters;
 mod delays;
 mod fleet;
-// The last release's program, which includes the earlier ones.
-#[path = "backoff.rs"]
-mod instance;
 mod ledger;
+mod lockouts;
 mod readme;
+mod release_0_1_1;
+mod release_0_1_2;
+mod release_0_1_3;
+mod release_0_1_4;
+mod release_4f39bc6;
+mod release_9215a0f;
+mod release_aed8c8dc;
+mod release_e903b6a8;
 mod suspects;
 mod timeline;
 
@@ -25,10 +32,8 @@ use std::time::Duration;
 
 use fleet::MixedGroup;
 use harness::{Server, cluster, rounds, run};
-use instance::basic::{self, GROUP};
-use instance::bulk::dispatch::{self, workflows};
-use instance::bulk::{self, priorities};
 use ledger::{Build, Ledger};
+use release_4f39bc6::GROUP;
 use taskrunner::election::{RedisStore, RunOutcome, Standby, group_status, history, resign_to};
 use taskrunner::runner::{Client, Task};
 
@@ -53,7 +58,9 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
 
 #[test]
 fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
-    assert_eq!(format(), 2, "this test needs a release without limits");
+    if is_skipped_unless(format() == 2) {
+        return;
+    }
     let server = Server::start();
     create_users(&server, "");
     let mut fleet = MixedGroup::new(&server.url());
@@ -90,29 +97,54 @@ fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
 #[test]
 #[ignore = "the entry point of a child process"]
 fn run_instance() -> Result<(), Box<dyn Error>> {
-    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match format() {
-        2 => basic::main(),
-        3 => workflows::main(),
-        4 => dispatch::main(),
-        5 => priorities::main(),
-        6 => bulk::main(),
-        7 => instance::services::main(),
-        8 => instance::every::main(),
-        _ => instance::main(),
+    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match env::var("UPGRADE_PROGRAM")?.as_str() {
+        "release_4f39bc6" => release_4f39bc6::main(),
+        "release_9215a0f" => release_9215a0f::main(),
+        "release_e903b6a8" => release_e903b6a8::main(),
+        "release_aed8c8dc" => release_aed8c8dc::main(),
+        "release_0_1_1" => release_0_1_1::main(),
+        "release_0_1_2" => release_0_1_2::main(),
+        "release_0_1_3" => release_0_1_3::main(),
+        "release_0_1_4" => release_0_1_4::main(),
+        other => Err(format!("`run_instance` needs a line for {other}").into()),
     })
+}
+
+/// A row of `tests/releases.txt`.
+struct Release {
+    commit: &'static str,
+    format: u32,
+    is_last: bool,
+}
+
+fn release() -> Release {
+    let name = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
+    let mut rows = include_str!("../../releases.txt")
+        .trim_end()
+        .lines()
+        .map(|row| Vec::from_iter(row.split_whitespace()));
+    let row =
+        rows.find(|row| row.first().is_some_and(|first| *first == name)).expect("the table has the release");
+    Release { commit: row[1], format: row[2].parse().expect("a number"), is_last: rows.next().is_none() }
 }
 
 /// The data format of the release.
 fn format() -> u32 {
-    env::var("UPGRADE_FORMAT").ok().and_then(|it| it.parse().ok()).expect("run `tests/soak.sh upgrade`")
+    release().format
+}
+
+/// Returns whether the calling test must be skipped, and says so.
+fn is_skipped_unless(applies: bool) -> bool {
+    if !applies {
+        println!("skipped: this test does not apply to format {}", format());
+    }
+    !applies
 }
 
 /// Creates `tasks` with the ACL line of the release's guide and a second queue's keys, and `operator`, who may also
 /// requeue dead letters.
 fn create_users(server: &Server, for_topology: &str) {
-    let release = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
-    let commit = run(Command::new("tests/released/commit.sh").arg(release)).stdout;
-    let page = format!("{}:src/guide/redis.md", String::from_utf8_lossy(&commit).trim_end());
+    let page = format!("{}:src/guide/redis.md", release().commit);
     let git = run(Command::new("git").arg("show").arg(page));
     let guide = String::from_utf8(git.stdout).expect("the guide is text");
     let (_, rest) = guide.split_once("ACL SETUSER tasks ").expect("the guide has a runner's ACL");
@@ -173,7 +205,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
         println!("{}", fleet.ledger.timeline.check());
     }
     if format() >= 4 {
-        dispatch::COALESCING
+        release_e903b6a8::COALESCING
             .into_iter()
             .for_each(|kind| println!("{}", fleet.ledger.timeline.check_coalescing(kind)));
     }
@@ -183,7 +215,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
 /// Waits until this build runs the job of `every`, and checks that no period has had a second success.
 fn check_periods(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
     fleet.wait(|ledger| ledger.has_latest_run(build).then_some(()).ok_or("the job of `every` has not moved"));
-    let mut runs = fleet.wait(|_| history(store, instance::every::DIGEST)).runs;
+    let mut runs = fleet.wait(|_| history(store, release_0_1_3::DIGEST)).runs;
     runs.retain(|run| run.outcome == RunOutcome::Succeeded);
     assert!(!runs.is_empty() && runs.is_sorted_by(|later, earlier| later.due > earlier.due), "{runs:#?}");
 }
@@ -223,23 +255,26 @@ fn hand_over(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
 
 /// Waits until this build has continued each kind of work that the other one began.
 fn wait_for_shared_work(fleet: &mut MixedGroup, build: Build) {
-    fleet.wait(|ledger| ledger.has_shared_tasks(build, &basic::KINDS));
+    fleet.wait(|ledger| ledger.has_shared_tasks(build, &release_4f39bc6::KINDS));
     if format() >= 3 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &workflows::KINDS));
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &release_9215a0f::KINDS));
         fleet.wait(|ledger| {
             ledger.timeline.has_resumed(build).then_some(()).ok_or("no checkpoint was resumed")
         });
     }
     if format() >= 4 {
         fleet.wait(|ledger| {
-            ledger.has_shared_tasks(build, &[&dispatch::COALESCING[..], &dispatch::KINDS].concat())
+            ledger.has_shared_tasks(
+                build,
+                &[&release_e903b6a8::COALESCING[..], &release_e903b6a8::KINDS].concat(),
+            )
         });
     }
     if format() >= 5 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[priorities::AUDIT]));
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[release_aed8c8dc::AUDIT]));
     }
     if format() >= 6 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[bulk::BULK]));
+        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[release_0_1_1::BULK]));
     }
 }
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::instance::bulk::dispatch::workflows::{CONCURRENCY, key};
-use super::instance::bulk::dispatch::{COALESCING, QUIET, period_start};
 use super::ledger::{Build, InstanceId, TaskId};
+use super::release_9215a0f::{CONCURRENCY, key};
+use super::release_e903b6a8::{COALESCING, QUIET, period_start};
 
 #[derive(Default)]
 pub(super) struct Timeline {

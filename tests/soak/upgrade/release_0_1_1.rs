@@ -1,18 +1,13 @@
 //! The instance with priorities, plus bulk dispatches of maps and dead letters that a success supersedes.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.1, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "priorities.rs"]
-pub(crate) mod priorities;
 
 use std::collections::HashMap;
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use basic::{log_task, now};
-pub(crate) use priorities::{basic, dispatch};
 use taskrunner::runner::{Builder, Client, Context, Error, Retry, Task, TaskResult};
+
+use super::release_4f39bc6::{log_task, now};
+use super::{release_aed8c8dc, release_e903b6a8};
 
 pub(crate) const BULK: &str = "bulk";
 
@@ -25,7 +20,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
 
 /// `extend` registers more tasks.
 pub(crate) fn main_with(extend: fn(Builder) -> Builder) -> Result<(), Box<dyn StdError>> {
-    priorities::main_with(|builder| extend(register(builder)), produce)
+    release_aed8c8dc::main_with(|builder| extend(register(builder)), produce)
 }
 
 /// Its payload is its key, and whether it succeeds.
@@ -39,7 +34,7 @@ fn register(builder: Builder) -> Builder {
 
 /// Every producer sends this same task, which must finish once.
 fn produce(client: &Client) -> Result<(), Error> {
-    let period = dispatch::period_start(now());
+    let period = release_e903b6a8::period_start(now());
     let payload = Periods::from_iter(('a'..='f').map(|name| (name, period)));
     let task = Task::<Periods>::new(BULK);
     for sent in task.prepare(client).idempotency_key(BULK, Duration::from_secs(3600)).send_many([payload]) {

@@ -1,19 +1,13 @@
 //! The instance with a job of `every`, plus one that always fails and backs off.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.4, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "every.rs"]
-pub(crate) mod every;
 
 use std::env;
 use std::error::Error as StdError;
 use std::time::{Duration, UNIX_EPOCH};
 
-use basic::{log, now};
-#[allow(unused_imports, reason = "only the test uses them all")]
-pub(crate) use every::{basic, bulk, services};
 use taskrunner::election::{Elector, Leadership, WorkResult};
+
+use super::release_0_1_3;
+use super::release_4f39bc6::{log, now};
 
 /// So long that all failures fall into one period.
 const PERIOD: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
@@ -29,7 +23,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
             Duration::from_secs(1)
         })
         .start()?;
-    every::main()?;
+    release_0_1_3::main()?;
     Ok(billing.stop()?)
 }
 

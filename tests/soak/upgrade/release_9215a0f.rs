@@ -1,21 +1,16 @@
 //! The basic instance, with limits and workflows.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 9215a0f, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "basic.rs"]
-pub(crate) mod basic;
 
 use std::error::Error as StdError;
 use std::time::Duration;
 use std::{process, thread};
 
-use basic::{Payload, RECLAIM_DELAY, log, log_task, now};
 use taskrunner::runner::{
     Builder, Client, Completion, Context, Error, Queue, Retry, Task, TaskResult, TaskWithResult,
 };
 
-#[allow(dead_code, reason = "only the test uses it")]
+use super::release_4f39bc6;
+use super::release_4f39bc6::{Payload, RECLAIM_DELAY, log, log_task, now};
+
 pub(crate) const KINDS: [&str; 7] = ["ordered", "capped", "member", "follow-up", "import", "final", "reader"];
 /// How many `capped` tasks may run at once.
 pub(crate) const CONCURRENCY: u32 = 2;
@@ -34,7 +29,7 @@ pub(crate) fn main_with(
 ) -> Result<(), Box<dyn StdError>> {
     let (mut bursts, mut batch) = ([("ordered", None::<String>), ("capped", None)], None::<String>);
     let register = |builder| extend(register(builder));
-    basic::main_with(register, move |client| {
+    release_4f39bc6::main_with(register, move |client| {
         for (kind, last) in &mut bursts {
             if last.as_ref().map_or(Ok(true), |id| client.result_json(id).map(|result| result.is_some()))? {
                 *last = Some(dispatch_burst(client, kind)?);

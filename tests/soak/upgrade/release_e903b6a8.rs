@@ -1,18 +1,13 @@
 //! The instance with workflows, plus coalescing, idempotency keys, expiry, and delays within a batch.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against e903b6a8, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "workflows.rs"]
-pub(crate) mod workflows;
 
 use std::error::Error as StdError;
 use std::time::{Duration, SystemTime};
 use std::{mem, process};
 
-use basic::{Payload, log, log_task, now};
 use taskrunner::runner::{Builder, Client, Context, Error, Task, TaskResult};
-pub(crate) use workflows::basic;
+
+use super::release_4f39bc6::{Payload, log, log_task, now};
+use super::release_9215a0f;
 
 pub(crate) const COALESCING: [&str; 2] = ["coalesced", "debounced"];
 pub(crate) const KINDS: [&str; 4] = ["idempotent", "late-member", "late-follow-up", "late-final"];
@@ -33,7 +28,7 @@ pub(crate) fn main_with(
 ) -> Result<(), Box<dyn StdError>> {
     let mut last = Duration::ZERO;
     let register = |builder| extend(register(builder));
-    workflows::main_with(register, move |client| {
+    release_9215a0f::main_with(register, move |client| {
         let period = period_start(now());
         if mem::replace(&mut last, period) == period {
             Ok(())
@@ -50,7 +45,7 @@ pub(crate) fn period_start(time: Duration) -> Duration {
 
 fn register(mut builder: Builder) -> Builder {
     for kind in COALESCING {
-        builder = builder.task(task(kind), workflows::run_limited);
+        builder = builder.task(task(kind), release_9215a0f::run_limited);
     }
     KINDS
         .into_iter()

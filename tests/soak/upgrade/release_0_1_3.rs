@@ -1,24 +1,18 @@
 //! The instance with a service, plus a job of `every` that spawns its work.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.3, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "services.rs"]
-pub(crate) mod services;
 
 use std::env;
 use std::error::Error as StdError;
 use std::time::Duration;
 
-use basic::{log, now};
-#[allow(unused_imports, reason = "only the test uses both")]
-pub(crate) use services::{basic, bulk};
 use taskrunner::election::{Elector, Leadership, WorkResult};
+
+use super::release_0_1_2;
+use super::release_4f39bc6::{log, now};
 
 /// The group that runs the job of `every`.
 pub(crate) const DIGEST: &str = "digest";
 /// Long enough that a handover usually falls into a period whose run is done.
-const PERIOD: Duration = Duration::from_secs(2);
+pub(crate) const PERIOD: Duration = Duration::from_secs(2);
 
 pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
     // The long ttl lets a stop finish in time on a busy machine.
@@ -29,7 +23,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
             Ok(())
         })
         .start()?;
-    services::main()?;
+    release_0_1_2::main()?;
     Ok(digest.stop()?)
 }
 

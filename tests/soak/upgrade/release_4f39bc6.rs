@@ -1,6 +1,4 @@
 //! An instance that dispatches and runs tasks until its standard input closes, and logs what it does.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 4f39bc6, so it can use only what that release has.
 
 use std::error::Error;
 use std::io::{self, Write};

@@ -1,19 +1,14 @@
 //! The instance with bulk dispatches, plus a service and a task that becomes a suspect.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against 0.1.2, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "bulk.rs"]
-pub(crate) mod bulk;
 
 use std::error::Error as StdError;
 use std::time::Duration;
 use std::{env, io, process, thread};
 
-use basic::{Payload, log, log_task, now};
-pub(crate) use bulk::basic;
 use taskrunner::election::Elector;
 use taskrunner::runner::{Builder, Context, Task, TaskResult};
+
+use super::release_0_1_1;
+use super::release_4f39bc6::{Payload, log, log_task, now};
 
 /// This task runs until its instance is killed.
 pub(crate) const ENDLESS: &str = "endless";
@@ -27,7 +22,7 @@ pub(crate) fn main() -> Result<(), Box<dyn StdError>> {
             log_service,
         )
         .start()?;
-    bulk::main_with(register)?;
+    release_0_1_1::main_with(register)?;
     Ok(gateway.stop()?)
 }
 

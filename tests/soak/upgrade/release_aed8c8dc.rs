@@ -1,18 +1,13 @@
 //! The instance with all options of a dispatch, plus priorities and finished tasks.
-//!
-//! `tests/scripts/build_against_release.sh` also builds this file against aed8c8dc, so it can use only what that release has.
-
-#[allow(dead_code, reason = "it is a program, too")]
-#[path = "dispatch.rs"]
-pub(crate) mod dispatch;
 
 use std::error::Error as StdError;
 use std::process;
 use std::time::Duration;
 
-use basic::{Payload, log, log_task, now};
-pub(crate) use dispatch::basic;
 use taskrunner::runner::{Builder, Client, Context, Error, FinalState, Retention, Retry, Task, TaskResult};
+
+use super::release_4f39bc6::{Payload, log, log_task, now};
+use super::{release_4f39bc6, release_e903b6a8};
 
 /// Finishes once it has found the record of a finished task.
 pub(crate) const AUDIT: &str = "audit";
@@ -26,7 +21,7 @@ pub(crate) fn main_with(
     extend: impl FnOnce(Builder) -> Builder,
     produce_more: fn(&Client) -> Result<(), Error>,
 ) -> Result<(), Box<dyn StdError>> {
-    dispatch::main_with(
+    release_e903b6a8::main_with(
         |builder| extend(register(builder)),
         |client| produce(client).and(produce_more(client)),
     )
@@ -34,8 +29,10 @@ pub(crate) fn main_with(
 
 fn register(builder: Builder) -> Builder {
     builder
-        .queue(basic::queue().keep_finished(Retention::unlimited().max_age(Duration::from_secs(600))))
-        .election(|elector| basic::election(elector).priority((1 + process::id() % 3).into()))
+        .queue(
+            release_4f39bc6::queue().keep_finished(Retention::unlimited().max_age(Duration::from_secs(600))),
+        )
+        .election(|elector| release_4f39bc6::election(elector).priority((1 + process::id() % 3).into()))
         .task(Task::new("kept"), |_, (): ()| TaskResult::Ok(()))
         .task(Task::new(AUDIT), run_audit)
 }
