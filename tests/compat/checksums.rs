@@ -1,6 +1,4 @@
-//! Keeps the frozen programs frozen.
-//!
-//! To freeze those of a new release, run `sha1sum release_X_Y_Z/* >> SHA1SUMS` in this directory.
+//! Keeps the frozen programs frozen. `tests/freeze.sh` adds those of a new release.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +11,7 @@ fn no_frozen_file_was_edited_added_or_removed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat");
     let mut found = BTreeSet::new();
     for release in names(&root).filter(|name| name.starts_with("release_")) {
-        let declaration = format!("\nmod {release};");
+        let declaration = format!("\n    {release}\n");
         assert!(include_str!("main.rs").contains(&declaration), "main.rs does not compile {release}");
         for file in names(&root.join(&release)).filter(|name| name.ends_with(".rs")) {
             let content = fs::read(root.join(&release).join(&file)).expect("a readable file");

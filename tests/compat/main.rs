@@ -10,31 +10,30 @@
 mod checksums;
 mod harness;
 
-// Frozen files cannot follow new formatting rules, lints or deprecations.
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_39bf2e0;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_4f39bc6;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_9215a0f;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_e903b6a8;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_aed8c8dc;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_0_1_1;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_0_1_2;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_0_1_3;
-#[rustfmt::skip]
-#[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
-mod release_0_1_4;
+/// Declares the releases' modules, oldest first.
+macro_rules! frozen {
+    ($release:ident) => {
+        // Frozen files cannot follow new lints or deprecations. Nor does rustfmt find a module that a macro declares.
+        #[allow(warnings, deprecated, clippy::all, clippy::pedantic, clippy::restriction, clippy::nursery)]
+        mod $release;
+    };
+    ($older:ident $($later:ident)+) => {
+        // Older programs use GNU tools, /dev/full, and loopback addresses other than 127.0.0.1.
+        #[cfg(target_os = "linux")]
+        frozen!($older);
+        frozen!($($later)+);
+    };
+}
+
+frozen! {
+    release_39bf2e0
+    release_4f39bc6
+    release_9215a0f
+    release_e903b6a8
+    release_aed8c8dc
+    release_0_1_1
+    release_0_1_2
+    release_0_1_3
+    release_0_1_4
+    release_0_1_5
+}

@@ -11,6 +11,7 @@ mod fixture;
 mod instance;
 mod jobs;
 mod limits;
+mod lockouts;
 mod outcomes;
 mod queue;
 mod queues;
@@ -40,7 +41,7 @@ fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
 formats! {
     format_1 = 1 [
         election::the_lease_is_respected_and_the_next_token_is_greater,
-        queue::the_default_queue_finishes_every_task_once,
+        queue::the_default_queue_finishes_every_task_once: quick,
         queue::a_named_queue_finishes_every_task_once,
         readme::the_election_program_leads,
         readme::the_queue_program_runs_old_and_new_tasks,
@@ -54,12 +55,12 @@ formats! {
         election::terms_and_runs_are_listed_and_continued,
         election::a_parked_lease_and_its_longest_ttl_are_respected,
         election::shards_are_listed_and_their_next_tokens_are_greater,
-        limits::held_back_tasks_run_once_in_the_order_of_their_key,
+        limits::held_back_tasks_run_once_in_the_order_of_their_key: quick,
         queues::each_queue_keeps_its_tasks_locks_and_pause,
         queues::counts_schedules_and_timings_are_taken_over,
         queues::the_history_of_a_queue_is_listed,
         queues::a_migration_is_finished,
-        workflows::batches_finish_and_results_and_checkpoints_are_read,
+        workflows::batches_finish_and_results_and_checkpoints_are_read: quick,
         workflows::an_outbox_is_forwarded_once,
     ]
     format_4 = 4 [
@@ -71,7 +72,7 @@ formats! {
         election::terms_whose_work_failed_are_listed,
         election::a_new_member_learns_the_metadata_of_a_holder,
         jobs::jobs_are_listed_with_their_runs_and_requests,
-        jobs::each_job_continues_with_its_first_open_due_time,
+        jobs::each_job_continues_with_its_first_open_due_time: quick,
         limits::tasks_that_wait_for_two_keyed_limits_run_once,
         queues::the_runs_of_each_task_are_listed,
         workflows::delayed_steps_and_cancellations_are_finished,
@@ -113,5 +114,10 @@ formats! {
         unreadable::a_refused_task_keeps_its_place_within_its_key,
         unreadable::a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key,
         workflows::a_count_that_a_batch_has_received_is_not_added_again,
+    ]
+    format_10 = 10 [
+        lockouts::a_standby_answers_a_stored_request,
+        lockouts::a_leader_makes_way_for_a_stored_volunteer,
+        unreadable::a_delayed_task_stays_unique_under_a_leader_that_does_not_know_it,
     ]
 }

@@ -1,19 +1,31 @@
-//! Tasks whose payload the release's instance could not read. This build's instance can.
+//! Tasks whose key the release has not computed, mostly because it could not read their payload. This build's instance can.
 
 use crossbeam_channel::unbounded;
 use harness::{eventually, wait_until};
 use serde_json::Value;
 use taskrunner::runner::{ErrorKind, Task, TaskQuery, TaskState};
 
+use super::fixture::Loaded;
 use super::instance::Instance;
 use super::tasks::{coalescing, ordered, unique};
 use super::{CAP, Fixture, HOUR};
 
 pub(super) fn a_delayed_task_takes_the_lock_that_it_owes(fixture: Fixture) {
+    expect_one_run_with_lock(&fixture.load(), "unreadable-unique");
+}
+
+pub(super) fn a_delayed_task_stays_unique_under_a_leader_that_does_not_know_it(fixture: Fixture) {
     let redis = fixture.load();
-    let client = redis.client("unreadable-unique");
+    let leader = Instance::start(&redis, "unknown-unique", [Task::new("other")], |builder, _| builder);
+    wait_until(|| leader.runner.client().stats().is_ok_and(|stats| stats.delayed == 0));
+    leader.stop();
+    expect_one_run_with_lock(&redis, "unknown-unique");
+}
+
+fn expect_one_run_with_lock(redis: &Loaded, group: &'static str) {
+    let client = redis.client(group);
     let (sender, dispatches) = unbounded();
-    let instance = Instance::start(&redis, "unreadable-unique", [], |builder, _| {
+    let instance = Instance::start(redis, group, [], |builder, _| {
         builder.task(unique::<String>(), move |_, _| {
             sender.send(unique::<String>().dispatch(&client, "during the run").map_err(|error| error.kind()))
         })
@@ -21,7 +33,7 @@ pub(super) fn a_delayed_task_takes_the_lock_that_it_owes(fixture: Fixture) {
     assert_eq!(dispatches.recv_timeout(CAP), Ok(Err(ErrorKind::Duplicate)));
 
     redis.expect_no_keys("*note:key*");
-    instance.drain(&redis);
+    instance.drain(redis);
     assert!(dispatches.is_empty(), "it ran twice");
 }
 
