@@ -264,7 +264,7 @@ impl Plan {
             plan.add_returns(dice);
         }
         if replicas > 0 && dice.below(2) == 0 {
-            let most = *dice.pick(&[ttl / 100, ttl, 120_000]) * MS;
+            let most = *dice.pick(&[ttl / 100, ttl, 24 * ttl]) * MS;
             plan.clocks = (0..=replicas + plan.spares()).map(|_| dice.below(most)).collect();
         }
         // A lockout takes as long whatever the ttl, so it costs many renewals of a short lease. Fewer such worlds get one.

@@ -34,6 +34,15 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
+    /// How much longer than its ttl the lease may last on a server whose clock is behind. An attempt shortens such a lease,
+    /// but only if the term key still has its ttl.
+    pub(super) fn excess_of_lease(&mut self) -> Nanos {
+        let keys = &self.servers.primary().keys;
+        let Some(lease) = &keys.lease else { return 0 };
+        let has_term = keys.term.as_ref().is_some_and(|term| term.holder == lease.holder);
+        if has_term { 0 } else { self.plan.clock_spread() }
+    }
+
     /// Deletes the lease if its time is over.
     pub(super) fn expire_lease(&mut self, node: usize) {
         if self.servers.nodes[node].server.lease_ends().is_some_and(|at| at <= self.now) {

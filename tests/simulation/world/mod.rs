@@ -260,9 +260,10 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         trace: traced.then(Vec::new),
     };
     world.begin();
-    let mut end = plan.pauses_end_at() + plan.patience();
+    let goes_on = world.runs_to(plan.pauses_end_at());
+    let mut end = plan.pauses_end_at() + world.excess_of_lease() + plan.patience();
     let mut final_lockout = plan.final_lockout;
-    while world.runs_to(end) {
+    while goes_on && world.runs_to(end) {
         world.conclude();
         if let Some(others) = final_lockout.take() {
             end += world.lock_out_for_good(others);
