@@ -101,6 +101,18 @@ pub(super) enum Bug {
     /// The lease expires a little before its ttl.
     LeaseExpiresEarly,
 
+    // Fences.
+    /// A leader goes on after `check_token` has failed.
+    FenceIgnored,
+    /// It steps down, but the next token is no larger than the fence's.
+    FenceOnlyEndsTerm,
+    /// A standby keeps a higher token to itself.
+    FloorNotRaised,
+    /// A former leader's refused write ends its successor's term.
+    EveryRaiseEndsTerm,
+    /// A standby takes a strict win for a term, although it may be withdrawn.
+    UnconfirmedWinIsFloor,
+
     // Lockouts.
     /// A leader that is locked out never makes way.
     VolunteerIgnored,
@@ -178,10 +190,16 @@ impl Bug {
             | (Self::BlockedForGood, Input::SetBlocked(false))
             | (Self::FailedCleanUpIgnored, Input::CleanUpFailed)
             | (Self::FailedStepDownIgnored, Input::StepDownFailed { .. })
+            | (Self::FenceIgnored, Input::FenceAhead { .. })
             | (Self::DoubtIgnored, Input::RenewNow)
             | (Self::StopIgnored, Input::Stop) => Input::Tick,
             (Self::FailedStepDownIsPlain, Input::StepDownFailed { pause }) => Input::StepDown { pause },
-            (Self::DrainOnlyStepsDown, Input::SetCandidate(false)) => {
+            (Self::UnconfirmedWinIsFloor, Input::Answer { op, result: Ok(Answer::Held(mut holding)) }) => {
+                holding.strict = None;
+                Input::Answer { op, result: Ok(Answer::Held(holding)) }
+            }
+            (Self::DrainOnlyStepsDown, Input::SetCandidate(false))
+            | (Self::FenceOnlyEndsTerm, Input::FenceAhead { .. }) => {
                 Input::StepDown { pause: Duration::ZERO }
             }
             (Self::ClockReadBeforeWaiting, input @ Input::Answer { .. }) => {
@@ -338,6 +356,8 @@ impl Bug {
             | (Self::ReleaseIgnoresHolder, Action::Release { .. }) => *lease = None,
             (Self::EarlierAnswerCounts, Action::SeekVolunteer { lasted, .. }) => *lasted = Duration::MAX,
             (Self::VolunteerNotNamed, Action::SeekVolunteer { token, .. }) => *token = 0,
+            (Self::FloorNotRaised, Action::RaiseFloor { floor }) => *floor = 0,
+            (Self::EveryRaiseEndsTerm, Action::RaiseFloor { floor }) => *floor += 1,
             (Self::ShortTermsIgnored, _) => server.keys.standbys.terms.has_runs = true,
             (Self::RenewalCreatesLease, Action::Renew { .. }) => {
                 lease.get_or_insert_with(|| Lease { holder: id.clone(), expires });
@@ -376,13 +396,14 @@ const WORLDS: u64 = 50_000;
 /// Searches for a world that breaks this promise with the bug, and none without it.
 fn find(bug: Bug, conditions: Conditions, promise: &str) {
     let (mut seeds, mut others) = (Seed::new(1), Vec::new());
-    for _ in 0..WORLDS {
+    for world in 1..=WORLDS {
         let seed = seeds.next();
         let plan = Plan::draw(seed, conditions);
         let broken = |plan| run(&plan, &mut Random::new(seed), false).broken;
         let Some(report) = broken(bug.plant(plan.clone())) else { continue };
         if report.contains(promise) {
             assert_eq!(broken(plan), None, "without {bug:?}");
+            println!("{bug:?} shows in world {world}");
             return;
         }
         others.push(report);
@@ -434,11 +455,6 @@ fn every_planted_bug_breaks_its_promise() {
         (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),
         (CallbackJobNotWatched, Within, "its job is Hung"),
-        (VolunteerIgnored, Within, "the leader is locked out"),
-        (VolunteerNotNamed, Within, "the leader is locked out"),
-        // Only a fact ends a term.
-        (RequestCountsAsAnswer, Within, "makes way without a volunteer"),
-        (EarlierAnswerCounts, Within, "makes way without a volunteer"),
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),
         (NotificationsIgnored, Calm, "the takeover came"),
@@ -446,6 +462,29 @@ fn every_planted_bug_breaks_its_promise() {
         // A stop ends in time, and nothing is sent after it.
         (StopIgnored, Calm, "to stop"),
         (StopReturnsEarly, Within, "after it has stopped"),
+    ] {
+        find(bug, conditions, promise);
+    }
+}
+
+#[test]
+fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
+    use Bug::*;
+    use Conditions::{Failover, Outside, Within};
+    for (bug, conditions, promise) in [
+        // Somebody does the job.
+        (VolunteerIgnored, Within, "the leader is locked out"),
+        (VolunteerNotNamed, Within, "the leader is locked out"),
+        // A fence never shuts the leader out for long.
+        (FenceIgnored, Outside, "although it checks its token"),
+        (FenceOnlyEndsTerm, Outside, "asks over and over"),
+        (FloorNotRaised, Outside, "a standby knows of a higher token"),
+        (FloorNotRaised, Failover, "a standby knows of a higher token"),
+        // Only a fact ends a term.
+        (EveryRaiseEndsTerm, Within, "resigns without a second leader"),
+        (UnconfirmedWinIsFloor, Failover, "resigns without a second leader"),
+        (RequestCountsAsAnswer, Within, "makes way without a volunteer"),
+        (EarlierAnswerCounts, Within, "makes way without a volunteer"),
     ] {
         find(bug, conditions, promise);
     }

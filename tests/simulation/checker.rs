@@ -13,7 +13,8 @@ pub(super) struct Checker {
     exact: bool,
     pub(super) broken: Option<String>,
     pub(super) figures: Figures,
-    last_token: u64,
+    /// The highest token that a server has given.
+    pub(super) last_token: u64,
     /// The last token under which an instance led.
     last_term: u64,
     /// Tokens may repeat if the term key was lost and the server's clock was set back.
@@ -46,6 +47,9 @@ pub(super) struct Figures {
     pub(super) broken_jobs: u64,
     /// How many leaders made way because they were locked out.
     pub(super) made_way: u64,
+    /// How many writes the fence refused, and how many leaders resigned because their token was too low.
+    pub(super) refused_writes: u64,
+    pub(super) resignations: u64,
     /// How often a primary was replaced.
     pub(super) failovers: u64,
     /// How many replicas were added.
@@ -119,12 +123,16 @@ impl Checker {
         }
     }
 
+    pub(super) fn may_repeat_tokens(&self) -> bool {
+        self.term_lost && self.clock_back
+    }
+
     /// A lease was won. Promise 4: its token is larger than that of every earlier term.
     pub(super) fn won(&mut self, now: Nanos, token: u64) {
         self.figures.leases += 1;
         self.won_at = now;
         let last = self.last_token;
-        let excused = self.term_lost && self.clock_back;
+        let excused = self.may_repeat_tokens();
         // Two primaries can give the same token in one microsecond. Who leads shows that only one of them counts.
         let follows_clock = self.conditions == Conditions::Failover && token + self.clock_spread_us >= last;
         self.holds(now, token > last || follows_clock || excused, || {
@@ -209,6 +217,8 @@ impl Figures {
         self.faults += other.faults;
         self.broken_jobs += other.broken_jobs;
         self.made_way += other.made_way;
+        self.refused_writes += other.refused_writes;
+        self.resignations += other.resignations;
         self.failovers += other.failovers;
         self.replacements += other.replacements;
         self.counted_failovers += other.counted_failovers;
@@ -233,6 +243,9 @@ impl fmt::Display for Figures {
         }
         if self.made_way > 0 {
             write!(f, "; {} leaders made way", self.made_way)?;
+        }
+        if self.refused_writes > 0 {
+            write!(f, "; {} writes refused, {} leaders resigned", self.refused_writes, self.resignations)?;
         }
         if self.failovers > 0 {
             write!(f, "; {} failovers, {} holds", self.failovers, self.holds)?;

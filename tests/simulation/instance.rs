@@ -50,6 +50,8 @@ pub(super) struct Instance {
     pub(super) switches: VecDeque<Input>,
     /// The highest token in any answer of this life.
     pub(super) seen: u64,
+    /// The highest of those that it must take for a term.
+    pub(super) known_term: u64,
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
@@ -181,6 +183,7 @@ impl Instance {
             duties: Duties::default(),
             switches: VecDeque::new(),
             seen: 0,
+            known_term: 0,
             sends: (0, 0),
             work: None,
             callbacks: None,

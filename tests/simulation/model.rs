@@ -11,8 +11,8 @@ use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, EndReason, Group, InstanceId, LeaseOperation, Rank,
-    Strictness, look,
+    Action, Answer, CountedReplicas, DataSetId, EndReason, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation,
+    Rank, Strictness, look,
 };
 use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
@@ -176,9 +176,9 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 11] = [
+        const FIELDS: [&str; 12] = [
             "token", "holder", "attempt", "ttl", "lineage", "until", "replicas", "longest", "resign",
-            "counted", "missing",
+            "counted", "missing", "floor",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -193,10 +193,10 @@ impl<'a> Pair<'a> {
             .collect();
         let number = |field: usize| fields[field].as_ref().map(|text| text.parse().expect("a number"));
         let millis = |field| number(field).map(Duration::from_millis);
-        let term = fields[1].as_ref().map(|holder| StoredTerm {
+        let term = (fields[0].is_some() || fields[1].is_some()).then(|| StoredTerm {
             token: number(0).unwrap_or(0),
-            holder: holder.as_str().into(),
-            attempt: number(2).expect("each holder has one"),
+            holder: fields[1].as_deref().unwrap_or_default().into(),
+            attempt: number(2).unwrap_or(0),
             ttl: millis(3).unwrap_or_default(),
             data_set: fields[4].as_deref().map(DataSetId::from),
             until: millis(5),
@@ -206,7 +206,7 @@ impl<'a> Pair<'a> {
             counted: number(9)
                 .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
-        GroupKeys { lease, term, resign: number(8), ..GroupKeys::default() }
+        GroupKeys { lease, term, resign: number(8), floor: number(11), ..GroupKeys::default() }
     }
 
     /// The fields of the term key on the server.
@@ -380,7 +380,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
             let token = tokens[tokens.len() - 1 - dice.below(3.min(tokens.len() as u64)) as usize / 2];
             let (mut ttl, mut strict) = (TTL, !is_orderly && dice.below(3) > 0);
             let (mut replicas, mut longest) = (0, TTL);
-            let action = match dice.below(17) {
+            let action = match dice.below(18) {
                 0..5 => {
                     // Sometimes a later attempt has overtaken this one, or no replica acknowledges it.
                     let attempt = (attempts[who] + 2 - dice.below(3)).max(1);
@@ -400,6 +400,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
                 9..12 => Action::Release { token },
                 12 => *dice.pick(&[Action::Look, Action::Resign]),
+                17 => Action::RaiseFloor { floor: (token + dice.pick(&[0, 1, 1 << 30])).min(HIGHEST_FLOOR) },
                 16 => {
                     ending = "silent";
                     Action::RecordFailure { token }

@@ -21,6 +21,8 @@ pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) conditions: Conditions,
     pub(super) instances: Vec<Settings>,
+    /// The instances whose program calls `check_token`, one bit for each.
+    pub(super) checks_token: u8,
     /// Whether an instance of the Go version is in the group.
     pub(super) go: bool,
     /// How many replicas the primary has.
@@ -143,6 +145,8 @@ pub(super) enum FaultKind {
     Overwrite,
     /// The server's wall clock jumps by this number of nanoseconds.
     Jump(i64),
+    /// An empty server takes its place, whose clock is behind.
+    Move { behind: Nanos },
     /// A replica is promoted. Meanwhile these servers and instances are cut off, together with the old primary.
     Failover { to: usize, old: OldPrimary, cut: Option<Sides> },
     /// These are cut off from all others.
@@ -271,7 +275,23 @@ impl Plan {
         if conditions != Conditions::Calm && dice.below(15_000) < ttl.min(5_000) {
             plan.add_lockouts(dice);
         }
+        let some = dice.below(16) as u8;
+        plan.checks_token = *dice.pick(&[0, some, 0b1111]);
+        if conditions == Conditions::Outside && dice.below(2) == 0 {
+            plan.add_move(dice);
+        }
         plan.settled()
+    }
+
+    /// Moves the server during the last fault. Some instances restart meanwhile, and so forget the tokens that they have seen.
+    fn add_move(&mut self, dice: &mut Seed) {
+        let at = self.faults.last().map_or(0, |fault| fault.at);
+        self.faults.push(Fault { at, lasts: 0, kind: FaultKind::Move { behind: 3_600_000 * MS } });
+        for who in 0..self.instances.len() {
+            if dice.below(2) == 0 {
+                self.faults.push(Fault { at, lasts: 0, kind: FaultKind::Crash(who) });
+            }
+        }
     }
 
     /// Locks instances out during the other faults, and after them.
@@ -296,6 +316,15 @@ impl Plan {
     /// The largest difference between two servers' clocks.
     pub(super) fn clock_spread(&self) -> Nanos {
         self.clocks.iter().max().unwrap_or(&0) - self.clocks.iter().min().unwrap_or(&0)
+    }
+
+    /// How wrong a duration can be that the servers' clocks have measured.
+    pub(super) fn clock_error(&self) -> Nanos {
+        let jumps = self.faults.iter().map(|fault| match fault.kind {
+            FaultKind::Jump(by) => by.unsigned_abs(),
+            _ => 0,
+        });
+        self.clock_spread() + jumps.sum::<Nanos>()
     }
 
     /// Sends a replica back to the old primary during some failovers.
@@ -430,6 +459,7 @@ impl fmt::Display for Plan {
         let Self { seed, conditions, go, replicas, .. } = self;
         writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
         writeln!(f, "  clocks ahead: {:?} ns, final lockout: {:?}", self.clocks, self.final_lockout)?;
+        writeln!(f, "  check their token: {:04b}", self.checks_token)?;
         for (who, it) in self.instances.iter().enumerate() {
             let Settings { timing, ppm, works, is_guarded, has_callbacks, priority, .. } = it;
             writeln!(

@@ -202,6 +202,11 @@ impl Servers {
         self.present().filter(|node| self.nodes[*node].follows == Some(primary)).collect()
     }
 
+    /// Whether a replica or a restart needs the primary's changes. Finding them is a large part of a world's time.
+    pub(super) fn tracks_changes(&self) -> bool {
+        self.nodes.len() > 1 || self.memory > 0
+    }
+
     /// Notes a change on a primary, and its keys before that.
     pub(super) fn changed(&mut self, node: usize, before: GroupKeys) {
         let it = &mut self.nodes[node];

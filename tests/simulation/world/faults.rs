@@ -117,6 +117,13 @@ impl<C: Chance> World<'_, C> {
             FaultKind::Overwrite => {
                 self.serve(primary, Cause::Outside, |server, now| server.overwrite(now, lasts));
             }
+            FaultKind::Move { behind } => {
+                self.checker.clock_back = true;
+                self.go_down(primary);
+                self.lose(primary, |keys| *keys = GroupKeys::default());
+                self.servers.primary().jump(-(behind as i64));
+                self.come_up(primary);
+            }
             FaultKind::Jump(by) => {
                 self.checker.clock_back |= by < 0;
                 self.serve(primary, Cause::Outside, |server, now| {

@@ -11,10 +11,13 @@ use crate::election::rules::succession::{RESERVATION, SHORT_TERM, UNSTABLE_TERMS
 impl<C: Chance> World<'_, C> {
     /// Changes a server's data, checks what that did to the lease, and replicates the change.
     pub(super) fn serve(&mut self, node: usize, cause: Cause, act: impl FnOnce(&mut Server, Nanos)) {
+        let tracks_changes = self.servers.tracks_changes();
         let server = &mut self.servers.nodes[node].server;
-        let (keys, before, end) = (server.keys.clone(), server.held(), server.lease_ends());
+        let old_keys = tracks_changes.then(|| server.keys.clone());
+        let (before, end) = (server.held(), server.lease_ends());
         act(server, self.now);
-        let (after, ends, is_changed) = (server.held(), server.lease_ends(), server.keys != keys);
+        let (after, ends) = (server.held(), server.lease_ends());
+        let replaced_keys = old_keys.filter(|keys| *keys != server.keys);
         if before != after {
             self.lease_ended(before, cause, &after);
             // If old data comes back, its term is not a new win.
@@ -26,7 +29,9 @@ impl<C: Chance> World<'_, C> {
             Some(at) if Some(at) != end => self.push_at(at.max(self.now), Event::LeaseEnds { node }),
             _ => {}
         }
-        if is_changed && self.servers.nodes[node].follows.is_none() {
+        if let Some(keys) = replaced_keys
+            && self.servers.nodes[node].follows.is_none()
+        {
             self.servers.changed(node, keys);
             for replica in self.servers.replicas_of(node) {
                 self.replicate(replica);

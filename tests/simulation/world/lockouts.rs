@@ -4,7 +4,7 @@
 
 use super::super::chance::Chance;
 use super::super::checker::Cause;
-use super::super::plan::{FaultKind, MS, Nanos, nanos};
+use super::super::plan::{Conditions, MS, Nanos, nanos};
 use super::super::server::Ask;
 use super::{Event, World};
 use crate::election::LockoutWatch;
@@ -39,6 +39,10 @@ impl<C: Chance> World<'_, C> {
 
     /// Locks out the leader and these other instances. Returns how long the leader may take to make way.
     pub(super) fn lock_out_for_good(&mut self, others: u8) -> Nanos {
+        // An earlier answer whose time is wrong could pass for a new one.
+        if self.plan.clock_error() > 0 && !self.volunteered_at.is_empty() {
+            return 0;
+        }
         let mut next_attempt = 0;
         for who in 0..self.instances.len() {
             let it = &self.instances[who];
@@ -58,6 +62,10 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(now, !(is_stuck && has_volunteer), || {
             "nobody does the job: the leader is locked out, and a standby is not".to_owned()
         });
+        self.end_lockouts();
+    }
+
+    fn end_lockouts(&mut self) {
         for it in &mut self.instances {
             it.locked_out_until = 0;
         }
@@ -93,6 +101,10 @@ impl<C: Chance> World<'_, C> {
             self.check_evidence(who, since);
             self.checker.figures.made_way += 1;
             self.tell(who, Input::JobFailed { token });
+            // Where tokens can fall, the volunteer may take its notification for an old one, and lose the race.
+            if self.plan.conditions != Conditions::Within && self.now > self.plan.quiet_at {
+                self.end_lockouts();
+            }
         } else {
             self.push(RETRY, Event::JobConnects(job));
         }
@@ -149,11 +161,7 @@ impl<C: Chance> World<'_, C> {
     /// Only a fact may end a term: a standby has connected during this lockout, and the job has gone on failing.
     fn check_evidence(&mut self, who: usize, since: Nanos) {
         // The servers' clocks measure the answer's age, and the leader's clock measures the lockout.
-        let jumps = self.plan.faults.iter().map(|fault| match fault.kind {
-            FaultKind::Jump(by) => by.unsigned_abs(),
-            _ => 0,
-        });
-        let error = self.plan.clock_spread() + jumps.sum::<Nanos>() + (self.now - since) / 100 + MS;
+        let error = self.plan.clock_error() + (self.now - since) / 100 + MS;
         let has_evidence =
             self.volunteered_at.iter().any(|at| since <= at + error && at + EVIDENCE <= self.now + error);
         self.checker

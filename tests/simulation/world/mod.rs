@@ -9,6 +9,7 @@ mod lease;
 mod lockouts;
 mod maintenance;
 mod network;
+mod register;
 mod replication;
 mod threads;
 
@@ -29,6 +30,7 @@ use crate::election::store::strict::ReplicaWait;
 use crate::redis::{CallError, ErrorClass, Outcome};
 use go::Go;
 use lockouts::LockedOutJob;
+use register::Register;
 use replication::Waiting;
 
 /// The number of the Go instance in events.
@@ -225,6 +227,7 @@ pub(super) struct World<'a, C> {
     go: Option<Go>,
     /// When standbys have answered a leader that was locked out.
     volunteered_at: Vec<Nanos>,
+    register: Register,
     checker: Checker,
     /// A line for each event, if they are recorded.
     trace: Option<Vec<String>>,
@@ -256,21 +259,13 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         instances,
         go,
         volunteered_at: Vec::new(),
+        register: Register::default(),
         checker: Checker::new(plan),
         trace: traced.then(Vec::new),
     };
     world.begin();
-    let goes_on = world.runs_to(plan.pauses_end_at());
-    let mut end = plan.pauses_end_at() + world.excess_of_lease() + plan.patience();
-    let mut final_lockout = plan.final_lockout;
-    while goes_on && world.runs_to(end) {
-        world.conclude();
-        if let Some(others) = final_lockout.take() {
-            end += world.lock_out_for_good(others);
-        } else if !world.deposes() {
-            break;
-        }
-        end += plan.patience();
+    if world.runs_to(plan.pauses_end_at()) {
+        world.recover();
     }
     RunResult {
         leader: world.instances.iter().position(|it| it.is_leader(world.now)),
@@ -314,6 +309,20 @@ impl<C: Chance> World<'_, C> {
         true
     }
 
+    /// Checks the group after the last fault, after any final lockout, and after each leader that is deposed.
+    fn recover(&mut self) {
+        let mut delay = self.excess_of_lease();
+        let mut final_lockout = self.plan.final_lockout;
+        while self.settles_after(self.now + delay + self.plan.patience()) {
+            self.conclude();
+            delay = match final_lockout.take() {
+                Some(others) => self.lock_out_for_good(others),
+                None if self.deposes() => 0,
+                None => return,
+            };
+        }
+    }
+
     /// At the end somebody must lead.
     fn conclude(&mut self) {
         let now = self.now;
@@ -321,6 +330,7 @@ impl<C: Chance> World<'_, C> {
         let go_leads = self.go.as_ref().is_some_and(|go| go.alive && go.leads);
         self.checker.holds(now, leads || go_leads, || "nobody leads, long after the last fault".to_owned());
         self.check_job_runs();
+        self.check_leader_can_write();
         self.conclude_final_lockout();
     }
 

@@ -113,13 +113,20 @@ impl<C: Chance> World<'_, C> {
             let Packet { id, ttl, ask, .. } = &packet;
             // The scripts of an older release neither name a successor nor give way to one.
             let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys.entries));
+            // They know no floor, either.
+            let floor = server.keys.floor.take_if(|_| is_old);
+            let is_raise = matches!(ask, Ask::Ours(LeaseOperation { action: Action::RaiseFloor { .. }, .. }));
             result = match bug {
+                _ if is_old && is_raise => Ok(Answer::Recorded.into()),
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
                 None => server.execute(now, id, *ttl, ask),
             };
-            let standbys = &mut server.keys.standbys;
-            let own = std::mem::take(&mut standbys.entries);
-            standbys.entries = hidden.into_iter().flatten().filter(|it| it.id != *id).chain(own).collect();
+            if let Some(hidden) = hidden {
+                server.keys.floor = floor;
+                let standbys = &mut server.keys.standbys;
+                let own = std::mem::take(&mut standbys.entries);
+                standbys.entries = hidden.into_iter().filter(|it| it.id != *id).chain(own).collect();
+            }
         });
         self.note(|| match &packet.ask {
             Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.action),

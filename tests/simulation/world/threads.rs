@@ -33,6 +33,7 @@ impl<C: Chance> World<'_, C> {
         it.id = id;
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
         (it.last_demotion, it.request, it.seen) = (None, None, 0);
+        it.known_term = 0;
         (it.strict_state, it.concluded) = Default::default();
         self.set_alarm(who);
     }
@@ -116,6 +117,9 @@ impl<C: Chance> World<'_, C> {
         if it.asked.is_some_and(|(request, _)| request.op == *op) {
             it.awaits_answer = false;
             it.seen = it.seen.max(token.unwrap_or(0));
+            if let Ok(Answer::Held(lease)) = result {
+                self.see_term(who, lease);
+            }
         }
     }
 
@@ -186,6 +190,7 @@ impl<C: Chance> World<'_, C> {
                     follow_ups.extend(self.promoted(who, token, deadline));
                     self.plan_exit(who);
                     self.watch_lockout(who);
+                    self.write_as_leader(who);
                 }
                 Effect::Renewed { deadline, .. } => {
                     let slip = match now < self.plan.quiet_at {
@@ -200,6 +205,7 @@ impl<C: Chance> World<'_, C> {
                         _ => follow_ups.push(Input::RenewedTooLate),
                     }
                     self.check_proof(who);
+                    self.write_as_leader(who);
                 }
                 Effect::Demoted { token, reason } => self.demoted(who, token, reason),
                 Effect::WorkOverran { token, .. } => follow_ups.extend(self.work_overran(who, token)),
@@ -279,6 +285,7 @@ impl<C: Chance> World<'_, C> {
         self.check_deadline(who, Some(until));
         self.check_may_contend(who);
         self.checker.promoted(now, token);
+        self.register.term_changed_at = now;
         for other in (0..self.instances.len()).filter(|other| *other != who) {
             if self.instances[other].is_leader(now) {
                 self.checker.both(now, || format!("{who} is promoted while {other} leads"));
@@ -306,6 +313,10 @@ impl<C: Chance> World<'_, C> {
     /// Promise 5 across instances: the work of another instance may still run only if it has outlived its grace period, or if
     /// that instance has not released its lease itself.
     pub(super) fn check_works(&mut self, who: usize) {
+        // Then a token does not tell which term was released.
+        if self.checker.may_repeat_tokens() {
+            return;
+        }
         for other in (0..self.instances.len()).filter(|other| *other != who) {
             let Some(work) = self.instances[other].work else { continue };
             let released = self.checker.ended(work.token).is_some_and(|ended| ended.cause == Cause::Released);
@@ -341,6 +352,10 @@ impl<C: Chance> World<'_, C> {
     pub(super) fn demoted(&mut self, who: usize, token: u64, reason: Reason) {
         let now = self.now;
         self.end_proof(who);
+        self.register.term_changed_at = now;
+        if reason == Reason::Resigned {
+            self.check_resignation(who, token);
+        }
         let last = self.instances[who].last_event;
         self.checker.holds(now, last == LastEvent::Promoted(token), || {
             format!("instance {who} is demoted from {token} after {last:?}")
@@ -426,6 +441,7 @@ impl<C: Chance> World<'_, C> {
         } else {
             Input::WorkReturned { token, has_failed: true }
         };
+        self.write(who, token);
         let lag = self.chance.lag(who, self.instances[who].turns);
         self.push(lag, Event::Turn { who, life, input });
     }
