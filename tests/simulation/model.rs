@@ -342,7 +342,7 @@ fn near(real: Option<Duration>, model: Option<Duration>) -> bool {
 
 /// The simulated worlds use a model of the scripts. It answers like the scripts on a real server.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     let sequences = number("MODEL_SEQUENCES").unwrap_or(20);
     let server = Server::start();
@@ -467,7 +467,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
 
 /// The same for leaders that are locked out. Who wins after a release shows whom they have named.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_model_finds_volunteers_as_the_scripts_do() {
     let server = Server::start();
     let mut admin = server.admin();
@@ -496,7 +496,7 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
 
 /// The same on a server with three replicas, for each state of the count.
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn the_model_counts_replicas_as_the_scripts_do() {
     let server: Server = Server::with(&["--repl-diskless-sync-delay", "0"]);
     let _replicas: [Server; 3] =
@@ -543,7 +543,7 @@ fn the_model_counts_replicas_as_the_scripts_do() {
 }
 
 #[test]
-#[ignore = "needs a Redis server: tests/run.sh"]
+#[ignore = "needs a server"]
 fn a_lease_that_is_parked_after_a_withdrawn_win_reads_as_parked() {
     let server = Server::start();
     let mut admin = server.admin();
@@ -567,4 +567,69 @@ fn a_lease_that_is_parked_after_a_withdrawn_win_reads_as_parked() {
 
     let answer = pair.act(manner(TTL, 0), Action::Look);
     assert!(matches!(&answer, Ok(Answer::Held(lease)) if lease.holder.as_str() == "hold/a"), "{answer:?}");
+}
+
+impl Pair<'_> {
+    /// Executes an operation of an instance that is not strict.
+    fn send(&mut self, id: &str, action: Action) -> Answer {
+        let manner = Manner { id: &id.into(), ttl: TTL, strict: None, ending: "stopped" };
+        self.act(manner, action).expect("an answer")
+    }
+
+    /// Returns the token if this attempt wins.
+    fn acquire(&mut self, id: &str, priority: i64) -> Option<u64> {
+        let rank = Rank::new(0, priority);
+        match self.send(id, Action::Acquire { attempt: 1, floor: 0, wait: WAIT, rank, after_outage: false }) {
+            Answer::Won { token, .. } => Some(token),
+            _ => None,
+        }
+    }
+
+    /// Hides the floor meanwhile, as the scripts of 0.1.5 do not read it.
+    fn as_older_release<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
+        let floor = self.model.keys.floor.take().expect("it was raised");
+        self.admin.command(&["HDEL", self.group.term(), "floor"]);
+        let result = act(self);
+        self.model.keys.floor = Some(floor);
+        self.admin.command(&["HSET", self.group.term(), "floor", &floor.to_string()]);
+        result
+    }
+}
+
+/// That leader would renew for ever, but could neither record a run nor be asked to resign.
+#[test]
+#[ignore = "needs a server"]
+fn a_raised_floor_does_not_revive_a_term_whose_key_was_deleted() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let mut pair = Pair::new(&server, &mut admin, "deleted");
+    let token = pair.acquire("leader", 0).expect("a win");
+    let delete_term = 1;
+    pair.meddle(delete_term);
+
+    pair.send("former leader", Action::RaiseFloor { floor: token });
+    assert!(matches!(pair.send("leader", Action::Renew { token }), Answer::Held(_)));
+    assert!(pair.acquire("leader", 0) > Some(token));
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn preferred_instances_of_an_older_release_do_not_keep_winning_below_the_floor() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let mut pair = Pair::new(&server, &mut admin, "mixed");
+    let first = pair.acquire("old a", 1).expect("a win");
+    let floor = first + 120_000_000;
+    let mut resign = |leader, token, standby| {
+        assert_eq!(pair.acquire("new", 0), None);
+        pair.send("new", Action::RaiseFloor { floor });
+        pair.as_older_release(|pair| {
+            pair.send(leader, Action::Release { token });
+            pair.acquire(standby, 1)
+        })
+    };
+
+    let second = resign("old a", first, "old b").expect("its priority counts the first time");
+    assert_eq!(resign("old b", second, "old a"), None);
+    assert!(pair.acquire("new", 0) > Some(floor));
 }
