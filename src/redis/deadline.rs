@@ -69,7 +69,7 @@ impl Deadline {
     }
 
     /// The deadline of a step that gets this much time, or what is left.
-    pub(super) fn at_most(&self, limit: Duration) -> Self {
+    pub(crate) fn at_most(&self, limit: Duration) -> Self {
         let now = Instant::now();
         Self { step: self.step.min(now + limit), step_began: now, ..self.clone() }
     }

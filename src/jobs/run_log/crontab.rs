@@ -39,10 +39,15 @@ impl RunLog {
     }
 
     /// Answers the request of a machine that is locked out. `now` is by the server's clock.
+    ///
+    /// If another machine writes at the same moment, the request stays for the next poll.
     pub(crate) fn volunteer_for_crontab(&self, id: &str, now: SystemTime) -> Result<(), Error> {
         let updates = [LOCKED_OUT.set(String::new()), VOLUNTEER.set((now, id.to_owned()))];
-        let written = self.call(|session| session.set(&Group::crontab_of(self.group.lease()), &updates));
-        written.map_err(|error| self.write_error(error))
+        // Unlike a plain `HSET`, this works on a full server. The revision stays, so no other machine's write fails.
+        let revision = self.read_crontab(false)?.revision;
+        let lease = Group::crontab_of(self.group.lease());
+        let written = self.call(|session| session.write(&lease, 0, &revision, &updates));
+        written.map(drop).map_err(|error| self.write_error(error))
     }
 
     /// The log of another job of this job's crontab.

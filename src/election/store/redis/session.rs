@@ -10,6 +10,7 @@ use redis::Cmd;
 
 use super::codec::{command, first_acquire_command, read_reply};
 use super::eviction::unwrap_and_warn_of_eviction;
+use crate::base::Instant;
 use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
@@ -96,7 +97,11 @@ impl RedisSession {
                 request.add(&command(operation));
             }
         }
+        let sent_at = Instant::now();
         let (mut replies, wait_reply) = self.connection.call_and_wait(&request, replica_wait, deadline);
+        if replies.iter().any(Result::is_ok) {
+            self.volunteer.note_call(sent_at.elapsed());
+        }
 
         if let Some(position) = first_acquire
             && let Ok(reply) = &mut replies[position]

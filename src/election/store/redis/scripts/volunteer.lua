@@ -2,9 +2,13 @@
 -- KEYS: lease, term.
 -- ARGV: id, the key that the request named.
 --#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, key = unpack(ARGV)
+
+local refused = check_write(term_key)
+if refused then return refused end
 
 -- These only check the permissions that a job needs for its record.
 redis.call('GET', lease)

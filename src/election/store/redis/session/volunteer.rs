@@ -16,9 +16,16 @@ pub(super) struct Volunteer {
     last_request: String,
     /// Whether that attempt has failed.
     is_locked_out: bool,
+    /// How long the session's first successful call took, which had to connect too.
+    first_call: Option<Duration>,
 }
 
 impl Volunteer {
+    /// Notes how long a successful call has taken.
+    pub(super) fn note_call(&mut self, took: Duration) {
+        self.first_call.get_or_insert(took);
+    }
+
     /// `follow.lua` wraps the reply to an acquire with any request of the leader. Replaces such a `reply` with the
     /// acquire's own, and answers the request. Any other reply stays as it is.
     pub(super) fn unwrap_and_answer(
@@ -33,14 +40,19 @@ impl Volunteer {
             return;
         }
 
-        // If the new connection hangs, that must neither time the acquire out, nor delay a takeover after a crash.
-        let deadline = deadline.share(2);
-        if time_left_on_lease(acquire, reply).is_some_and(|left| left < deadline.at().time_left()) {
-            return;
-        }
+        // A new connection that hangs delays the next attempt. So it gets half of the call's time, unless connecting is
+        // always slow here, and it never delays a takeover after a crash.
+        let limit = (deadline.at().time_left() / 2).max(2 * self.first_call.unwrap_or_default());
+        let lease_left = time_left_on_lease(acquire, reply).unwrap_or(limit);
+        let deadline = deadline.at_most(limit.min(lease_left));
 
         let (_time, key) = request.split_once(' ').unwrap_or_default();
         let result = answer(acquire, key, connection.another(), &deadline);
+        let was_cut_short = lease_left < limit && deadline.remaining().is_none();
+        if was_cut_short {
+            // That says nothing about this standby, and its next attempt may have more time.
+            return;
+        }
         if !self.is_locked_out
             && let Err(error) = &result
         {

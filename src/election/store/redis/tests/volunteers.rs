@@ -110,14 +110,30 @@ fn a_standby_ignores_an_old_or_damaged_request() {
 
 #[test]
 #[ignore = "needs a server"]
-fn a_standby_does_not_answer_if_the_lease_could_expire_meanwhile() {
+fn a_standby_answers_a_leader_whose_lease_is_much_shorter_than_its_call_limit() {
     let mut pair = Pair::start();
     pair.finds_volunteer(100, "");
-    for (time_left, answers) in [(CAP / 4, 0), (CAP, 1)] {
-        pair.server.command(&["PEXPIRE", example().lease(), &time_left.as_millis().to_string()]);
-        pair.let_standby_try();
-        assert_eq!(pair.server.command(&["HEXISTS", example().term(), "volunteer"]).int(), answers);
-    }
+    pair.server.command(&["PEXPIRE", example().lease(), &(CAP / 4).as_millis().to_string()]);
+    pair.let_standby_try();
+    assert!(pair.field("volunteer").contains("the other"));
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_new_connection_that_hangs_is_given_up_when_the_lease_expires() {
+    let mut pair = Pair::start();
+    let proxy = servers::Proxy::to(&pair.server);
+    pair.standby = RedisStore::open(&proxy.url()).expect("a good URL").open().expect("descriptors");
+    pair.let_standby_try();
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    proxy.retarget(silent.local_addr().expect("it is bound"));
+
+    pair.finds_volunteer(100, "");
+    pair.server.command(&["PEXPIRE", example().lease(), "200"]);
+    let began = Instant::now();
+    send(&mut *pair.standby, LeaseOperation { id: "the other".into(), ..operation(ACQUIRE) });
+    // Otherwise it would wait for half of its call limit, which is `CAP`.
+    assert!(Instant::now() < began + CAP / 3);
 }
 
 #[test]
