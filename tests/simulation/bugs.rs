@@ -482,7 +482,6 @@ fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
         (FloorNotRaised, Failover, "a standby knows of a higher token"),
         // Only a fact ends a term.
         (EveryRaiseEndsTerm, Within, "resigns without a second leader"),
-        (UnconfirmedWinIsFloor, Failover, "resigns without a second leader"),
         (RequestCountsAsAnswer, Within, "makes way without a volunteer"),
         (EarlierAnswerCounts, Within, "makes way without a volunteer"),
     ] {

@@ -190,3 +190,16 @@ fn a_replica_that_returns_to_an_old_primary_confirms_no_win_there() {
         1,
     );
 }
+
+/// The leader moves to the new primary. On the old one, a standby sees the other's win, which no replica acknowledges.
+#[test]
+fn a_win_that_was_withdrawn_ends_no_term() {
+    let faults = vec![fault(1600, 3000, FaultKind::Failover { to: 0, old: OldPrimary::Alive, cut: None })];
+    let within = vec![(0, PROMOTION, 10 * MS), (0, 2, 10 * MS), (0, INSTANCES, 20 * MS)];
+    let mut chances = Scripted { within, reaction: MS };
+    let result = run(&world(faults.clone(), None), &mut chances, false);
+    assert_eq!((result.broken, result.figures.promotions), (None, 1));
+
+    let broken = run(&world(faults, Some(Bug::UnconfirmedWinIsFloor)), &mut chances, false).broken;
+    assert!(broken.as_ref().is_some_and(|it| it.contains("resigns without a second leader")), "{broken:?}");
+}
