@@ -67,7 +67,11 @@ fn start(redis: &Loaded, group: &str, url: &str) -> Box<dyn Any> {
             ["cron", "--name=current", "--ttl=1h", "--wait=100ms", "--group", group, "--redis", url];
         return Box::new(Process::capture(taskrunner(&arguments).arg(file)));
     }
-    let builder = Elector::builder(url, group).name("current").ttl(HOUR).renew_error(RenewErrorPolicy::Retry);
+    let builder = Elector::builder(url, group)
+        .name("current")
+        .ttl(HOUR)
+        .grace_period(CAP)
+        .renew_error(RenewErrorPolicy::Retry);
     Box::new(builder.every(Duration::from_secs(1), |_| Ok(())).start().expect("valid options"))
 }
 

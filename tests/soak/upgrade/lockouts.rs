@@ -18,6 +18,7 @@ fn a_leader_that_is_locked_out_makes_way_for_the_release() -> WorkResult {
     // The lease outlasts the test, so only a volunteer can end the term.
     let leader = Elector::builder(server.url(), DIGEST)
         .ttl(20 * CAP)
+        .grace_period(CAP)
         .renew_error(RenewErrorPolicy::Retry)
         .every(PERIOD, |_| Ok(()))
         .start()?;
