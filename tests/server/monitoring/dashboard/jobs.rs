@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use harness::CAP;
 use harness::dashboard::Dashboard;
-use harness::{Server, wait_until};
+use harness::{CAP, Server, wait_until};
 use taskrunner::election::Elector;
 use taskrunner::election::RunOutcome::{Failed, Running};
 
