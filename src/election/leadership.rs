@@ -120,7 +120,7 @@ impl Leadership {
     ///
     /// - The term is invalid when this call returns, and ends as [`SteppedDown`](super::Reason::SteppedDown). The log says why.
     /// - The elector stores `highest` before it releases the lease. The next term gets a larger token, whichever instance wins.
-    /// - This instance contends again at once. If its terms keep being rejected, it pauses for 50 ms, doubling up to `wait`.
+    /// - A standby takes over at once. This instance contends again after one `wait`, as after any step-down.
     ///
     /// The call never waits for I/O. If the elector has stopped, or cannot reach Redis before its lease expires, another instance
     /// may still get a smaller token. That term's own call then ends it in the same way.
@@ -135,9 +135,10 @@ impl Leadership {
     /// # Examples
     ///
     /// ```
+    /// use std::time::Duration;
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").wait(Duration::from_millis(10)).start()?;
     /// let leadership = elector.wait_for_leadership(None)?;
     /// leadership.check_token(leadership.token())?;
     ///
@@ -147,7 +148,14 @@ impl Leadership {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn check_token(&self, highest: u64) -> Result<(), Error> {
-        if highest <= self.token { Ok(()) } else { Err(self.yield_to_fence("the database", highest)) }
+        if highest <= self.token {
+            return Ok(());
+        }
+        if highest > HIGHEST_FLOOR {
+            let cause = describe_too_large("the database", highest);
+            return Err(Error::options(format!("the write with token {} was rejected: {cause}", self.token)));
+        }
+        Err(self.yield_to_fence("the database", highest))
     }
 
     /// Tells the [`heartbeat`](super::Builder::heartbeat) that your job is making progress. Costs next to nothing.
@@ -327,30 +335,26 @@ impl Leadership {
     /// Ends this term because `fence` has seen the larger token `highest`, and returns the error for the rejected write.
     fn yield_to_fence(&self, fence: &str, highest: u64) -> Error {
         let token = self.token;
-        if highest > HIGHEST_FLOOR {
-            return Error::options(format!(
-                "the write with token {token} was rejected: {fence} has the token {highest}, which is too large, because a \
-                 number above {HIGHEST_FLOOR} would use up the group's tokens; store only Leadership::token() there, and \
-                 set it back to the leader's token"
-            ));
-        }
-
         let was_valid = self.is_valid();
         match &self.shared.link {
-            Some(link) => (link.fence_ahead)(highest),
-            None => self.step_down(),
+            // The driver must hear of the token before it notices the term's end, or it could release the lease first.
+            Some(link) if highest <= HIGHEST_FLOOR => (link.fence_ahead)(highest),
+            _ => self.step_down(),
         }
         self.shared.give_up(token);
 
-        let cause = format!(
-            "{fence} has a higher token, {highest}, from a later term, from before a failover or a loss of data, \
-             or from another group or shard"
-        );
+        let cause = if highest > HIGHEST_FLOOR {
+            describe_too_large(fence, highest)
+        } else {
+            format!(
+                "{fence} has a higher token, {highest}, from a later term, from before a failover or a loss of data, \
+                 or from another group or shard; the next term gets a larger one"
+            )
+        };
         if was_valid {
             let group = self.group().map_or("test", Group::name);
             log::warn!(
-                "group {group:?}: stepping down because a fenced write with token {token} was rejected: {cause}; \
-                 the next term gets a larger token"
+                "group {group:?}: stepping down because a fenced write with token {token} was rejected: {cause}"
             );
         }
         Error::fence_rejected(token, &cause)
@@ -490,6 +494,13 @@ impl Leadership {
         let has_job = state.is_working || state.guards.count > 0;
         is_latest_term && state.has_ended_early && has_job && !state.has_given_up_on_job()
     }
+}
+
+fn describe_too_large(fence: &str, highest: u64) -> String {
+    format!(
+        "{fence} has a higher token, {highest}, and a number above {HIGHEST_FLOOR} would use up the group's tokens; \
+         store only Leadership::token() there, and set it back to the leader's token"
+    )
 }
 
 impl fmt::Debug for Leadership {

@@ -1,19 +1,21 @@
 //! A fence refuses former leaders, and never shuts out the present one for long.
 //!
-//! The ttl and the wait are longer than `CAP`, so a new term shows that nothing had to expire and nobody paused.
+//! The ttl is longer than `CAP`, so a new term shows that nothing had to expire.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use harness::electors::{LONG, MS, demotion, follows, leads, next, slow};
+use harness::electors::{LONG, demotion, follows, leads, next, slow};
 use harness::{CAP, eventually, wait_until};
 use taskrunner::election::{Elector, ErrorKind, Leadership, MemoryStore, Reason, Shards};
 
 /// An hour of tokens, so the clock does not catch up during a test.
 const HOUR: u64 = 3_600_000_000;
+/// How long a rejected instance pauses.
+const WAIT: Duration = Duration::from_millis(50);
 
 fn start(store: &MemoryStore) -> Elector {
-    slow(store).start().expect("good options")
+    slow(store).wait(WAIT).start().expect("good options")
 }
 
 /// Shows the term a token that is an hour ahead, and returns that token.
@@ -102,17 +104,6 @@ fn a_number_that_would_use_up_the_tokens_changes_nothing() {
 }
 
 #[test]
-fn terms_that_keep_being_rejected_follow_each_other_ever_more_slowly() {
-    let elector = start(&MemoryStore::new());
-    let began = Instant::now();
-    for _ in 0..4 {
-        reject(&leads(&elector));
-    }
-    leads(&elector);
-    assert!(began.elapsed() >= (50 + 100 + 200) * MS);
-}
-
-#[test]
 fn a_rejected_run_of_every_is_repeated_without_a_failure() {
     let store = MemoryStore::new();
     let highest = leads(&start(&store)).token() + HOUR;
@@ -122,14 +113,14 @@ fn a_rejected_run_of_every_is_repeated_without_a_failure() {
         Ok(wrote.send(())?)
     };
     let decade = Duration::from_secs(3650 * 86400);
-    let elector = slow(&store).every(decade, job).start().expect("good options");
+    let elector = slow(&store).wait(WAIT).every(decade, job).start().expect("good options");
     writes.recv_timeout(CAP).expect("the second term writes");
     assert_eq!(elector.status().counters.errors, 0);
 }
 
 #[test]
 fn a_rejection_concerns_only_its_own_shard() {
-    let shards = Shards::builder(MemoryStore::new(), "feeds", ["a", "b"]).ttl(LONG).wait(LONG);
+    let shards = Shards::builder(MemoryStore::new(), "feeds", ["a", "b"]).ttl(LONG).wait(WAIT);
     let shards = shards.start().expect("good options");
     let held = |name: &str| eventually(CAP, || shards.held().remove(name).ok_or("not held"));
     let other = held("b");

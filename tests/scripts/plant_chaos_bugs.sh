@@ -55,7 +55,7 @@ plant skipped-demotion one_server 'out of order' src/election/runtime/callbacks/
 plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine/releasing/clean_up.rs \
     '// Only a renewal from before the deadline' 'self.clean_up.overrun_at = None; //'
 plant open-fence one_server 'stale write' src/election/store/redis/scripts/fenced_write.lua \
-    'if tonumber(highest) > tonumber(token) then return false end' ''
+    'if tonumber(highest) > tonumber(token) then return highest end' ''
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
     '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'
 plant hasty-reclaim one_server 'started over' src/runner/store/fetch/reclaim.lua \

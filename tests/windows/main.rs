@@ -28,6 +28,7 @@ mod local {
     mod ended;
     mod every;
     mod failing_jobs;
+    mod fence_tokens;
     mod following;
     mod handover;
     mod leader_work;

@@ -87,7 +87,7 @@ impl Fence {
     /// one group or shard alone.
     ///
     /// A larger token in the key has the same effect as in [`Leadership::check_token`]: the term ends, and the group's next term
-    /// gets a larger token still.
+    /// gets a larger token still. A number above 9 × 10<sup>15</sup> only ends the term.
     #[must_use]
     pub fn by_key(leadership: &Leadership, key: impl Into<String>) -> Self {
         Self { leadership: leadership.clone(), key: Some(key.into()) }
@@ -111,7 +111,7 @@ impl Fence {
     ///   The commands may have run.
     /// - [`Permanent`](crate::election::ErrorKind::Permanent) if a command is invalid, or the replies do not convert to `T`. The
     ///   first command that fails ends the script, and Redis does not undo the ones before it. Also if the key of `by_key` holds
-    ///   no token, or one that is too large. No command has run then, and the term goes on.
+    ///   no token. No command has run then, and the term goes on.
     ///
     /// An error of the `redis` crate is available as the [`source`](std::error::Error::source).
     pub fn query<T: FromRedisValue>(

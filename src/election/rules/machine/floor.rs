@@ -8,14 +8,10 @@
 
 use std::time::Duration;
 
-use super::candidacy::FIRST_BACKOFF;
 use super::{Effect, Phase, Step};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, HIGHEST_FLOOR, HeldLease, Operation};
 use crate::redis::{CallError, ErrorClass};
-
-/// A rejection repeats the last one if it comes within this time after that one's pause.
-const REPEAT_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Floor {
@@ -23,8 +19,6 @@ pub(super) struct Floor {
     raise: RaiseState,
     /// A strict win that may yet be withdrawn: its token, and an expiry that it can only pass by a renewal.
     unproven_win: Option<(u64, Instant)>,
-    /// The pause after the last term that a fence has rejected, and its end.
-    last_pause: Option<(Duration, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,7 +58,7 @@ impl Floor {
 
     /// Whether the holder of this lease has begun a term. A strict win is withdrawn if too few replicas acknowledge it, as
     /// on an old primary, and must not cost the real leader its term. So it counts only once it has been renewed.
-    fn is_term(&mut self, token: u64, lease: &HeldLease, sent_at: Instant, now: Instant) -> bool {
+    fn watch_for_term(&mut self, token: u64, lease: &HeldLease, sent_at: Instant, now: Instant) -> bool {
         let Some(holder) = lease.strict.filter(|holder| holder.settings.replicas > 0) else { return true };
         let Some(remaining) = lease.remaining else { return false };
         match self.unproven_win {
@@ -75,19 +69,6 @@ impl Floor {
                 false
             }
         }
-    }
-
-    /// Counts a rejected term, and returns how long not to contend.
-    ///
-    /// The next term will pass the fence, so there is no pause at first. But two groups that share a fence reject each other
-    /// for ever, so the pause doubles with each repeat, up to `wait`.
-    fn grow_pause(&mut self, now: Instant, wait: Duration) -> Duration {
-        let pause = match self.last_pause {
-            Some((last, end)) if now < end + REPEAT_WINDOW => (last * 2).max(FIRST_BACKOFF).min(wait),
-            _ => Duration::ZERO,
-        };
-        self.last_pause = Some((pause, now + pause));
-        pause
     }
 }
 
@@ -103,7 +84,7 @@ impl Step<'_> {
             return;
         }
         // An instance that only watches must never write, so it learns no floor.
-        if self.candidacy.is_candidate && self.floor.is_term(token, lease, sent_at, self.now) {
+        if self.candidacy.is_candidate && self.floor.watch_for_term(token, lease, sent_at, self.now) {
             self.floor.note_term(token);
         }
     }
@@ -124,17 +105,14 @@ impl Phase {
         if is_leading_above {
             return self;
         }
-        if highest > step.floor.token || step.floor.has_raise_failed() {
+        if highest > step.floor.token {
             step.floor.note_term(highest);
             step.floor.raise = RaiseState::Due;
         }
         step.requests.highest_token = step.requests.highest_token.max(highest);
 
-        if !matches!(self, Self::Leading(_)) {
-            return self;
-        }
-        let pause = step.floor.grow_pause(step.now, step.timing.wait);
-        self.step_down(pause, step)
+        // Without the pause, two groups that share a fence would reject each other's terms as fast as they can.
+        if matches!(self, Self::Leading(_)) { self.step_down(step.timing.wait, step) } else { self }
     }
 
     /// Sends a raise that is due, ahead of any other request. It does not wait for a clean-up, which may never end.

@@ -29,7 +29,8 @@ fn field(server: &Server, elector: &Elector, name: &str) -> Option<u64> {
 fn the_next_term_passes_a_fence_key_that_was_ahead_under_the_documented_acl() {
     let server = Server::start();
     set_user(&server, "svc", &rights());
-    let elector = start(&server.url().replace("//", "//svc:svc@"));
+    let url = server.url().replace("//", "//svc:svc@");
+    let elector = long_lease(&url, "group").wait(50 * MS).start().expect("good options");
     let mut connection = connect(&server.url());
     let mut write = || {
         let fence = Fence::by_key(&leads(&elector), "fence");
@@ -37,7 +38,9 @@ fn the_next_term_passes_a_fence_key_that_was_ahead_under_the_documented_acl() {
     };
     for too_large in ["9000000000000001", &"9".repeat(400)] {
         server.command(&["SET", "fence", too_large]);
-        assert_eq!(write(), Err(ErrorKind::Permanent));
+        let token = leads(&elector).token();
+        assert_eq!(write(), Err(ErrorKind::NotLeading));
+        assert!((token + 1..token + HOUR).contains(&leads(&elector).token()));
     }
     server.command(&["SET", "fence", "9000000000000000"]);
     assert_eq!([write(), write()], [Err(ErrorKind::NotLeading), Ok(())]);
@@ -116,7 +119,7 @@ fn a_go_leader_keeps_its_lease_and_the_term_after_it_is_above_the_fence() {
 fn a_strict_group_recovers_too() {
     let server = Server::start();
     let store = RedisStore::open(&server.url()).expect("a good URL");
-    let elector = strict_builder(store, Strict::replicas(0)).start().expect("good options");
+    let elector = strict_builder(store, Strict::replicas(0)).wait(50 * MS).start().expect("good options");
     let term = leads(&elector);
     let highest = term.token() + HOUR;
     term.check_token(highest).expect_err("a larger token");

@@ -17,16 +17,17 @@ fn rejected() -> Scene {
 }
 
 #[test]
-fn a_rejected_leader_raises_the_floor_releases_and_pauses_only_if_that_repeats() {
+fn a_rejected_leader_raises_the_floor_releases_and_pauses_for_one_wait() {
     let mut scene = rejected();
     scene.at(21, fence(50), &[]).answer(30, RECORDED, &["release 7 by 530"]);
-    scene.answer(40, Ok(Answer::Released), &["done", "acquire attempt 2 floor 50 by 540"]);
-    scene.answer(50, won(51), &["promoted 51 until 990", "leader me 51"]);
-    scene.at(55, fence(50), &[]).at(55, fence(51), &[]);
+    scene.answer(40, Ok(Answer::Released), &["done"]);
+    assert!(!scene.machine.candidacy.wants_lease(Instant::from_millis(19) + TIMING.wait));
+    assert!(scene.machine.candidacy.wants_lease(Instant::from_millis(40) + TIMING.wait));
+}
 
-    scene.at(60, fence(90), &["demoted 51 stepped_down", "leader none", "raise to 90 by 560"]);
-    scene.answer(60, RECORDED, &["release 51 by 560"]).answer(60, Ok(Answer::Released), &["done"]);
-    scene.wakes(85, &[]).wakes(110, &["acquire attempt 3 floor 90 by 610"]);
+#[test]
+fn a_token_that_is_not_above_the_present_terms_changes_nothing() {
+    leading(TIMING).at(20, fence(6), &[]).at(20, fence(7), &[]);
 }
 
 #[test]
@@ -39,7 +40,7 @@ fn the_floor_is_raised_before_the_clean_up_ends() {
 #[test]
 fn a_failed_raise_is_repeated_before_the_release_unless_its_error_is_permanent() {
     let mut scene = rejected();
-    scene.answer(30, unknown(), &[]).wakes(55, &["raise to 50 by 555"]);
+    scene.answer(30, unknown(), &[]).at(31, fence(50), &[]).wakes(55, &["raise to 50 by 555"]);
     scene.answer(60, misconfigured(), &["failed resign: oh", "release 7 by 560"]);
 }
 
