@@ -109,7 +109,7 @@ impl<'a> ChoreFence<'a> {
         }
         match session.send(key, eval) {
             Ok(Value::SimpleString(text)) if text == "NOTLEADER" => match self.is_refused_wrongly() {
-                true => Err(self.refused_wrongly(key, &action()).into()),
+                true => Err(self.step_down_or_report(session, key, &action())),
                 false => Err(ChoreError::NotLeader),
             },
             Ok(value) => Ok(value),
@@ -155,13 +155,23 @@ impl<'a> ChoreFence<'a> {
         self.keys.is_cluster && now > until && !remaining.is_zero()
     }
 
-    fn refused_wrongly(&self, key: &str, action: &str) -> Error {
+    /// Ends the term, so that the next one gets a larger token than the recorded one. If that is too large, or cannot be
+    /// read, the operator has to delete it.
+    fn step_down_or_report(&self, session: &mut Session<'_>, key: &str, action: &str) -> ChoreError {
+        let reply = session.send(key, redis::cmd("GET").arg(self.token_key(key)));
+        if let Ok(highest) = reply.and_then(decode)
+            && self.leadership.check_token(highest).is_err()
+            && !self.leadership.is_valid()
+        {
+            return ChoreError::NotLeader;
+        }
+
         let what = format!(
             "could not {action}: the token in the key {:?} is greater than the leader's token {}, perhaps because a clock was \
              wrong; delete that key",
             self.token_key(key),
             self.token,
         );
-        Error::new(ErrorKind::Permanent, what)
+        Error::new(ErrorKind::Permanent, what).into()
     }
 }

@@ -98,3 +98,22 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
     assert_eq!(error.kind(), ErrorKind::Permanent);
     assert!(error.to_string().contains(&format!("{{{STREAM}}}:token:group")), "{error}");
 }
+
+#[test]
+#[ignore = "needs a server"]
+fn in_a_cluster_the_next_term_passes_a_recorded_token_that_was_ahead() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server);
+    // An hour ahead, so the clock does not catch up.
+    let highest = leader.leadership.token() + 3_600_000_000;
+    server.command(&["SET", &format!("{{{STREAM}}}:token:group"), &highest.to_string()]);
+    leader.with_term(true, |term| {
+        servers::wait_until(|| {
+            let add = term.fence.eval(ADD_MOVED, &[STREAM]);
+            let answer = answered(term.fence.send(&mut term.session, STREAM, &add, || "add".to_owned()));
+            assert_eq!(answer.expect("no error"), None);
+            term.fence.remaining().is_zero()
+        });
+    });
+    assert!(leader.elector.wait_for_leadership(CAP).expect("a new term").token() > highest);
+}
