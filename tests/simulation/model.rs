@@ -614,22 +614,22 @@ fn a_raised_floor_does_not_revive_a_term_whose_key_was_deleted() {
 
 #[test]
 #[ignore = "needs a server"]
-fn preferred_instances_of_an_older_release_do_not_keep_winning_below_the_floor() {
+fn an_older_release_that_wins_below_the_floor_is_not_asked_to_resign_again() {
     let server = Server::start();
     let mut admin = server.admin();
     let mut pair = Pair::new(&server, &mut admin, "mixed");
     let first = pair.acquire("old a", 1).expect("a win");
     let floor = first + 120_000_000;
-    let mut resign = |leader, token, standby| {
-        assert_eq!(pair.acquire("new", 0), None);
-        pair.send("new", Action::RaiseFloor { floor });
-        pair.as_older_release(|pair| {
-            pair.send(leader, Action::Release { token });
-            pair.acquire(standby, 1)
-        })
-    };
+    pair.send("new", Action::RaiseFloor { floor });
+    assert_eq!(pair.model.keys.resign, Some(first));
 
-    let second = resign("old a", first, "old b").expect("its priority counts the first time");
-    assert_eq!(resign("old b", second, "old a"), None);
+    let second = pair.as_older_release(|pair| {
+        pair.send("old a", Action::Release { token: first });
+        pair.acquire("old b", 1).expect("a win")
+    });
+    pair.send("new", Action::RaiseFloor { floor });
+    assert_eq!(pair.model.keys.resign, Some(first));
+
+    pair.as_older_release(|pair| pair.send("old b", Action::Release { token: second }));
     assert!(pair.acquire("new", 0) > Some(floor));
 }

@@ -82,9 +82,7 @@ impl<C: Chance> World<'_, C> {
                 return true;
             }
         }
-        // The oldest releases know neither a floor nor a successor, so they can win every race.
-        let is_mixed = self.instances.iter().any(|it| it.is_old_release());
-        self.checker.holds(self.now, is_mixed, || "terms keep ending, long after the last fault".to_owned());
+        self.checker.broken(self.now, "terms keep ending, long after the last fault".to_owned());
         false
     }
 
@@ -92,7 +90,8 @@ impl<C: Chance> World<'_, C> {
     pub(super) fn check_leader_can_write(&mut self) {
         let Some(who) = self.instances.iter().position(|it| it.is_leader(self.now)) else { return };
         let token = self.instances[who].proof.map_or(0, |proof| proof.token);
-        if token >= self.register.highest {
+        // An older release ignores the floor when it wins.
+        if token >= self.register.highest || self.instances[who].is_old_release() {
             return;
         }
         self.checker.holds(self.now, !self.checks_token(who), || {

@@ -129,7 +129,7 @@ impl GroupKeys {
             Action::Look => Ok(self.look(server.now).into()),
             // Here the id names the successor, not the caller.
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
-            Action::RaiseFloor { floor } => Ok(self.raise_floor(id, floor, server.now).into()),
+            Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
             Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
             // A job needs no connection to this store, so no standby could do better than the leader.
             Action::SeekVolunteer { .. } => Ok(self.look(server.now).into()),
@@ -293,16 +293,16 @@ impl GroupKeys {
     }
 
     /// Makes the next token larger than `floor`, and asks a leader with a smaller token to resign.
-    fn raise_floor(&mut self, id: &InstanceId, floor: u64, now: Duration) -> Answer {
+    fn raise_floor(&mut self, floor: u64, now: Duration) -> Answer {
         let last_token = self.term.as_ref().map_or(0, |term| term.token);
         if last_token >= floor {
             return Answer::Recorded;
         }
         let floor = floor.max(self.floor.unwrap_or(0));
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
-            // An older release has won in spite of the floor, and two of those could take turns for ever.
-            if self.resign != Some(token) && self.floor > Some(token) {
-                self.standbys.name_successor(Some(id.clone()));
+            // Each floor ends only one term, as `raise_floor.lua` explains.
+            if self.floor == Some(floor) {
+                return Answer::Recorded;
             }
             // The leader still needs its token to renew during its clean-up.
             self.floor = Some(floor);

@@ -89,7 +89,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
         Action::Look => &mut command,
         // Here the id names the successor, or is empty.
         Action::Resign => command.arg(id),
-        Action::RaiseFloor { floor } => command.arg(floor).arg(id),
+        Action::RaiseFloor { floor } => command.arg(floor),
         Action::RecordFailure { token } => {
             command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
         }

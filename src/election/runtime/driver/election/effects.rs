@@ -411,7 +411,8 @@ impl Election {
     fn log_leader_below_floor(&self, token: u64, floor: u64) {
         let message = format!(
             "asking the leader to resign, because its token {token} is below an earlier term's {floor}, so a fence may \
-             reject its writes; a failover or a loss of data can cause that, and the next term gets a larger token"
+             reject its writes; a failover or a loss of data can cause that, and the next leader gets a larger token \
+             unless it is older than 0.1.6"
         );
         self.handle.log_counted(Topic::LeaderBelowFloor, &message);
     }

@@ -1,30 +1,28 @@
 -- Makes the group's next token larger than the floor, and asks a leader with a smaller token to resign.
 -- KEYS: lease, term.
--- ARGV: the floor, the caller's id.
+-- ARGV: the floor.
 -- Returns 'recorded'.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 --#include "includes/skip_tokens.lua"
 
 local lease, term_key = unpack(KEYS)
-local floor, id = unpack(ARGV)
+local floor = unpack(ARGV)
 
 local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local token, last_holder, recorded, resign = unpack(redis.call('HMGET', term_key, 'token', 'holder', 'floor', 'resign'))
+local token, last_holder, recorded = unpack(redis.call('HMGET', term_key, 'token', 'holder', 'floor'))
 -- Usually a former leader has only seen its successor's token.
 if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
 if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
 
 if token and holder and holder == last_holder and not is_parked(holder) then
+  -- Each floor ends only one term. Older versions ignore it when they win, and would be asked to resign for ever.
+  if floor == recorded then return {'recorded'} end
   -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.
   redis.call('HSET', term_key, 'floor', floor, 'resign', token)
-  -- An older release has won in spite of the floor, and two of those could take turns for ever. So the caller goes next.
-  if resign ~= token and (tonumber(recorded) or 0) > (tonumber(token) or 0) then
-    redis.call('HSET', term_key, 'successor', token .. ' ' .. id, 'ranked', 1)
-  end
 elseif holder and not token then
   -- If the term key was deleted, the floor may be the holder's token. With that back, it could renew a term without a record.
   redis.call('HSET', term_key, 'floor', floor)

@@ -36,7 +36,7 @@ redis.call('DEL', lease)
 pcall(record_end, term_key, token, term[4], reason)
 if reason == 'stepped_down' then pcall(give_turn, term_key, token) end
 local has_woken = notify == '1' and select(2, pcall(wake_successor)) == true
--- raise_floor.lua has left this field, which older releases do not read.
+-- raise_floor.lua has left this field, which older versions do not read.
 if term[5] then
   if (tonumber(term[5]) or 0) > tonumber(token) then skip_tokens(term_key, term[5], id) end
   redis.call('HDEL', term_key, 'floor')

@@ -1,6 +1,6 @@
 --#include "held.lua"
 
--- Makes the floor the group's last token, which every release of this crate exceeds. No term may hold the lease.
+-- Makes the floor the group's last token, which every version of this crate exceeds. No term may hold the lease.
 local function skip_tokens(term_key, floor, last_holder)
   redis.call('HSET', term_key, 'token', floor)
   -- The last holder has not led with this token. All versions treat a holder with this prefix as one without a term.
