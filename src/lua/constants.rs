@@ -28,6 +28,10 @@ constants! {
     STANDBY_SLOTS: usize = 32;
     /// Work without an end has recovered after this long, however long it took to fail before.
     LONGEST_TRIAL_US: u64 = 1000 * HOUR_MS;
+    /// The ages between which a volunteer's answer counts. A younger one may only show that a shared fault has just ended,
+    /// and an older one may be from a standby that has gone. A leader's request counts up to the same age.
+    YOUNGEST_VOLUNTEER_MS: u64 = 10_000;
+    OLDEST_VOLUNTEER_MS: u64 = 60_000;
 
     // `election/rules/succession.rs` explains these.
     RESERVATION_MS: u64 = 250;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::GroupKeys;
 use crate::election::model::{Answer, InstanceId, PARKED_PREFIX};
+use crate::lua::constants::{OLDEST_VOLUNTEER_MS, YOUNGEST_VOLUNTEER_MS};
 
-/// The ages between which an answer counts. A request counts up to the same age.
-const YOUNGEST: Duration = Duration::from_secs(10);
-const OLDEST: Duration = Duration::from_secs(60);
+const YOUNGEST: Duration = Duration::from_millis(YOUNGEST_VOLUNTEER_MS);
+const OLDEST: Duration = Duration::from_millis(OLDEST_VOLUNTEER_MS);
 
 /// The fields `locked_out` and `volunteer`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

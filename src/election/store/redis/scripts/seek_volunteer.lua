@@ -8,10 +8,7 @@
 local lease, term_key = unpack(KEYS)
 local token, lasted, key = ARGV[1], tonumber(ARGV[2]), ARGV[3]
 
--- The ages (ms) between which an answer counts. A younger one may only show that a shared fault has just ended,
--- and an older one may be from a standby that has gone.
-local YOUNGEST, OLDEST = 10000, 60000
--- An answer about another key is for another thread of the leader, which has this long to act on it.
+-- An answer about another key is for another thread of the leader, which has this many ms to act on it.
 local OLDEST_FOR_OTHER_KEY = 20000
 
 local refused = check_write(term_key)
@@ -21,14 +18,14 @@ local now = server_micros()
 local current_token, successor, answer = unpack(redis.call('HMGET', term_key, 'token', 'successor', 'volunteer'))
 local answered_at, volunteer, reached_key = (answer or ''):match('^(%d+) ([^\n]+)\n?(.*)')
 local age = answered_at and (now - answered_at) / 1000
-local oldest = reached_key == key and OLDEST or OLDEST_FOR_OTHER_KEY
+local oldest = reached_key == key and OLDEST_VOLUNTEER_MS or OLDEST_FOR_OTHER_KEY
 
 -- An answer from before this lockout proves nothing.
 if not age or age < 0 or age > math.min(lasted, oldest) then
   redis.call('HSET', term_key, 'locked_out', digits(now) .. ' ' .. key)
   return {'recorded'}
 end
-if age < YOUNGEST or reached_key ~= key then return {'recorded'} end
+if age < YOUNGEST_VOLUNTEER_MS or reached_key ~= key then return {'recorded'} end
 
 -- Other standbys may be locked out too, so the volunteer goes first, unless an operator has named a successor.
 -- A crontab's record has no token, and gets no successor.

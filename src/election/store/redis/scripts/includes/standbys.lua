@@ -28,7 +28,7 @@ local function record_standby(term_key, caller, left)
   if caller.kind == 'shards' then return end
   local now, entries, has_ranks, request = server_millis(), read_slots(term_key)
   -- The leader repeats its request, so one that is a minute old is left from a lockout that has ended.
-  if request and math.abs(now - (request:match('^%d+') or 0) / 1000) > 60000 then request = nil end
+  if request and math.abs(now - (request:match('^%d+') or 0) / 1000) > OLDEST_VOLUNTEER_MS then request = nil end
   local own, free = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
   local keeps_expired = is_ranked and caller.after_outage
