@@ -66,5 +66,5 @@ constants! {
     /// How many causes a task's streak counts.
     MAX_STREAK_CAUSES: usize = 5;
     /// How many keys of a task are reported as failing.
-    MAX_FAILING_KEYS: usize = 10;
+    MAX_KEY_STREAKS: usize = 10;
 }

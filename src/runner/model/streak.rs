@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error_pattern::error_pattern;
 use crate::base::text::excerpt;
-use crate::lua::constants::{MAX_FAILING_KEYS, MAX_STREAK_CAUSES};
+use crate::lua::constants::{MAX_KEY_STREAKS, MAX_STREAK_CAUSES};
 use crate::runner::text::cause;
 
 const EXAMPLE_CHARS: usize = 300;
@@ -91,7 +91,7 @@ impl OutcomeReport {
     pub(crate) fn bounded(mut self) -> Self {
         let mut failing = Vec::from_iter(self.keys.extract_if(|_, errors| errors.is_some()));
         failing.sort_by_key(|(_, errors)| errors.as_ref().map(ErrorTally::total));
-        self.keys.extend(failing.into_iter().rev().take(MAX_FAILING_KEYS));
+        self.keys.extend(failing.into_iter().rev().take(MAX_KEY_STREAKS));
         self
     }
 }
@@ -118,7 +118,7 @@ mod tests {
         }
         assert_eq!((report.keys.len(), report.errors.0.len()), (MAX_KEYS, MAX_STREAK_CAUSES));
         let OutcomeReport { errors, keys } = report.bounded();
-        assert!(keys.len() == MAX_FAILING_KEYS && keys.contains_key("7"));
+        assert!(keys.len() == MAX_KEY_STREAKS && keys.contains_key("7"));
         assert_eq!((errors.total(), &*errors.commonest()), (1899, "order 999 is locked"));
     }
 }

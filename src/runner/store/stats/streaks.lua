@@ -57,7 +57,7 @@ local function extend_keys(streaks, now, reported)
     if errors ~= cjson.null then
       streaks[key] = extend_streak(streaks[key], now, 0, 0, count_errors(errors), errors)
       local count, oldest = find_least(streaks, 'last_failure')
-      if count > MAX_FAILING_KEYS then
+      if count > MAX_KEY_STREAKS then
         local is_stale = now - streaks[oldest].last_failure > KEY_YIELDS_AFTER
         streaks[is_stale and oldest or select(2, find_least(streaks, 'failed'))] = nil
       end
