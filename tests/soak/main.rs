@@ -5,6 +5,7 @@ mod cron;
 mod dispatch;
 mod every;
 mod failover;
+mod fenced_sql;
 mod fenced_writes;
 mod growth;
 mod limits;
