@@ -3,17 +3,24 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior, named_params};
+use taskrunner::election::Leadership;
 
-use crate::Result;
+use crate::{RELAY_GROUP, Result};
 
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS orders (
         number INTEGER PRIMARY KEY, email TEXT NOT NULL, cents INTEGER NOT NULL,
         day TEXT NOT NULL DEFAULT (date('now')), is_confirmed INTEGER NOT NULL DEFAULT 0);
     CREATE TABLE IF NOT EXISTS sales (day TEXT PRIMARY KEY, cents INTEGER NOT NULL);
+    CREATE TABLE IF NOT EXISTS fences (name TEXT PRIMARY KEY, token INTEGER NOT NULL);
     -- AUTOINCREMENT never reuses an id, so a relay that was paused cannot delete a new row.
     CREATE TABLE IF NOT EXISTS pending_tasks (id INTEGER PRIMARY KEY AUTOINCREMENT, task TEXT NOT NULL);";
+
+const RAISE_FENCE: &str = "
+    INSERT INTO fences (name, token) VALUES (:name, :token)
+    ON CONFLICT (name) DO UPDATE SET token = max(token, excluded.token)
+    RETURNING token";
 
 /// All threads share one connection. With a database server, this would be a pool.
 pub struct Database(Mutex<Connection>);
@@ -50,9 +57,9 @@ impl Database {
         Ok(rows.collect::<rusqlite::Result<_>>()?)
     }
 
-    pub fn delete_tasks(&self, ids: &[i64]) -> Result<()> {
+    pub fn delete_tasks(&self, leadership: &Leadership, ids: &[i64]) -> Result<()> {
         let mut connection = self.lock();
-        let transaction = connection.transaction()?;
+        let transaction = begin_fenced(&mut connection, RELAY_GROUP, leadership)?;
         for id in ids {
             transaction.execute("DELETE FROM pending_tasks WHERE id = ?", [id])?;
         }
@@ -82,5 +89,37 @@ impl Database {
     /// A panic rolls its transaction back, so the connection stays usable.
     fn lock(&self) -> MutexGuard<'_, Connection> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Begins a leader's transaction, unless a term with a larger token has written.
+fn begin_fenced<'a>(
+    connection: &'a mut Connection,
+    group: &str,
+    leadership: &Leadership,
+) -> Result<Transaction<'a>> {
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    let token = i64::try_from(leadership.token())?;
+    let parameters = named_params! { ":name": group, ":token": token };
+    let highest: i64 = transaction.query_row(RAISE_FENCE, parameters, |row| row.get(0))?;
+    leadership.check_token(u64::try_from(highest)?)?;
+    Ok(transaction)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_relay_cannot_delete_a_row_that_its_successor_has_not_touched() -> Result<()> {
+        let database = Database::open(":memory:")?;
+        for task in ["first", "second"] {
+            database.add_order("ada@example.com", 1250, |_| Ok(task.to_owned()))?;
+        }
+
+        database.delete_tasks(&Leadership::for_test(8), &[1])?;
+        assert!(database.delete_tasks(&Leadership::for_test(7), &[2]).is_err());
+        assert_eq!(database.pending_tasks(10)?, [(2, "second".to_owned())]);
+        Ok(())
     }
 }

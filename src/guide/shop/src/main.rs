@@ -22,6 +22,8 @@ use crate::webhook::Webhook;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+const RELAY_GROUP: &str = "shop-relay";
+
 /// How long a stop waits for running tasks.
 const GRACE: Duration = Duration::from_secs(20);
 
@@ -71,12 +73,16 @@ fn serve(settings: &Settings) -> Result<()> {
 
 /// One instance moves the tasks of committed orders to Redis.
 fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<Elector> {
-    let relay = Elector::builder(&settings.redis_url, "shop-relay")
+    let relay = Elector::builder(&settings.redis_url, RELAY_GROUP)
         .on_promote(|term| log::info!("this instance relays, with token {}", term.token()))
         .on_demote(|demotion| log::info!("this instance no longer relays: {}", demotion.reason))
         .lead(move |leadership| {
             let database = &shop.database;
-            client.relay(&leadership, |limit| database.pending_tasks(limit), |ids| database.delete_tasks(ids))
+            client.relay(
+                &leadership,
+                |limit| database.pending_tasks(limit),
+                |ids| database.delete_tasks(&leadership, ids),
+            )
         });
     Ok(relay.start()?)
 }
