@@ -16,6 +16,8 @@ pub(super) struct Volunteer {
     last_request: String,
     /// Whether that attempt has failed.
     is_locked_out: bool,
+    /// The last request whose answer the lease's end has cut short. It gets one more try.
+    postponed_request: String,
     /// How long the session's first successful call took, which had to connect too.
     first_call: Option<Duration>,
 }
@@ -49,8 +51,9 @@ impl Volunteer {
         let (_time, key) = request.split_once(' ').unwrap_or_default();
         let result = answer(acquire, key, connection.another(), &deadline);
         let was_cut_short = lease_left < limit && deadline.remaining().is_none();
-        if was_cut_short {
+        if was_cut_short && request != self.postponed_request {
             // That says nothing about this standby, and its next attempt may have more time.
+            self.postponed_request = request;
             return;
         }
         if !self.is_locked_out
