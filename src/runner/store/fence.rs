@@ -5,6 +5,7 @@
 //! *token*, which grows from term to term, is recorded beside the keys that it writes, and the script refuses a lower one.
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value};
@@ -40,7 +41,7 @@ pub(crate) struct ChoreFence<'a> {
     pub(super) id: &'a InstanceId,
     pub(crate) token: String,
     /// After the fence has refused the term for the first time: when the term would have ended without another renewal.
-    refused_until: Cell<Option<Instant>>,
+    refused_until: Rc<Cell<Option<Instant>>>,
     /// When the instance records may be read again, after their cluster node did not answer.
     pub(super) read_records_at: Cell<Instant>,
 }
@@ -59,14 +60,16 @@ impl<'a> ChoreFence<'a> {
             group,
             id,
             token,
-            refused_until: Cell::default(),
+            refused_until: Rc::default(),
             read_records_at: Cell::new(Instant::now()),
         }
     }
 
     /// The same term, for another queue of the group.
     pub(crate) fn for_queue<'b>(&'b self, store: &'b QueueStore) -> ChoreFence<'b> {
-        ChoreFence::new(store, self.leadership, self.group, self.id)
+        // Such a fence lasts for one pass, so by itself it would never see a refusal persist.
+        let refused_until = Rc::clone(&self.refused_until);
+        ChoreFence { refused_until, ..ChoreFence::new(store, self.leadership, self.group, self.id) }
     }
 
     /// How long the term lasts without another renewal. Zero if it has ended.

@@ -109,6 +109,8 @@ fn in_a_cluster_the_next_term_passes_a_recorded_token_that_was_ahead() {
     server.command(&["SET", &format!("{{{STREAM}}}:token:group"), &highest.to_string()]);
     leader.with_term(true, |term| {
         servers::wait_until(|| {
+            // The chore for delayed tasks makes a new fence in each pass, too.
+            let mut term = term.for_queue(term.store());
             let add = term.fence.eval(ADD_MOVED, &[STREAM]);
             let answer = answered(term.fence.send(&mut term.session, STREAM, &add, || "add".to_owned()));
             assert_eq!(answer.expect("no error"), None);
