@@ -1,6 +1,6 @@
 -- Sets fields of the term key, unless another term has begun or the fields have changed since they were read.
 -- KEYS: lease, term.
--- ARGV: token (0 for a record without terms), the revision that was read, then fields and values, which include a new revision.
+-- ARGV: token (0 for a record without terms), the revision that was read, then fields and values, which may include a new revision.
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 
 local lease, term_key = unpack(KEYS)

@@ -410,9 +410,9 @@ impl Election {
 
     fn log_leader_below_floor(&self, token: u64, floor: u64) {
         let message = format!(
-            "asking the leader to resign, because its token {token} is below an earlier term's {floor}, so a fence may \
-             reject its writes; a failover or a loss of data can cause that, and the next leader gets a larger token \
-             unless it is older than 0.1.6"
+            "the leader's token {token} is below an earlier term's {floor}, so a fence may reject its writes; a failover or a \
+             loss of data can cause that; the group replaces its leader once, so if this message repeats, hand over to an \
+             instance of 0.1.6 or later"
         );
         self.handle.log_counted(Topic::LeaderBelowFloor, &message);
     }
