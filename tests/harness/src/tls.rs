@@ -42,7 +42,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, unique_group("authority"));
-        let key = KeyPair::generate().expect("a key");
+        let key = new_key();
         let issuer = CertifiedIssuer::self_signed(params, key).expect("a certificate");
         Self { issuer, dir: tempfile::tempdir().expect("a temporary directory can be made") }
     }
@@ -59,7 +59,7 @@ impl Authority {
     /// A certificate for these names and addresses, and its key.
     pub fn sign(&self, names: &[&str], validity: Validity) -> (String, String) {
         let params = params(names, validity);
-        let key = KeyPair::generate().expect("a key");
+        let key = new_key();
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         (certificate.pem(), key.serialize_pem())
     }
@@ -90,7 +90,7 @@ fn params(names: &[&str], validity: Validity) -> CertificateParams {
 
 /// A certificate like those of `openssl req -x509`, marked as a CA's and valid for no host name, and its key.
 pub fn self_signed(validity: Validity) -> (String, String) {
-    let (mut params, key) = (params(&[], validity), KeyPair::generate().expect("a key"));
+    let (mut params, key) = (params(&[], validity), new_key());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     (params.self_signed(&key).expect("a certificate").pem(), key.serialize_pem())
 }
@@ -107,7 +107,7 @@ pub fn version_1() -> (String, String) {
         [header, content].concat()
     };
     let sequence = |parts: &[&[u8]]| der(0x30, parts);
-    let key = KeyPair::generate().expect("a key");
+    let key = new_key();
     let ecdsa_sha256 = sequence(&[b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02"]);
     let common_name = sequence(&[b"\x06\x03\x55\x04\x03", &der(0x0c, &[b"old"])]);
     let name = sequence(&[&der(0x31, &[&common_name])]);
@@ -181,4 +181,9 @@ impl TlsServer {
     pub fn url(&self) -> String {
         format!("rediss://127.0.0.1:{}/", self.tls_port)
     }
+}
+
+/// With P-384, a handshake in a debug build can exceed a short call limit.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }
