@@ -35,7 +35,11 @@ fn a_job_without_a_recorded_schedule_does_not_hide_the_problems_of_later_ones() 
     let fleet = CronFixture::new();
     let mut machine = start_jobs(&fleet, 2);
     fleet.exits(&["job", "run", "--group", "shop/job1"], 0);
-    wait_for_jobs(&fleet, 1, has_failed);
+    // The machine steps down after the failure. If it died before its next term, the job would have no holder.
+    wait_for_jobs(&fleet, 1, |job| {
+        let term = job.lease.leader.as_ref().and_then(|leader| leader.token);
+        has_failed(job) && term > job.last_run.as_ref().map(|run| run.token)
+    });
     machine.kill();
 
     let record = format!("{}:term", fleet.status("shop/job0").lease.key);
