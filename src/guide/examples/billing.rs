@@ -2,8 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use std::sync::mpsc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use taskrunner::election::{Elector, RenewErrorPolicy, WorkResult};
 
@@ -18,13 +17,14 @@ fn bill(due: Option<SystemTime>) -> WorkResult {
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "billing")
         .every(DAY, |leadership| bill(leadership.due()))
         .retry_backoff(|failures| Duration::from_secs(60) * failures.min(10))
         .renew_error(RenewErrorPolicy::Retry)
         .start()?;
-    signals.forever().next();
+    signals.recv()?;
     Ok(elector.stop()?)
 }

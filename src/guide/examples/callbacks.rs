@@ -2,8 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use std::sync::mpsc;
 use std::time::Duration;
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
@@ -23,10 +22,11 @@ fn job(leadership: Leadership) -> WorkResult {
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let builder = Elector::builder(&url, "invoices");
     let elector = builder.on_promote(|leadership| leadership.spawn(job)).start()?;
-    signals.forever().next();
+    signals.recv()?;
     Ok(elector.stop()?)
 }

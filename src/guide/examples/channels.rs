@@ -2,9 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
-use std::{thread, time::Duration};
+use std::{sync::mpsc, thread, time::Duration};
 use taskrunner::crossbeam_channel::select;
 use taskrunner::election::Elector;
 
@@ -35,7 +33,8 @@ fn print_changes(elector: &Elector) {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "my-app-coordinator")
         .ttl(Duration::from_secs(5))
@@ -44,7 +43,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .start()?;
     thread::scope(|scope| {
         scope.spawn(|| print_changes(&elector));
-        signals.forever().next();
+        signals.recv()?;
         Ok(elector.stop()?) // Disconnects the channels, which ends that thread.
     })
 }

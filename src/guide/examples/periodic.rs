@@ -3,10 +3,9 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
+use std::sync::mpsc;
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Missed, Schedule, Task, TaskRunner};
 
 fn report(_: &Context, about: String) -> Result<(), std::io::Error> {
@@ -15,7 +14,8 @@ fn report(_: &Context, about: String) -> Result<(), std::io::Error> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let task = Task::<String>::new("report");
     let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin").name("nightly");
@@ -30,7 +30,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         std::thread::sleep(Duration::from_millis(10));
     }
     runner.client().run_schedule("nightly")?;
-    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
+    signals.recv()?; // Works until Ctrl-C or SIGTERM.
     runner.stop(Duration::from_secs(30))?;
     Ok(())
 }

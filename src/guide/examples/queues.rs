@@ -2,10 +2,9 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
+use std::sync::mpsc;
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Queue, Task, TaskRunner};
 
 fn print(context: &Context, what: String) -> std::io::Result<()> {
@@ -14,7 +13,8 @@ fn print(context: &Context, what: String) -> std::io::Result<()> {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let mail = Task::new("mail").queue("urgent");
     let report = Task::new("report").queue("bulk");
@@ -28,7 +28,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .start()?;
     report.dispatch(runner.client(), "sales")?;
     mail.dispatch(runner.client(), "reset your password")?;
-    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
+    signals.recv()?; // Works until Ctrl-C or SIGTERM.
     runner.stop(Duration::from_secs(30))?;
     Ok(())
 }

@@ -3,10 +3,9 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
+use std::sync::mpsc;
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use taskrunner::runner::{Context, Retry, Task, TaskRunner};
 
 fn charge(context: &Context, order: String) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -25,14 +24,15 @@ fn charge(context: &Context, order: String) -> Result<(), Box<dyn Error + Send +
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let backoff = |attempt: u32| Duration::from_millis(100) * attempt;
     let task = Task::<String>::new("charge").retries(5).backoff(backoff);
     let runner = TaskRunner::builder(&url, "bank").task(&task, charge).start()?;
     task.dispatch(runner.client(), "17")?;
     task.dispatch(runner.client(), "seventeen")?;
-    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
+    signals.recv()?; // Works until Ctrl-C or SIGTERM.
     println!("{} dead letter", runner.stats()?.dead_letters);
     runner.stop(Duration::from_secs(30))?;
     Ok(())

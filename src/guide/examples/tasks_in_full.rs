@@ -3,11 +3,10 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example prints")]
 
 use std::error::Error;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use taskrunner::runner::{Client, Context, Task, TaskRunner};
 
 #[derive(Serialize, Deserialize)]
@@ -49,12 +48,13 @@ fn dispatch(url: &str) -> Result<(), taskrunner::runner::Error> {
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     // The worker and the producer are usually separate programs.
     let runner = work(&url)?;
     dispatch(&url)?;
-    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
+    signals.recv()?; // Works until Ctrl-C or SIGTERM.
     println!("leader: {}, {:?}", runner.is_leader(), runner.activity());
     runner.stop(Duration::from_secs(30))?;
     Ok(())

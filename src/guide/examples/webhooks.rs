@@ -3,8 +3,7 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use std::sync::mpsc;
 use std::time::Duration;
 use taskrunner::runner::{Context, Retry, Task, TaskResult, TaskRunner};
 
@@ -36,12 +35,13 @@ fn post(hook: &Hook) -> u16 {
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let runner = TaskRunner::builder(&url, "shop").task(webhook(), deliver).start()?;
     for (customer, event) in [("acme", 1), ("acme", 2), ("globex", 1)] {
         webhook().dispatch(runner.client(), &Hook { customer: customer.into(), event })?;
     }
-    signals.forever().next(); // Works until Ctrl-C or SIGTERM.
+    signals.recv()?; // Works until Ctrl-C or SIGTERM.
     Ok(runner.stop(Duration::from_secs(30))?)
 }

@@ -1,17 +1,18 @@
-//! An async job that only the leader runs, until SIGTERM. The guide's page on elections shows its core.
+//! An async job that only the leader runs, until a signal arrives. The guide's page on elections shows its core.
 
 use std::error::Error;
 use std::time::Duration;
 use std::{env, io};
 
 use taskrunner::election::{Elector, Leadership};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".to_owned());
-    let mut terminate = signal(SignalKind::terminate())?;
+    let (signal, mut signals) = mpsc::unbounded_channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let runtime = tokio::runtime::Handle::current();
     let elector = Elector::builder(&url, "invoices")
         .safety_margin(Duration::from_secs(1)) // Covers the clean-up if Redis is unreachable.
@@ -28,7 +29,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             })
         })
         .start()?;
-    terminate.recv().await;
+    signals.recv().await;
     tokio::task::spawn_blocking(move || elector.stop()).await??;
     Ok(())
 }

@@ -7,11 +7,9 @@ mod tasks;
 mod webhook;
 
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use taskrunner::election::Elector;
 use taskrunner::runner::Client;
 
@@ -55,14 +53,15 @@ fn order(settings: &Settings, email: &str, cents: &str) -> Result<()> {
 
 fn serve(settings: &Settings) -> Result<()> {
     // First of all, so that an early signal is not lost.
-    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
     let webhook = settings.webhook.as_deref().map(Webhook::new).transpose()?;
     let shop = Arc::new(Shop { database: Database::open(&settings.database)?, webhook });
     let runner = tasks::register(&settings.redis_url, &shop).workers(settings.workers).start()?;
     let relay = start_relay(settings, Arc::clone(&shop), runner.client().clone())?;
     let report = start_report(settings, shop)?;
 
-    signals.forever().next();
+    signals.recv()?;
     log::info!("stopping");
     // The relay goes first, because it uses the runner's client.
     let relay_stopped = relay.stop();
