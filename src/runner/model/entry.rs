@@ -2,6 +2,18 @@
 //!
 //! A *lane* is one key under one rate or concurrency limit, see [`LaneList`]. A limited task needs a *permit* from each
 //! of its lanes. With all of them it is *admitted*: it enters the stream, and its field `permit` lists those lanes.
+//!
+//! An entry has these fields. Only `payload` is required, and Go instances ignore the others.
+//!
+//! - `payload` is the task message, see `message.rs`.
+//! - `headers` is a JSON object of strings. The header with the empty name is reserved, and comes first. Its value is
+//!   `<ms to keep the result>`, followed by a space and `<batch id>` for a batch's member.
+//! - `finished_batch` is the record of a final task's batch.
+//! - `due` is a periodic task's scheduled time.
+//! - `permit` shows that a task's limits have admitted it. It is valid only if its first line is the entry's own id. A line
+//!   `<numbers> <lane>` follows for each limit; see `store/limits.rs`.
+//! - `counts` is described in `counts.rs`. It is ignored unless its attempts match those in `retry`.
+//! - `retry` is described in `message.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

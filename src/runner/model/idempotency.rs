@@ -1,4 +1,8 @@
 //! Idempotency keys, which make a dispatch safe to repeat.
+//!
+//! The digest in the name of a `sent` key covers the task's name and the idempotency key. In a bulk dispatch it also covers
+//! the payload, with the fields of each object sorted. A payload whose fields were not in that order gets a second `sent`
+//! key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

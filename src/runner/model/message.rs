@@ -1,4 +1,11 @@
 //! The JSON that the task queue stores in Redis, and shares with the Go TaskRunner.
+//!
+//! If a message is not `unique` and its `unique_lock_value` begins with `owed:`, it comes from a delayed task whose key the
+//! leader could not compute. The first worker that can compute the key takes the lock, and uses the text after `owed:` as
+//! the lock's value.
+//!
+//! A producer must put `start_by_ms` within the first kilobyte. Otherwise the runner cannot tell after a crash whether the
+//! task had started.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -2,6 +2,9 @@
 //!
 //! Each of these reads the dead letters in parts of a bounded size, and acts on one part at a time, so that it never keeps
 //! the server busy for long. If it ends early, the next one goes on with what is left.
+//!
+//! A dead letter has the entry's fields, followed by `id`, `attempts`, `group` and `error`. For a delayed task that could
+//! not be moved, it has `delayed`, `format` (2) and `error`. A migrated one has its old id in `migrated`.
 
 pub(super) mod add;
 mod cluster;

@@ -1,6 +1,8 @@
 //! Failed tasks: storing them until their next attempt, and moving them back to the stream.
 //!
 //! They wait in a sorted set, by due time. A *fence* is a check in a script that the caller is still the leader.
+//!
+//! A failing task is stored as MessagePack: its original id, its entry's fields and its error.
 
 pub(super) mod now;
 pub(super) mod refused;
