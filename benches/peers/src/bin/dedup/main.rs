@@ -11,6 +11,7 @@
 //! to 100 others from the shortcut.
 //!
 //! BullMQ's coalescing only drops the new job. The row "Redis commands alone" shows how close tuning could bring a replacement.
+//! It only just reaches BullMQ's rate.
 
 mod bullmq;
 mod floor;

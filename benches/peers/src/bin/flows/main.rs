@@ -1,7 +1,7 @@
 //! Compares taskrunner's chains and batches with BullMQ's flows.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml --bin flows` prints a table of
-//! src/guide/performance.md. The goal is to be three times as fast. `-- --quick` runs one tiny round.
+//! benches/README.md. The goal is to be three times as fast. `-- --quick` runs one tiny round.
 //!
 //! A trial dispatches all workflows to a fresh server, and then starts the workers. It checks that every task ran once,
 //! and after those that it depends on.
