@@ -2,6 +2,10 @@
 //!
 //! [`survey`] finds out what is there and whose it is, and [`transfer`] moves it in batches. The leader does both by
 //! itself when ownership is clear, and a client does so on request. No other code touches the legacy queue's keys.
+//!
+//! Each task is migrated once, even after a crash, unless it was cancelled. It joins the end of the queue and keeps its id,
+//! attempts, retry time and unique lock. A dead letter keeps its age. Pending tasks follow after the reclaim delay, which is
+//! 30 s for `queue migrate`.
 
 pub(super) mod keys;
 mod run;

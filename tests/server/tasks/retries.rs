@@ -316,7 +316,7 @@ fn go_fails(fixture: &QueueFixture, max_retry: u32) -> u32 {
 fn beside_go_workers_that_always_come_first_a_failing_task_runs_no_more_often_than_documented() {
     const CALLBACK_TRIES: u32 = 5;
     let bound = "(`retries` + 1) × (`retries` + 1 + `failed_task_tries`)";
-    assert!(include_str!("../../../src/guide/upgrading.md").contains(bound));
+    assert!(include_str!("../../../src/guide/from_go.md").contains(bound));
 
     // With one retry, the task reaches the bound.
     side_by_side([(1, 14), (2, 19)], |(retries, expected)| {
