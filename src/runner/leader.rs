@@ -7,6 +7,28 @@
 //!
 //! A *term* lasts from this instance's election until it loses the lead. The chores of the whole group and of this instance's
 //! main queue run on the calling thread. Each other queue gets a thread of its own.
+//!
+//! The leader learns of new work from a notification, and polls every few seconds in case one is lost.
+//!
+//! | Chore | When |
+//! |---|---|
+//! | Enqueue delayed tasks | when due; every 2 s for those from Go |
+//! | Enqueue retries and periodic tasks | when due |
+//! | Collect timings and predict the wait | `measure_every` |
+//! | Set the number of workers | `decide_every` |
+//! | Sample each queue's depth for its history | every minute |
+//! | Delete idle consumers | every 10 minutes |
+//! | Delete old dead letters | every minute |
+//! | Migrate the old default stream | every 1 to 5 s while it exists, otherwise every minute |
+//!
+//! The leader can change in the middle of any chore without harm:
+//!
+//! - **Delayed tasks.** One script checks the lease, the token and the due time, and moves the task.
+//! - **Retries.** The move is atomic. Followers move due retries too, because a Go leader does not.
+//! - **The number of workers.** A decision carries the token and a sequence number, and never replaces a later one.
+//! - **Samples.** Each interval of the history keeps its highest sample, so a repeat is harmless.
+//! - **Deletions.** One script selects and deletes. It skips consumers that have pending tasks.
+//! - **Migration.** One script moves each batch. On a cluster, batches are numbered, and the target ignores repeats.
 
 mod backlog;
 mod cancellations;

@@ -144,6 +144,22 @@ impl Queue {
     /// Set it on all the queue's runners; clients learn it from them. The guide has
     /// [the cost](crate::guide::inspecting#finished-tasks).
     ///
+    /// A task gets no record if:
+    ///
+    /// - Redis is full;
+    /// - `on_failed_task` handled it;
+    /// - a Go instance ended it;
+    /// - a client without a runner's permissions ended it.
+    ///
+    /// A task gets a record without its payload if:
+    ///
+    /// - its message is over 8 KiB;
+    /// - it was a delayed task, and was purged from the `delayed_tasks` set;
+    /// - it was a delayed follow-up for another queue, and was cancelled.
+    ///
+    /// If you lower `max_age`, existing records keep their old expiry. The exception is a queue that also has a `max_count`:
+    /// there, old records are deleted if they would expire later than new ones.
+    ///
     /// Defaults to keeping none.
     #[must_use]
     pub fn keep_finished(mut self, retention: Retention) -> Self {

@@ -1,4 +1,21 @@
 //! The public handle of a running task runner.
+//!
+//! `worker.rs` describes the threads that a task meets. Those that block on Redis have their own connections, and the others
+//! share two. Fetching and reclaiming end when a stop begins. `tr-settle` ends when all tasks are acknowledged, or the stop
+//! times out. These are the remaining threads:
+//!
+//! | Thread | Job | Ends |
+//! |---|---|---|
+//! | `tr-watch` | On a cluster with several queues: waits for the tasks of one | when the stop begins |
+//! | `tr-results` | In any client: wakes those who wait for one queue's results and batches | about 10 s after the last wait, or on stop |
+//! | `tr-chores` | On the leader: does the chores of the queues other than the main one | with the term |
+//! | `tr-call` | On a cluster: makes one call for several queues in parallel | with that call |
+//! | `tr-snapshot` | In a `Monitor`: reads some of the groups | with the snapshot |
+//! | `tr-stop` | Stops the elector | with the elector |
+//! | `tr-closures`, `tr-policy`, `tr-events` | Call `unique_by` for the leader, the capacity policy, and the other callbacks | after the last call |
+//!
+//! A panic in one of the runner's own threads is reported as a `System` error, and the other threads continue. Without
+//! `tr-settle`, `tr-heartbeat` or `tr-keeper`, the instance starts no more tasks.
 
 mod health;
 mod metrics;

@@ -90,8 +90,17 @@ impl Inspector {
 
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
     ///
-    /// Some lookups have to scan the queue, and an oversized delayed task that was postponed can be missed; see
-    /// [Inspecting tasks](crate::guide::inspecting#what-a-lookup-costs).
+    /// These lookups have to scan, which they do in short steps:
+    ///
+    /// - **A task that has ended:** the lookup scans the stream and the dead letters, from where the last scan stopped. If
+    ///   another version of taskrunner has stored some of the failing tasks, it scans the failing tasks too.
+    /// - **A task that was requeued, retried or stored as a dead letter by another version:** the lookup makes the same
+    ///   scans.
+    /// - **A failing task with a backoff under a second:** the lookup scans the failing tasks that are about to be due. The
+    ///   first such lookup also scans up to 100,000 stream entries.
+    /// - **A delayed task from another version or language:** the lookup scans the delayed tasks.
+    ///
+    /// A delayed task that was postponed because of its size is found only if it is among the next 500 that are due.
     ///
     /// # Errors
     ///

@@ -74,8 +74,15 @@ pub struct Stats {
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
     /// known. In a group with several queues, it is a moving average of this queue's runs, if it had any lately.
     pub average: Duration,
-    /// How long a task that is dispatched now will wait: `average` times `length`, divided by `queue_workers`. It is at
-    /// least the delay that tasks are seeing now, so it keeps growing while workers hang.
+    /// How long a task that is dispatched now will wait for a worker. It is the largest of three figures:
+    ///
+    /// - `average` times `length`, divided by `queue_workers`.
+    /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
+    /// - How long all its workers have been busy without starting a task from any queue. Instances report this every 2 to 4
+    ///   s, or every 10 s on a cluster.
+    ///
+    /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
+    /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
     ///
     /// Unless the queue [is served](Self::is_served), this is only a lower bound.
     pub predicted_wait: Duration,
@@ -91,8 +98,16 @@ impl Stats {
         !self.is_paused && self.queue_workers > 0
     }
 
-    /// Whether the workers [appear to hang](crate::guide::monitoring#stalled-workers). The thresholds may change in
-    /// later versions.
+    /// Whether the workers appear to hang. The thresholds may change in later versions. All of these must hold:
+    ///
+    /// - The stall has lasted at least 10 s.
+    /// - It has lasted at least ten times as long as the average run.
+    /// - It has lasted a minute, or it is delaying a task.
+    ///
+    /// A task counts as delayed by the stall once it has waited for 10 s, or for a minute if the queue has no average yet.
+    ///
+    /// A queue with `max_workers` can stand still while other workers are idle. `Stats` does not count that as a stall, but
+    /// `taskrunner problems` does.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
         let (short, long) = (Duration::from_secs(10), Duration::from_secs(60));

@@ -3,6 +3,12 @@
 //! They wait in a sorted set, by due time. A *fence* is a check in a script that the caller is still the leader.
 //!
 //! A failing task is stored as MessagePack: its original id, its entry's fields and its error.
+//!
+//! An idle instance that can read a payload which others have handed back takes the task within seconds. This shortcut does
+//! not work if the task is over 256 kB, or if thousands of retries are due before it.
+//!
+//! Deserializing may depend on state that your program loads later, so an idle instance also rechecks the payloads that it
+//! could not read. It does so within seconds if they are few and small, and after about a minute at the latest.
 
 pub(super) mod now;
 pub(super) mod refused;
