@@ -174,8 +174,11 @@ impl Inspector {
     ///
     /// Workers keep starting tasks meanwhile unless you [pause](Self::pause) the queue first. Then it also waits for
     /// the instances to hand back their prefetched tasks, and logs a warning with the number that they still hold.
+    /// That wait lasts up to 10 s, and ends if no task comes back for 1 s.
     ///
-    /// It also logs a warning if it cannot empty a queue's outbox, since follow-ups in there may still run.
+    /// Purging waiting or limited tasks also deletes the follow-ups that are on their way to this queue. For that, your
+    /// Redis user needs access to the keys of all the group's queues. It logs a warning if it cannot empty a queue's outbox,
+    /// since follow-ups in there may still run.
     ///
     /// It never deletes a task that an instance holds, even a dead one; see
     /// [Retiring a group](crate::guide::problems#retiring-a-group).

@@ -1,4 +1,6 @@
 //! The inspector's operations. Each works in steps of bounded size, so none keeps the server busy for long.
+//!
+//! In the indexes of the stream and its dead letters, a member without a task id marks how far lookups have scanned.
 
 pub(super) mod find;
 mod forget;

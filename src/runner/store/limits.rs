@@ -48,6 +48,17 @@
 //!
 //! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
 //! from before its last run have ended, and that no keyless task needs them; see `coalesce.rs`.
+//!
+//! # Partly lost records
+//!
+//! The queue repairs these once no other limited task is queued, running or waiting for its time. An instance then logs a
+//! warning, resets the limits and returns the stuck tasks to the queue. They may run out of order, or twice. If an instance
+//! has recently failed to read a coalescing task, the repair can come a few hours later.
+//!
+//! If more than about 500 tasks are stuck, they return in steps of that size. Each step waits until the queue is empty.
+//!
+//! The same repair applies if a server accepts a command and then refuses it later in the same script. After such a failure,
+//! a batch can also count a task twice.
 
 pub(super) mod admit;
 pub(super) mod dispatch;

@@ -1,4 +1,18 @@
 //! A small shop. `shop serve` runs on every machine, and `shop order EMAIL CENTS` places an order.
+//!
+//! | To see how to | Read |
+//! |---|---|
+//! | take settings from the environment | `settings.rs` |
+//! | let one instance run a loop | `start_relay` in `main.rs` |
+//! | reject a former leader's writes | `begin_fenced` in `database.rs` |
+//! | let one instance run a TCP server | `start_report` in `main.rs`, and `report.rs` |
+//! | stop gracefully on SIGTERM | `serve` in `main.rs` |
+//! | enqueue with a commit | `place_order` in `tasks.rs`, and `add_order` in `database.rs` |
+//! | give handlers shared state | `Shop` and `with` in `tasks.rs` |
+//! | run a task every night | `register` in `tasks.rs` |
+//! | put a task's id into your log | `Shop::confirm` in `tasks.rs` |
+//! | call an async client | `webhook.rs` |
+//! | test the real registration | the end of `tasks.rs` |
 
 mod database;
 mod report;

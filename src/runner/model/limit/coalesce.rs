@@ -46,6 +46,15 @@ impl<P> Task<P> {
     /// - Delayed tasks and follow-ups from other queues are ordered by the servers' clocks, so keep those in sync
     ///   across a cluster and its replicas.
     ///
+    /// # Unreadable payloads
+    ///
+    /// If an instance cannot read a task, the latest payload still wins: if a later task has run meanwhile, the task counts
+    /// as replaced. Redis remembers that run for two hours. An older payload can win in these cases:
+    ///
+    /// - The task name has 1,000 or more keys and unfinished tasks in total, counting the remembered keys. Redis then
+    ///   forgets runs, so that one unreadable payload cannot fill its memory.
+    /// - Redis was out of memory when the task was refused.
+    ///
     /// # Dead letters
     ///
     /// While a key has a dead letter, Redis records its latest success. A requeue skips and reports older letters,

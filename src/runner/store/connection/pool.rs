@@ -2,6 +2,10 @@
 //!
 //! During an outage, a runner's calls share errors: for a moment after one has failed to connect, the others fail with
 //! its error instead of making their own attempts.
+//!
+//! A runner retries its calls after pauses that grow from 50 ms to 1 s, and begins to share errors after 5 s. It then opens
+//! about five connections a second, however many queues it serves. This can delay its recovery by up to 1 s. A dispatch
+//! always tries to connect, and so does every call on a cluster.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -9,6 +9,14 @@
 //!   `4f39bc6`.
 //! - `anonymous:<name>`: The latest declaration by that release, as JSON.
 //! - `applied:`: For which instances and sets the declarations were last applied, and when, as JSON.
+//!
+//! After an outage of Redis, instances have 4 s to reconnect before they count as gone. If all the instances that declare a
+//! schedule are gone, it stops until one of them returns.
+//!
+//! In two cases, instances may not get those 4 s, so their schedules can stop until they reconnect:
+//!
+//! - A new instance starts before the others have reconnected.
+//! - Redis is a cluster, and the outage was short.
 
 use std::collections::BTreeMap;
 

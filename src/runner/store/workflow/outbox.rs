@@ -5,6 +5,16 @@
 //! keeps instances from doing the same work.
 //!
 //! A message is a follow-up task, a *count* of a batch's members that have ended, or news of a cancellation.
+//!
+//! An instance that serves the source queue forwards the messages, or else the leader. If it dies, another continues within
+//! about 5 s.
+//!
+//! If Redis refuses a message for one target, those for other queues go ahead, with two exceptions:
+//!
+//! - If a batch's final task is in the refusing queue, that batch's follow-ups wait too. Otherwise the batch could finish
+//!   early.
+//! - Each queue receives its messages in order. So while such a follow-up waits, later messages for the same queue wait
+//!   behind it.
 
 use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
