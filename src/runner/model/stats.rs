@@ -78,8 +78,8 @@ pub struct Stats {
     ///
     /// - `average` times `length`, divided by `queue_workers`.
     /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
-    /// - How long all its workers have been busy without starting a task from any queue. Instances report this every 2 to 4
-    ///   s, or every 10 s on a cluster.
+    /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
+    ///   2 to 4 s, or every 10 s on a cluster.
     ///
     /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
     /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.

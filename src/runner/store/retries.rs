@@ -7,7 +7,7 @@
 //! An idle instance that can read a payload which others have handed back takes the task within seconds. This shortcut does
 //! not work if the task is over 256 kB, or if thousands of retries are due before it.
 //!
-//! Deserializing may depend on state that your program loads later, so an idle instance also rechecks the payloads that it
+//! Deserializing may depend on state that the program loads later, so an idle instance also rechecks the payloads that it
 //! could not read. It does so within seconds if they are few and small, and after about a minute at the latest.
 
 pub(super) mod now;
