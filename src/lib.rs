@@ -2,6 +2,8 @@
 #![doc = include_str!("../README.md")]
 // On docs.rs, each item says which feature it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
+// The guide links to the task queue's API, which exists only with its feature.
+#![cfg_attr(not(feature = "runner"), allow(rustdoc::broken_intra_doc_links))]
 // No warning should bury the error below.
 #![cfg_attr(all(feature = "cli", not(unix)), allow(unused))]
 
