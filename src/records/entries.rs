@@ -1,4 +1,6 @@
 //! The entries of a record.
+//!
+//! A run is stored as `NUMBER TOKEN DUE START END OUTCOME INSTANCE`, a newline and the detail.
 
 use std::fmt;
 use std::time::SystemTime;

@@ -1,4 +1,5 @@
 //! The fields of a record that Rust code reads, with their types. A field that is declared here is fetched with its list.
+//! `value.rs` says how each type is stored.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -27,11 +28,13 @@ macro_rules! fields {
 fields! { of_group:
     // The election's scripts write these.
     NAME: String = "name",
+    /// `election` or `queue`.
     KIND: String = "kind",
     TOKEN: u64 = "token",
     HOLDER: String = "holder",
     SINCE: SystemTime = "since",
     METADATA: String = "metadata",
+    /// The metadata is valid only while this instance holds the lease.
     METADATA_BY: String = "metadata_by",
     FAILURE: TermFailure = "failure",
     STREAK: FailedTerms = "streak",
@@ -54,7 +57,9 @@ fields! { of_group:
     RUNS: u64 = "runs",
     LAST_RUN: RunRecord = "last_run",
     LAST_OUTPUT: Output = "last_output",
+    /// When the last successful run ended.
     LAST_SUCCESS: SystemTime = "last_success",
+    /// The last due time that was completed.
     LAST_DUE: SystemTime = "last_due",
     NEXT_DUE: SystemTime = "next_due",
     ANNOUNCED: SystemTime = "announced",
@@ -62,6 +67,7 @@ fields! { of_group:
     SCHEDULE: String = "schedule",
     /// When a leader last declared another schedule than the one before.
     RESCHEDULED: SystemTime = "rescheduled",
+    /// A digest of the leader's command.
     COMMAND: String = "command",
     /// Empty for the job of `Builder::every`.
     DECLARED_BY: String = "declared_by",
@@ -82,6 +88,7 @@ fields! { of_group:
 }
 
 fields! { of_crontab:
+    /// The time of the last request to any job.
     REQUESTED: SystemTime = "requested",
     EDITION: Edition = "edition",
     MACHINES: Vec<CrontabMachine> = "machines",

@@ -25,6 +25,7 @@
 //!
 //! - **Delayed tasks.** One script checks the lease, the token and the due time, and moves the task.
 //! - **Retries.** The move is atomic. Followers move due retries too, because a Go leader does not.
+//! - **Periodic tasks and timings.** See `leader/periodic.rs` and `leader/timings.rs`.
 //! - **The number of workers.** A decision carries the token and a sequence number, and never replaces a later one.
 //! - **Samples.** Each interval of the history keeps its highest sample, so a repeat is harmless.
 //! - **Deletions.** One script selects and deletes. It skips consumers that have pending tasks.

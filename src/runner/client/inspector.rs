@@ -90,7 +90,7 @@ impl Inspector {
 
     /// Looks a task up by the id that it got when it was dispatched. Returns `None` if it has ended or never existed.
     ///
-    /// These lookups have to scan, which they do in short steps:
+    /// A few lookups have to scan, which they do in short steps:
     ///
     /// - **A task that has ended:** the lookup scans the stream and the dead letters, from where the last scan stopped. If
     ///   another version of taskrunner has stored some of the failing tasks, it scans the failing tasks too.
@@ -177,8 +177,8 @@ impl Inspector {
     /// That wait lasts up to 10 s, and ends if no task comes back for 1 s.
     ///
     /// Purging waiting or limited tasks also deletes the follow-ups that are on their way to this queue. For that, your
-    /// Redis user needs access to the keys of all the group's queues. It logs a warning if it cannot empty a queue's outbox,
-    /// since follow-ups in there may still run.
+    /// Redis user needs access to the keys of all the group's queues. The purge logs a warning if it cannot empty a queue's
+    /// outbox, since follow-ups in there may still run.
     ///
     /// It never deletes a task that an instance holds, even a dead one; see
     /// [Retiring a group](crate::guide::problems#retiring-a-group).

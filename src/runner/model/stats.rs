@@ -98,9 +98,11 @@ impl Stats {
         !self.is_paused && self.queue_workers > 0
     }
 
-    /// Whether the workers appear to hang. The thresholds may change in later versions. All of these must hold:
+    /// Whether the workers appear to hang. The thresholds may change in later versions.
     ///
-    /// - The stall has lasted at least 10 s.
+    /// It is true if all of these hold for the [stall](Self::stalled):
+    ///
+    /// - It has lasted at least 10 s.
     /// - It has lasted at least ten times as long as the average run.
     /// - It has lasted a minute, or it is delaying a task.
     ///

@@ -51,7 +51,9 @@
 //!
 //! # Partly lost records
 //!
-//! The queue repairs these once no other limited task is queued, running or waiting for its time. An instance then logs a
+//! If Redis loses only some of the records, the tasks of the affected keys can get stuck.
+//!
+//! The queue repairs this once no other limited task is queued, running or waiting for its time. An instance then logs a
 //! warning, resets the limits and returns the stuck tasks to the queue. They may run out of order, or twice. If an instance
 //! has recently failed to read a coalescing task, the repair can come a few hours later.
 //!

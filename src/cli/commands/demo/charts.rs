@@ -1,6 +1,6 @@
 //! Generates a day of history for the sample shop, so that its charts are not empty at the start.
 //!
-//! The library cannot write past history, so this uses the format in the guide's page on Redis keys.
+//! The library cannot write past history, so this uses the format in `runner/store/stats/history.rs`.
 
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
