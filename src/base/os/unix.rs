@@ -15,6 +15,10 @@ pub(crate) type PairEnd = std::os::unix::net::UnixStream;
 
 pub(crate) const HAS_UNIX_SOCKETS: bool = true;
 
+/// Whether the system downloads a root certificate only when its own TLS library needs it.
+#[cfg(feature = "tls")]
+pub(crate) const INSTALLS_ROOTS_ON_DEMAND: bool = false;
+
 /// Whether shutting a socket down ends another thread's poll of it.
 pub(crate) const SHUTDOWN_ENDS_POLL: bool = true;
 

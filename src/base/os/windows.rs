@@ -27,6 +27,9 @@ pub(crate) type PairEnd = TcpStream;
 /// The `redis` crate reads their URLs only on Unix.
 pub(crate) const HAS_UNIX_SOCKETS: bool = false;
 
+#[cfg(feature = "tls")]
+pub(crate) const INSTALLS_ROOTS_ON_DEMAND: bool = true;
+
 /// The page of `WSAPoll` promises an event when the peer shuts down, but not when we do.
 pub(crate) const SHUTDOWN_ENDS_POLL: bool = false;
 

@@ -5,6 +5,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError};
 
 use super::verifier::{is_authority, is_version_1};
+use crate::base::os;
 use crate::redis::error::Misconfigured;
 
 const NEEDS_VERSION_3: &str = "it is X.509 version 1 and must be version 3; sign it again with an extension, as in \
@@ -12,6 +13,10 @@ const NEEDS_VERSION_3: &str = "it is X.509 version 1 and must be version 3; sign
 
 const UNTRUSTED: &str = "no trusted certificate authority has signed the server's certificate: pass the authority's \
     certificate, or the server's own, to --tls-ca or Tls::with_ca";
+
+const ROOT_NOT_INSTALLED: &str = "no trusted certificate authority has signed the server's certificate, and Windows may \
+    not have installed even a public one yet: pass the authority's certificate, or the server's own, to Tls::with_ca, or \
+    install the authority's with `certutil -addstore Root FILE`";
 
 const CERTIFICATE_MISSING: &str = "the server wants a client certificate that it trusts: pass one to --tls-cert and \
     --tls-key, or Tls::with_client_certificate_files";
@@ -74,6 +79,7 @@ fn cause(error: &io::Error) -> Option<&rustls::Error> {
 
 fn explain_certificate(bad: &CertificateError) -> &'static str {
     match bad {
+        CertificateError::UnknownIssuer if os::INSTALLS_ROOTS_ON_DEMAND => ROOT_NOT_INSTALLED,
         CertificateError::UnknownIssuer => UNTRUSTED,
         CertificateError::BadSignature => {
             "the server's keys do not match the certificates; if one was reissued, pass the new one to --tls-ca or Tls::with_ca"
