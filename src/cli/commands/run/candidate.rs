@@ -11,7 +11,9 @@ use crate::cli::output::{CliError, report};
 use crate::cli::process::{
     CHECK_INTERVAL, EarlyExit, Holder, KEEPER_ALLOWANCE, Signals, Term, report_unless_logged,
 };
-use crate::election::{Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status};
+use crate::election::{
+    Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status, is_record_inaccessible,
+};
 
 /// Shorter waits are not reported.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
@@ -61,14 +63,19 @@ impl<'a> Candidate<'a> {
         let give_up_at = since + limit.unwrap_or(Duration::MAX);
         let (mut explained, mut error) = (None, None);
         let mut is_standby = false;
+        let mut has_logged_in = false;
         loop {
             self.signals.check()?;
             let status = self.elector.status();
             is_standby |= self.options.schedule.is_set() && status.leader.is_some();
+            // Strict mode can withhold the lease, so Redis may have answered an attempt without naming a leader.
+            has_logged_in |=
+                status.leader.is_some() || status.counters.attempts > 1 && status.failing_since.is_none();
             // An instance that has led never gives up. Nor does a schedule's standby, whose settings have worked too.
             if status.counters.promotions == 0 && !is_standby {
                 // The status covers an error from before the subscription began.
-                self.check_attempt(&status, error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it)))?;
+                let last_error = error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it));
+                self.check_attempt(&status, last_error.filter(|it| !(has_logged_in && self.waits_out(it))))?;
                 error = None;
                 if Instant::now() >= give_up_at {
                     self.give_up()?;
@@ -104,6 +111,13 @@ impl<'a> Candidate<'a> {
         if let Err(error) = self.elector.stop() {
             report_unless_logged(&error);
         }
+    }
+
+    /// Whether an instance that has logged in before keeps trying after this error. Redis forgets unsaved users and
+    /// permissions when it restarts, and an instance that is meant to stay up may have no supervisor.
+    fn waits_out(&self, error: &Error) -> bool {
+        let stays_up = self.options.restart || self.options.schedule.is_set();
+        stays_up && !self.options.tries_once() && is_record_inaccessible(error)
     }
 
     /// Fails after a permanent error, and with `--try` after any unsuccessful attempt.

@@ -80,3 +80,26 @@ fn with_try_a_machine_does_not_wait_again_after_resigning() {
     ends_with(run, 76, "asked to resign");
     assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
 }
+
+#[test]
+fn with_restart_only_a_refusal_of_the_first_login_ends_the_wait() {
+    let scene = Scene::new();
+    let url = scene.server.url().replace("//", "//app:secret@");
+    let start = || scene.start(&["--restart", "--wait", "100ms", "--redis", &url], "echo standby >> $OUT");
+    ends_with(start(), 69, "WRONGPASS");
+
+    let create_user =
+        || scene.server.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all"]);
+    create_user();
+    let lease = key_of(&scene.group);
+    scene.server.command(&["SET", &lease, "another", "EX", "3600"]);
+    let standby = start();
+    standby.prints("waiting for");
+
+    // This is what a restart of Redis does to an unsaved user.
+    scene.server.command(&["ACL", "DELUSER", "app"]);
+    standby.prints("WRONGPASS");
+    create_user();
+    scene.server.command(&["DEL", &lease]);
+    scene.wait_for("standby");
+}
