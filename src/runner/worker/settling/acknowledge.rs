@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
 use super::settlement::Acknowledgement;
 use crate::base::text::counted;
+use crate::election::is_connect_error;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
@@ -129,8 +130,9 @@ impl Operation for UniqueLock {
         locks.retain(|lock| {
             let Some(Err(error)) = replies.next() else { return false };
             let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
-            // A denied permission may be granted later. Any other permanent error means that the key is not a lock of ours.
-            let is_worth_retrying = error.kind() != ErrorKind::Permanent || is_denied(&error);
+            // A permission or a login may work later. Any other permanent error means that the key is not a lock of ours.
+            let is_worth_retrying =
+                error.kind() != ErrorKind::Permanent || is_denied(&error) || is_connect_error(&error);
             first_error.get_or_insert(error);
             is_worth_retrying
         });

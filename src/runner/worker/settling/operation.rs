@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::base::log;
 use crate::base::text::counted;
+use crate::election::is_connect_error;
 use crate::redis::{CallError, Generation};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
@@ -195,7 +196,7 @@ impl<'a> OperationContext<'a> {
     }
 
     /// Reports a permanent error, drops the items, and leaves their entries to be reclaimed. Returns any other error, so that
-    /// the items are sent again. A denied permission counts as permanent only while the runner is stopping.
+    /// the items are sent again. A refused permission or login counts as permanent only while the runner is stopping.
     pub(super) fn leave_pending_if_permanent<T: Operation>(
         &mut self,
         items: &mut Vec<T>,
@@ -204,8 +205,8 @@ impl<'a> OperationContext<'a> {
         if error.kind() != ErrorKind::Permanent {
             return Err(error);
         }
-        // A permission may be granted again, but a stop cannot wait for that.
-        if is_denied(&error) && !self.is_flushing {
+        // Either may work again, but a stop cannot wait for that.
+        if (is_denied(&error) || is_connect_error(&error)) && !self.is_flushing {
             return Err(error);
         }
 
