@@ -52,6 +52,9 @@ const NAME_CHECK_LIMIT: Duration = Duration::from_millis(200);
 /// The shortest time between two checks for another user on one connection. A permission can be missing for good.
 const USER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often, at least, a connection checks for a new login during the lifetime of its own.
+const CHECKS_PER_LIFETIME: u32 = 16;
+
 /// Connects to the servers of an endpoint, again and again. Clones share the look-ups.
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
@@ -85,16 +88,20 @@ pub(super) struct Connected {
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
     has_warned_of_name: bool,
-    /// Who is logged in. `None` for the default user.
-    user: Option<String>,
+    /// What it has logged in with.
+    credentials: Option<Credentials>,
+    /// When to check whether those have been replaced. Never if they have no lifetime.
+    pub(super) check_login_at: Instant,
+    /// Whether it was opened before the present call.
+    pub(super) is_reused: bool,
     /// Whether the ACL has refused a command since the last check for another user.
     pub(super) was_denied: bool,
     /// The earliest time for the next such check.
     check_user_at: Instant,
     /// Whether the last such check ended before the credentials arrived.
     is_user_check_unfinished: bool,
-    /// Whether it was logged that another user could not log in.
-    has_warned_of_user: bool,
+    /// Whether it was logged that new credentials could not log in.
+    has_warned_of_login: bool,
     pub(super) scripts: SentScripts,
 }
 
@@ -169,19 +176,42 @@ impl Connector {
     ///
     /// A server keeps the connections of a user that has lost its permissions. The old one may still serve other
     /// commands, so it is not given up before there is another.
-    pub(super) fn follow_user(&mut self, old: &mut Connected, deadline: &Deadline) -> Option<Connected> {
-        if !self.has_other_user(old, deadline) {
+    ///
+    /// The wait for the credentials ends before `ask_by`.
+    pub(super) fn follow_user(
+        &mut self,
+        old: &mut Connected,
+        ask_by: &Deadline,
+        deadline: &Deadline,
+    ) -> Option<Connected> {
+        if !self.has_other_user(old, ask_by) {
             return None;
         }
-        let deadline = deadline.share(2);
-        match self.connect(self.endpoint.is_cluster().then_some(&old.address), &deadline) {
+        self.log_in_again(old, "as the new user", deadline)
+    }
+
+    /// A connection to replace this one, if its login expires and there is a new one.
+    pub(super) fn follow_login(&mut self, old: &mut Connected, deadline: &Deadline) -> Option<Connected> {
+        let login = self.shared.login.as_ref()?;
+        if Instant::now() < old.check_login_at {
+            return None;
+        }
+        let is_replaced = login.has_replaced(old.credentials.as_ref()?, &deadline.share(4));
+        let new = if is_replaced { self.log_in_again(old, "with the new password", deadline) } else { None };
+        old.check_login_at = next_login_check(old.credentials.as_ref());
+        new
+    }
+
+    /// Connects with the present credentials, in half of the time left. The rest is for the call itself.
+    fn log_in_again(&mut self, old: &mut Connected, how: &str, deadline: &Deadline) -> Option<Connected> {
+        match self.connect(self.endpoint.is_cluster().then_some(&old.address), &deadline.share(2)) {
             Ok(new) => {
-                log::debug!("{} has refused a command; logged in again as another user", old.address);
+                log::debug!("the credentials have changed; logged in to {} {how}", new.address);
                 Some(Connected { check_user_at: old.check_user_at, ..new })
             }
             Err(error) => {
-                if !mem::replace(&mut old.has_warned_of_user, true) {
-                    log::warn!("could not log in as the new user, so the old one stays in use: {error}");
+                if !mem::replace(&mut old.has_warned_of_login, true) {
+                    log::warn!("could not log in {how}, so the old one stays in use: {error}");
                 }
                 None
             }
@@ -191,7 +221,8 @@ impl Connector {
     /// Whether the credentials name another user than that of a connection which was denied something.
     fn has_other_user(&self, old: &mut Connected, deadline: &Deadline) -> bool {
         let Some(login) = &self.shared.login else { return false };
-        if old.is_user_check_unfinished && login.knows_other_user(old.user.as_deref()) {
+        let user = old.credentials.as_ref().and_then(|credentials| credentials.user.as_deref());
+        if old.is_user_check_unfinished && login.knows_other_user(user) {
             old.is_user_check_unfinished = false;
             return true;
         }
@@ -203,7 +234,7 @@ impl Connector {
 
         // The rest of the time is for logging in, and for the call itself.
         let limit = deadline.remaining().unwrap_or_default() / 5 * 4;
-        let answer = login.asks_for_other_user(old.user.as_deref(), &deadline.at_most(limit));
+        let answer = login.asks_for_other_user(user, &deadline.at_most(limit));
         old.is_user_check_unfinished = answer.is_err();
         answer.unwrap_or(false)
     }
@@ -257,11 +288,13 @@ impl Connector {
                 address: address.clone(),
                 check_name_at,
                 has_warned_of_name: false,
-                user: server.credentials.as_ref().and_then(|credentials| credentials.user.clone()),
+                credentials: server.credentials.clone(),
+                check_login_at: next_login_check(server.credentials.as_ref()),
+                is_reused: false,
                 was_denied: false,
                 check_user_at: Instant::now(),
                 is_user_check_unfinished: false,
-                has_warned_of_user: false,
+                has_warned_of_login: false,
                 scripts: SentScripts::new(&self.endpoint.digests),
             })
         })
@@ -457,6 +490,13 @@ impl Connector {
     fn encrypt(&self, _: Socket, address: &Address, _: &str, _: &Deadline) -> Result<Stream, CallError> {
         let message = format!("{address} needs TLS, which is a feature of this crate: `tls`");
         Err(CallError::new(Outcome::NotSent, ErrorClass::Permanent, message))
+    }
+}
+
+fn next_login_check(credentials: Option<&Credentials>) -> Instant {
+    match credentials.and_then(|credentials| credentials.lifetime) {
+        Some(lifetime) => Instant::now() + (lifetime / CHECKS_PER_LIFETIME).min(USER_CHECK_INTERVAL),
+        None => Instant::NEVER,
     }
 }
 

@@ -121,6 +121,19 @@ struct Attempt {
     wait: Option<Reply>,
 }
 
+impl Attempt {
+    /// An attempt that has lost its login and cannot be repeated. The errors are transient, since the next call logs in.
+    fn logged_out(address: Address, mut results: Vec<Result<Value, CallError>>, wait: Option<&Cmd>) -> Self {
+        let message = format!("{address} refused it: NOAUTH the connection's login has ended");
+        let error =
+            CallError::new(Outcome::Refused, ErrorClass::Transient, message).with_code(ErrorCode::NoAuth);
+        for result in results.iter_mut().filter(|result| is_logged_out(result)) {
+            *result = Err(error.clone());
+        }
+        Self { address: Some(address), results, wait: wait.map(|_| Err(error)) }
+    }
+}
+
 /// A request on its way: the connection over which it was sent, or why it was not. `None` on a cluster, where it is sent
 /// later.
 #[cfg(feature = "runner")]
@@ -232,7 +245,7 @@ impl Connection {
     /// second result, unless the server refused all others.
     ///
     /// This is usually a single exchange. Commands are sent again if a cluster redirects them, their digest is refused, or
-    /// the ACL refuses all of them and there is a new user.
+    /// the server refuses all of them and a new login may help.
     pub(crate) fn call_and_wait(
         &mut self,
         request: &Request,
@@ -448,11 +461,22 @@ impl Connection {
             connected.stream.discard_on_close(false);
         }
 
+        // A proxy can end a login and keep the socket open. On a new connection, the same reply means a wrong setting.
+        if connected.is_reused && results.iter().any(is_logged_out) {
+            let address = connected.address.clone();
+            drop(connected);
+            log::debug!("{address} has ended the login; connecting again");
+            if !route.needs_kept && results.iter().all(is_logged_out) {
+                return self.exchange(route, pipeline, deadline);
+            }
+            return Attempt::logged_out(address, results, wait);
+        }
+
         // If the ACL has refused everything, the credentials may name another user by now.
         connected.was_denied |= results.iter().any(is_denied);
         if !route.needs_kept
             && results.iter().all(is_denied_unexecuted)
-            && let Some(new) = self.connector.follow_user(&mut connected, deadline)
+            && let Some(new) = self.connector.follow_user(&mut connected, deadline, deadline)
         {
             self.guard.note_socket(true);
             self.keep(route, new);
@@ -503,13 +527,15 @@ impl Connection {
         reply
     }
 
-    /// Whether these replies show that the server is closing the connection, or is the wrong one.
+    /// Whether these replies show that the server is closing the connection, wants a login, or is the wrong one.
     fn needs_new_connection(&self, results: &[Result<Value, CallError>]) -> bool {
         let is_closing =
             matches!(results.last(), Some(Ok(Value::ServerError(error))) if size_limit::is_refusal(error));
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
-        is_closing || (!is_cluster && results.iter().any(|result| self.is_wrong_node(result)))
+        is_closing
+            || results.iter().any(is_logged_out)
+            || (!is_cluster && results.iter().any(|result| self.is_wrong_node(result)))
     }
 
     /// Sends the scripts in full whose digests were refused, over the same connection. The first `WAIT` says nothing
@@ -586,11 +612,13 @@ impl Connection {
         let mut is_replacement =
             self.last_server.is_some() && (!self.connector.endpoint.is_cluster() || node == self.last_server);
         if let Some(mut kept) = self.connected.remove(&node) {
+            kept.is_reused = true;
             if !route.needs_kept
                 && let Some(new) = self
                     .connector
                     .follow_name(&mut kept, deadline)
-                    .or_else(|| self.connector.follow_user(&mut kept, &deadline.share(2)))
+                    .or_else(|| self.connector.follow_user(&mut kept, &deadline.share(2), deadline))
+                    .or_else(|| self.connector.follow_login(&mut kept, deadline))
             {
                 kept = new;
                 self.guard.note_socket(true);
@@ -669,6 +697,10 @@ fn is_redirected(slot: u16, address: Option<&Address>, result: &Result<Value, Ca
 /// Whether this is an error reply. A refused digest does not count, because its script is then sent in full.
 fn is_refused(result: &Result<Value, CallError>) -> bool {
     matches!(result, Ok(reply @ Value::ServerError(_)) if !refuses_digest(reply))
+}
+
+fn is_logged_out(result: &Result<Value, CallError>) -> bool {
+    matches!(result, Ok(Value::ServerError(error)) if error.code() == "NOAUTH")
 }
 
 fn is_denied(result: &Result<Value, CallError>) -> bool {

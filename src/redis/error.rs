@@ -82,6 +82,12 @@ impl CallError {
         Self { is_login_refused: true, is_during_refresh: true, ..self.with_source(refusal) }
     }
 
+    /// Makes a failure to get credentials the cause of a refused login, which can then pass by itself.
+    pub(super) fn after_refusal(self, refusal: &Self) -> Self {
+        let message = format!("the last credentials no longer work ({refusal})");
+        Self::not_sent(message).with_login_refused(true).with_source(self)
+    }
+
     /// Marks a call that has spent its time waiting for credentials.
     pub(super) fn with_late_credentials(self) -> Self {
         Self { has_late_credentials: true, ..self }

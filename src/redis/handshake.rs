@@ -89,7 +89,7 @@ impl Handshake<'_> {
     fn hello(&self) -> Cmd {
         let mut hello = cmd("HELLO");
         hello.arg(3);
-        if let Some(Credentials { user, password }) = &self.server.credentials {
+        if let Some(Credentials { user, password, .. }) = &self.server.credentials {
             hello.arg("AUTH").arg(user.as_deref().unwrap_or("default")).arg(password);
         }
         hello.arg("SETNAME").arg(CLIENT_NAME).take()

@@ -3,12 +3,17 @@
 //! All connections of an endpoint share the last good credentials and the running refresh. A new connection waits briefly
 //! for a refresh, and then tries the last credentials. If there are none, or the server refuses them, it waits for as long
 //! as its deadline allows.
+//!
+//! This file has the threads and the waits. [`cache`] keeps the results, and says when the next refresh may begin.
+
+mod cache;
 
 use std::error::Error as _;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fmt, io, mem};
 
+use self::cache::{LoginCache, RefreshCause};
 use super::deadline::Deadline;
 use super::error::{CallError, ErrorClass};
 use super::lookup::{Lookups, RunningLookup};
@@ -47,17 +52,9 @@ pub(super) struct LoginHandle {
 
 #[derive(Default)]
 struct LoginState {
-    /// How many refreshes have begun. They are numbered from 1.
-    begun: u64,
-    /// The highest number of a refresh that has ended.
-    ended: u64,
-    /// The oldest first. All but the last are overdue.
+    cache: LoginCache,
+    /// The oldest first. All but the last are overdue, so no two have begun at the same time.
     running: Vec<Refresh>,
-    last_good: Option<Credentials>,
-    /// The number of the refresh that returned `last_good`.
-    last_good_number: u64,
-    /// Why refresh number `ended` failed, if it did.
-    failure: Option<CallError>,
     /// The time of the first refusal since the last successful login.
     refused_since: Option<Instant>,
     /// Whether an overdue refresh was logged since the last one that ended in time.
@@ -67,8 +64,7 @@ struct LoginState {
 
 #[derive(Clone)]
 struct Refresh {
-    number: u64,
-    overdue_at: Instant,
+    began_at: Instant,
     started_by: Lookups,
     thread: Arc<RunningLookup<()>>,
 }
@@ -79,7 +75,7 @@ impl Login {
     }
 
     /// Calls the function and records its result, whether or not anybody still waits for it.
-    fn refresh(&self, number: u64) {
+    fn refresh(&self, began_at: Instant) {
         let result = match caught(&self.function) {
             Ok(result) => {
                 result.map_err(|error| CallError::not_sent(format!("{DOING} failed")).with_source(error))
@@ -89,34 +85,20 @@ impl Login {
         };
 
         let mut state = locked(&self.state);
-        let was_working = state.failure.is_none() && state.last_good.is_some();
-        if state.running.iter().any(|refresh| refresh.number == number && !refresh.is_overdue()) {
+        state.running.retain(|refresh| refresh.began_at != began_at);
+        if began_at.elapsed() < OVERDUE_AFTER {
             state.has_warned_of_delay = false;
         }
-        state.running.retain(|refresh| refresh.number != number);
-        let is_overtaken = number < state.ended;
-        if !is_overtaken {
-            state.ended = number;
-            state.failure = result.as_ref().err().cloned();
-        }
-        if let Ok(credentials) = &result
-            && number > state.last_good_number
-        {
-            state.last_good = Some(credentials.clone());
-            state.last_good_number = number;
-        }
+        let was_working = state.cache.failure().is_none() && state.cache.credentials().is_some();
+        state.cache.record(result, began_at, Instant::now());
+        let failure = state.cache.failure();
         drop(state);
 
-        // This failure reaches no caller, because the last credentials are used.
-        if was_working
-            && !is_overtaken
-            && let Err(error) = &result
-        {
+        // This failure reaches no caller while the last credentials work.
+        if was_working && let Some(error) = &failure {
             let _defers = defer_on_this_thread();
-            log::warn!(
-                "{DOING} failed, so any earlier ones stay in use: {}",
-                error.source().unwrap_or(error)
-            );
+            let cause = error.source().unwrap_or(error);
+            log::warn!("{DOING} failed, so any earlier ones stay in use: {cause}");
         }
     }
 }
@@ -132,8 +114,8 @@ impl LoginHandle {
         let mut state = locked(&login.state);
         // A program that has stopped everything while the function hangs starts afresh. So it gets either new credentials
         // or an error about the hang.
-        if state.handles == 0 && state.is_overdue() {
-            state.last_good = None;
+        if state.handles == 0 && state.is_hanging() && !state.cache.has_lifetime() {
+            state.cache.forget_credentials();
         }
         state.handles += 1;
         Self { login: Arc::clone(login), lookups: lookups.clone() }
@@ -148,36 +130,38 @@ impl LoginHandle {
         deadline: &Deadline,
         log_in: impl Fn(&Credentials) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let earlier = locked(&self.login.state).begun;
-        let mut credentials = match self.refresh_briefly(fall_back_at) {
+        let since = Instant::now();
+        let mut credentials = match self.current(fall_back_at) {
             Some(credentials) => credentials,
-            None => self.wait_for_first(earlier, deadline)?,
+            None => self.wait_for_first(since, deadline)?,
         };
 
         let mut logins = 0;
         loop {
             logins += 1;
-            let refusal = match log_in(&credentials) {
+            match log_in(&credentials) {
                 Ok(done) => {
-                    locked(&self.login.state).refused_since = None;
+                    self.state().refused_since = None;
                     return Ok(done);
                 }
-                Err(error) if error.is_login_refused() && logins < MAX_LOGINS => error,
+                Err(refusal) if refusal.is_login_refused() && logins < MAX_LOGINS => {
+                    credentials = self.replace(&credentials, refusal, since, deadline)?;
+                }
                 // The wait for these credentials may have left too little time to connect.
                 Err(error) if logins > 1 && error.class() == ErrorClass::Transient => {
                     return Err(error.with_late_credentials());
                 }
                 Err(error) => return Err(error),
-            };
-            let refused_since = *locked(&self.login.state).refused_since.get_or_insert_with(Instant::now);
-            match self.wait_for(|new| *new != credentials, earlier, deadline) {
-                Ok(Some(new)) => credentials = new,
-                Err(timeout) if refused_since.elapsed() < REFUSAL_GRACE => {
-                    return Err(timeout.during_refresh(refusal));
-                }
-                Ok(None) | Err(_) => return Err(refusal),
             }
         }
+    }
+
+    /// Whether other credentials have replaced these. It refreshes only credentials that have a lifetime.
+    pub(super) fn has_replaced(&self, old: &Credentials, deadline: &Deadline) -> bool {
+        if self.state().cache.has_lifetime() {
+            self.current(deadline);
+        }
+        self.state().cache.credentials().is_some_and(|last| !last.is_same_login(old))
     }
 
     /// Whether the function names another user by now. Fails if it does not answer in time.
@@ -186,79 +170,97 @@ impl LoginHandle {
         user: Option<&str>,
         deadline: &Deadline,
     ) -> Result<bool, CallError> {
-        let earlier = locked(&self.login.state).begun;
-        Ok(self.wait_for(|new| new.user.as_deref() != user, earlier, deadline)?.is_some())
+        let is_other = |new: &Credentials| new.user.as_deref() != user;
+        Ok(self.wait_for(is_other, RefreshCause::Denied, Instant::now(), deadline)?.is_some())
     }
 
     /// Whether the last credentials name another user.
     pub(super) fn knows_other_user(&self, user: Option<&str>) -> bool {
-        locked(&self.login.state).last_good.as_ref().is_some_and(|last| last.user.as_deref() != user)
+        self.state().cache.credentials().is_some_and(|last| last.user.as_deref() != user)
     }
 
-    /// Gives a refresh until the deadline to replace the last credentials, and returns them. Returns `None` at once if there are none.
-    fn refresh_briefly(&self, deadline: &Deadline) -> Option<Credentials> {
-        locked(&self.login.state).last_good.as_ref()?;
-        self.warn_if_overdue();
-        let refresh = self.join_or_start(&mut locked(&self.login.state));
-        let waited = refresh.and_then(|refresh| {
-            refresh.thread.wait(DOING, &deadline.at_most(refresh.overdue_at.time_left()))
-        });
-        self.warn_if_overdue();
+    /// The last credentials, if there are any. If they may be outdated, a refresh gets until the deadline to replace them.
+    fn current(&self, deadline: &Deadline) -> Option<Credentials> {
+        self.state().cache.credentials()?;
+        self.warn_if_hanging();
+        let refresh = self.join_or_start(&mut self.state(), RefreshCause::Routine);
+        let should_wait = self.state().cache.should_wait(Instant::now());
+        let waited = match refresh {
+            Ok(Some(refresh)) if should_wait => {
+                refresh.thread.wait(DOING, &deadline.at_most((refresh.began_at + OVERDUE_AFTER).time_left()))
+            }
+            other => other.map(drop),
+        };
+        self.warn_if_hanging();
 
-        let failure = locked(&self.login.state).failure.clone();
+        let failure = self.state().cache.failure();
         if let Some(error) = waited.err().or(failure) {
             log::debug!("{error}; using the last result");
         }
-        locked(&self.login.state).last_good.clone()
-    }
-
-    fn warn_if_overdue(&self) {
-        let mut state = locked(&self.login.state);
-        let should_warn = state.is_overdue() && !mem::replace(&mut state.has_warned_of_delay, true);
-        drop(state);
-        if should_warn {
-            log::warn!(
-                "{DOING} has taken over {OVERDUE_AFTER:?}, so the earlier ones stay in use; give the function a timeout"
-            );
-        }
+        self.state().cache.credentials().cloned()
     }
 
     /// Waits for any credentials. The error says why the function has provided none.
-    fn wait_for_first(&self, earlier: u64, deadline: &Deadline) -> Result<Credentials, CallError> {
-        let result = self.wait_for(|_| true, earlier, deadline);
-        let failure = locked(&self.login.state).failure.clone();
-        match (result, failure) {
+    fn wait_for_first(&self, since: Instant, deadline: &Deadline) -> Result<Credentials, CallError> {
+        let result = self.wait_for(|_| true, RefreshCause::Routine, since, deadline);
+        match (result, self.state().cache.failure()) {
             (Ok(Some(credentials)), _) => Ok(credentials),
-            (Ok(None), failure) => {
-                Err(failure.unwrap_or_else(|| CallError::not_sent(format!("{DOING} failed"))))
-            }
-            (Err(timeout), None) => Err(timeout),
+            (Ok(None), None) => Err(CallError::not_sent(format!("{DOING} failed"))),
+            (Ok(None), Some(error)) | (Err(error), None) => Err(error),
             // A function that always fails late would otherwise never show its error.
             (Err(timeout), Some(failure)) => Err(timeout.with_source(failure)),
         }
     }
 
-    /// Waits for credentials that the caller can use. Returns `None` once a new refresh has ended without them.
-    ///
-    /// The refreshes up to number `earlier` are not new: they began before the caller did, so they may have missed a change.
+    /// Waits for other credentials than the refused ones. The error is permanent only if the function has no others, or hangs.
+    fn replace(
+        &self,
+        refused: &Credentials,
+        refusal: CallError,
+        since: Instant,
+        deadline: &Deadline,
+    ) -> Result<Credentials, CallError> {
+        let refused_since = *self.state().refused_since.get_or_insert_with(Instant::now);
+        let result = self.wait_for(|new| !new.is_same_login(refused), RefreshCause::Refused, since, deadline);
+        let error = match self.state().cache.failure() {
+            Some(failure) => failure.after_refusal(&refusal),
+            None => refusal,
+        };
+        match result {
+            Ok(Some(new)) => Ok(new),
+            Err(timeout) if refused_since.elapsed() < REFUSAL_GRACE => Err(timeout.during_refresh(error)),
+            Ok(None) | Err(_) => Err(error),
+        }
+    }
+
+    /// Waits for credentials that the caller can use. Returns `None` once a new refresh has ended without them, or if the
+    /// backoff allows none soon. A refresh that began before `since` is not new, because it may have missed a change.
     fn wait_for(
         &self,
         is_useful: impl Fn(&Credentials) -> bool,
-        earlier: u64,
+        cause: RefreshCause,
+        since: Instant,
         deadline: &Deadline,
     ) -> Result<Option<Credentials>, CallError> {
+        // A backoff must leave time for the refresh and the login.
+        let start_by = deadline.share(4).at();
         loop {
-            let mut state = locked(&self.login.state);
-            let useful = state.last_good.clone().filter(&is_useful);
-            if useful.is_some() || state.ended > earlier {
+            let mut state = self.state();
+            let useful = state.cache.credentials().cloned().filter(&is_useful);
+            let starts_too_late = !state.cache.allows_refresh(cause, start_by.max(Instant::now()));
+            if useful.is_some() || state.cache.was_refreshed_since(since) || starts_too_late {
                 return Ok(useful);
             }
             if deadline.remaining().is_none() {
                 return Err(CallError::too_slow(DOING, deadline).with_late_credentials());
             }
-            let refresh = self.join_or_start(&mut state)?;
+            let refresh = self.join_or_start(&mut state, cause)?;
             drop(state);
 
+            let Some(refresh) = refresh else {
+                deadline.pause(CHECK_INTERVAL).ok();
+                continue;
+            };
             let next_check = deadline.at_most(CHECK_INTERVAL);
             if let Err(error) = refresh.thread.wait(DOING, &next_check)
                 && next_check.remaining().is_some()
@@ -268,48 +270,64 @@ impl LoginHandle {
         }
     }
 
-    /// The refresh to wait for: the latest unless it is overdue, or else this handle's running one, or else a new one.
-    fn join_or_start(&self, state: &mut LoginState) -> Result<Refresh, CallError> {
-        if let Some(latest) = state.latest().filter(|latest| !latest.is_overdue()) {
-            return Ok(latest.clone());
-        }
-        if let Some(own) = state.running.iter().find(|refresh| refresh.started_by.is(&self.lookups)) {
-            return Ok(own.clone());
+    /// The refresh to wait for: one that is not overdue, or else this handle's own, or else a new one if the cache allows it.
+    fn join_or_start(
+        &self,
+        state: &mut LoginState,
+        cause: RefreshCause,
+    ) -> Result<Option<Refresh>, CallError> {
+        let can_join = |refresh: &&Refresh| !refresh.is_overdue() || refresh.started_by.is(&self.lookups);
+        let running = state.running.iter().rfind(can_join);
+        let began_at = Instant::now();
+        if running.is_some() || !state.cache.allows_refresh(cause, began_at) {
+            return Ok(running.cloned());
         }
 
-        let number = state.begun + 1;
+        // A refresh ahead of an expiry can be running at any time, so it must not fail a stop.
+        let is_ahead = cause == RefreshCause::Routine && state.cache.has_lifetime();
+        let lookups = if is_ahead { &Lookups::default() } else { &self.lookups };
         let login = Arc::clone(&self.login);
-        let thread = RunningLookup::start("tr-credentials", DOING, &self.lookups, move || {
-            login.refresh(number);
+        let thread = RunningLookup::start("tr-credentials", DOING, lookups, move || {
+            login.refresh(began_at);
             Ok(())
         })?;
-        let overdue_at = Instant::now() + OVERDUE_AFTER;
-        let refresh = Refresh { number, overdue_at, started_by: self.lookups.clone(), thread };
-        state.begun = number;
-        state.running.push(refresh.clone());
-        Ok(refresh)
+        state.running.push(Refresh { began_at, started_by: self.lookups.clone(), thread });
+        Ok(state.running.last().cloned())
+    }
+
+    fn warn_if_hanging(&self) {
+        let mut state = self.state();
+        let should_warn = state.is_hanging() && !mem::replace(&mut state.has_warned_of_delay, true);
+        drop(state);
+        if should_warn {
+            log::warn!(
+                "{DOING} has taken over {OVERDUE_AFTER:?}, so the earlier ones stay in use; give the function a timeout"
+            );
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, LoginState> {
+        locked(&self.login.state)
     }
 }
 
 impl Drop for LoginHandle {
     fn drop(&mut self) {
-        locked(&self.login.state).handles -= 1;
+        self.state().handles -= 1;
     }
 }
 
 impl LoginState {
-    /// The refresh that began last, if it is still running.
-    fn latest(&self) -> Option<&Refresh> {
-        self.running.last().filter(|refresh| refresh.number == self.begun)
-    }
-
-    fn is_overdue(&self) -> bool {
-        self.latest().is_some_and(Refresh::is_overdue)
+    /// Whether the refresh that began last is overdue.
+    fn is_hanging(&self) -> bool {
+        self.running
+            .last()
+            .is_some_and(|last| last.is_overdue() && !self.cache.was_refreshed_since(last.began_at))
     }
 }
 
 impl Refresh {
     fn is_overdue(&self) -> bool {
-        Instant::now() >= self.overdue_at
+        self.began_at.elapsed() >= OVERDUE_AFTER
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, cmd};
 
@@ -11,6 +12,9 @@ use crate::base::os;
 /// Completes a sentence whose subject is the URL or the client.
 pub(super) const NO_UNIX_SOCKETS: &str =
     "names a Unix socket, which is not supported on this system; connect over TCP with redis://";
+
+/// Without this minimum, a lifetime of zero would make every call fetch new credentials.
+const SHORTEST_LIFETIME: Duration = Duration::from_millis(500);
 
 /// Where a server is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -43,13 +47,46 @@ impl fmt::Display for Address {
 pub struct Credentials {
     pub(super) user: Option<String>,
     pub(super) password: String,
+    pub(super) lifetime: Option<Duration>,
 }
 
 impl Credentials {
     /// This user, or the server's default user, with this password.
     #[must_use]
     pub fn new(user: Option<&str>, password: &str) -> Self {
-        Self { user: user.map(str::to_owned), password: password.to_owned() }
+        Self { user: user.map(str::to_owned), password: password.to_owned(), lifetime: None }
+    }
+
+    /// Says that this login expires, so that the store caches it and replaces it in time.
+    ///
+    /// Pass the time that the login has left. It counts from when the function of
+    /// [`with_credentials`](crate::election::RedisStore::with_credentials) was called, and is at least 500 ms.
+    ///
+    /// After half of the lifetime, a store that is in use calls the function again in the background. A stop does not wait
+    /// for that call. Each connection then moves to the new login between two of its calls. If it cannot, it logs a
+    /// warning, keeps the old login, and tries again.
+    ///
+    /// The function is also called again if it has failed, or if the server refuses the login or a permission. The pause
+    /// between such calls doubles from 100 ms to 5 s, or to a minute for a permission.
+    ///
+    /// Defaults to no lifetime: the function is called for each new connection, and open connections keep their login.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::Credentials;
+    ///
+    /// let login = Credentials::new(Some("app"), "token").valid_for(Duration::from_secs(900));
+    /// ```
+    #[must_use]
+    pub fn valid_for(self, lifetime: Duration) -> Self {
+        Self { lifetime: Some(lifetime.max(SHORTEST_LIFETIME)), ..self }
+    }
+
+    /// Whether the two are the same to a server, whatever their lifetimes.
+    pub(super) fn is_same_login(&self, other: &Self) -> bool {
+        self.user == other.user && self.password == other.password
     }
 
     /// Whether there is a user but no password. The user may then be a password, as in `redis://PASSWORD@HOST`.

@@ -117,6 +117,7 @@ impl Subscription {
                 .connector
                 .follow_name(&mut connected, &to_connect)
                 .or_else(|| self.follow_slot(&connected, &to_connect))
+                .or_else(|| self.connector.follow_login(&mut connected, &to_connect))
             {
                 return self.subscribe(new, channels, &to_connect);
             }
@@ -160,9 +161,9 @@ impl Subscription {
     }
 
     fn until_next_check(&self, connected: &Connected) -> Duration {
-        let of_name = connected.check_name_at.time_left();
+        let of_connection = connected.check_name_at.min(connected.check_login_at).time_left();
         let of_node = self.subscribed_at.elapsed().clamp(FIRST_NODE_CHECK, NODE_CHECK_INTERVAL);
-        if self.slot.is_some() { of_name.min(of_node) } else { of_name }
+        if self.slot.is_some() { of_connection.min(of_node) } else { of_connection }
     }
 
     fn subscribe(

@@ -7,6 +7,7 @@ mod cluster;
 mod digests;
 pub(crate) mod fake;
 mod handshake;
+mod logins;
 mod replies;
 mod sentinel;
 #[cfg(feature = "tls")]

@@ -279,16 +279,17 @@ impl RedisStore {
     /// Sentinels still get those of their URLs.
     ///
     /// It is called for each new connection, so the password can change while an elector runs. Change it here before
-    /// you change it on the server, or at the same time. Existing connections stay logged in.
+    /// you change it on the server, or at the same time. Existing connections stay logged in. A login that expires needs
+    /// [`Credentials::valid_for`], which changes when the function is called.
     ///
     /// It is also called when the server refuses a permission, at most every 5 s for each connection. If it then names
     /// another user, the connection is replaced. So you can switch to a new user, and then reset or delete the old one.
     ///
     /// It is called on a thread of its own. All connections of the store and its clones share a running call and the last
     /// good result. If it fails, panics or is slow, that result is used; the first error after a success is logged. If the
-    /// server refuses that result, the connection waits for the running call.
+    /// server refuses that result, the connection waits for the running call. If that call fails, the error is transient.
     ///
-    /// Its time counts towards the limit of the operation that connects. So cache a result that comes from another service,
+    /// Its time counts towards the limit of the operation that connects. If it asks another service, use `valid_for`
     /// as in [this example](crate::guide::redis#short-lived-tokens), and give the request a timeout. A call that hangs
     /// keeps its thread, and each term of `every` can add another.
     ///

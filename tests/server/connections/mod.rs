@@ -1,5 +1,6 @@
 //! How the client reaches Redis, and finds it again.
 
+mod expiring_logins;
 mod hosted;
 pub(crate) mod logins;
 mod one_login;

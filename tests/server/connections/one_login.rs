@@ -51,11 +51,11 @@ impl Issuer {
     }
 }
 
-fn client(store: &RedisStore, call_limit: Duration) -> Client {
+pub(super) fn client(store: &RedisStore, call_limit: Duration) -> Client {
     Client::builder(store.clone(), "tasks").call_limit(call_limit).connect().expect("good options")
 }
 
-fn dispatch(client: &Client) -> Result<(), Error> {
+pub(super) fn dispatch(client: &Client) -> Result<(), Error> {
     Task::<()>::new("note").dispatch(client, &()).map(drop)
 }
 
