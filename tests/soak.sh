@@ -34,7 +34,7 @@ problems    25  what `taskrunner problems` says about an ordinary month, a busy 
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
-logins       3  `every` and tasks while tokens expire and their refresh is slow, on one server, on Sentinel and on a cluster
+logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) MariaDB and SQLite, through kills, freezes and failovers; needs apt
 growth       1  threads, descriptors and memory through many changes of the leader

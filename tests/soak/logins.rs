@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
+mod lifetimes;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -26,15 +28,22 @@ const DISPATCH_INTERVAL: Duration = Duration::from_millis(100);
 #[test]
 fn the_work_goes_on_while_tokens_expire() {
     in_own_process_within(4 * BULK_CAP, || {
-        log::set_logger(&LOG).expect("the process has no other logger");
-        log::set_max_level(LevelFilter::Trace);
-        side_by_side(TOPOLOGIES, expire_tokens);
-
+        without_tokens_in_the_log(|| side_by_side(TOPOLOGIES, expire_tokens));
         let lines = LOG.0.lock().expect("no panic");
         assert!(lines.iter().any(|line| line.contains("credentials")), "the log mentions no refresh");
-        assert_eq!(lines.iter().find(|line| line.contains(TOKEN_PREFIX)), None);
-        eprintln!("logins: no token in {} log lines", lines.len());
     });
+}
+
+/// Runs a test, and checks that no line of any level has a token. It needs a process of its own.
+fn without_tokens_in_the_log(test: fn()) {
+    log::set_logger(&LOG).expect("the process has no other logger");
+    log::set_max_level(LevelFilter::Trace);
+    test();
+
+    let lines = LOG.0.lock().expect("no panic");
+    assert!(!lines.is_empty());
+    assert_eq!(lines.iter().find(|line| line.contains(TOKEN_PREFIX)), None);
+    eprintln!("logins: no token in {} log lines", lines.len());
 }
 
 fn expire_tokens(topology: Topology) {
