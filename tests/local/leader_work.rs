@@ -1,5 +1,6 @@
 //! Leader work runs only while its instance leads, and never twice at once.
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -51,6 +52,26 @@ fn lead_work_ends_before_the_lease_is_released() {
     for pair in terms.windows(2) {
         assert!(pair[0].2 <= pair[1].1, "the work of two terms ran at once: {pair:?}");
     }
+}
+
+#[test]
+fn leader_work_owns_its_state_and_keeps_it_through_a_panic() {
+    let (report, reports) = bounded(2);
+    // A `Cell` is not `Sync`, and `get_mut` needs an `FnMut`.
+    let mut terms = Cell::new(0);
+    let _elector = slow(&MemoryStore::new())
+        .wait(10 * MS)
+        .lead(move |_| {
+            *terms.get_mut() += 1;
+            report.send(terms.get())?;
+            assert!(terms.get() > 1, "as planned");
+            Ok(())
+        })
+        .start()
+        .expect("good options");
+
+    assert_eq!(reports.recv_timeout(CAP), Ok(1));
+    assert_eq!(reports.recv_timeout(CAP), Ok(2));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::Elector;
 use super::neighbours::{GroupAddress, JobListing, JobSignature};
+use crate::base::locked;
 use crate::election::leadership::Leadership;
 use crate::election::model::{
     Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult,
@@ -172,6 +173,9 @@ impl Builder {
     /// work does not run at the same time. If the work runs longer, the lease is left to expire, an error of kind
     /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported, and this instance does not contend until the work returns.
     ///
+    /// An elector never runs the work twice at once, so it can own and change a file or a connection. That state carries
+    /// over to this instance's next term, even after a panic.
+    ///
     /// If there is a callback for promotions, the work of a term begins when it has returned.
     ///
     /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
@@ -204,8 +208,12 @@ impl Builder {
     /// elector.stop()?;
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
-    pub fn lead(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
-        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(move |_shard, leadership| work(leadership))));
+    pub fn lead(mut self, work: impl FnMut(Leadership) -> WorkResult + Send + 'static) -> Self {
+        // Nobody waits for this lock, since no term begins while the last one's work runs. `locked` ignores the poison
+        // of a panic.
+        let work = Mutex::new(work);
+        let call = move |_shard: &str, leadership| locked(&work)(leadership);
+        self.settings.add_work(WorkKind::Lead, Ok(Arc::new(call)));
         self
     }
 
@@ -292,7 +300,8 @@ impl Builder {
     ///
     /// If the job is silent for longer, that is reported, the term ends, and the lease is no longer renewed. Another instance
     /// leads as soon as the clean-up has ended, and otherwise within one ttl. This instance
-    /// contends again one `wait` after the clean-up.
+    /// contends again one `wait` after the clean-up. If the job never returns, the process needs a restart:
+    /// [`Elector::health`] fails once the grace period is over.
     ///
     /// A [`service`](Self::service), the runs of [`every`](Self::every) and work that is given to [`lead`](Self::lead) or
     /// [`run`](Elector::run) are watched while they or their [spawned](Leadership::spawn) jobs run. Any other job is watched from
