@@ -215,6 +215,10 @@ impl Handle {
         either!(self, health()).map_err(|error| error.kind())
     }
 
+    fn health_error(&self) -> Option<String> {
+        either!(self, health()).err().map(|error| error.to_string())
+    }
+
     fn last_error(&self) -> Option<ErrorKind> {
         either!(self, status().last_error).map(|(error, _)| error.kind())
     }

@@ -328,8 +328,8 @@ impl Error {
     pub(crate) fn callback_stuck(callback: &str, token: u64, since_end: Duration) -> Self {
         let message = format!(
             "{callback} has not returned {since_end:.1?} after the term with token {token} ended, so the job may run twice; \
-             this instance does not contend until it returns; run a long job with lead() or Leadership::spawn, \
-             and raise grace_period for a long clean-up"
+             this instance does not contend until it returns; restart this process if it hangs; \
+             run a long job with lead() or Leadership::spawn, and raise grace_period for a long clean-up"
         );
         Self::new(ErrorKind::Overrun, message)
     }
@@ -383,12 +383,12 @@ impl Error {
             true => format!(
                 "a callback or release guard under token {token}, or a job that it has spawned, has not finished {since_end:.1?} after its term ended; \
                  this instance does not contend until it does, and the job may run twice; \
-                 raise grace_period if the clean-up needs longer",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time",
             ),
             false => format!(
                 "the leader work under token {token} still runs {since_end:.1?} after its term ended; \
                  this instance does not contend until it returns, and the job may run twice; \
-                 raise grace_period if the clean-up needs longer",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time",
             ),
         };
         Self::new(ErrorKind::Overrun, message)

@@ -31,6 +31,24 @@ fn a_hang_is_noticed_beside_a_thread_that_waits_for_the_end_of_the_term() {
 }
 
 #[test]
+fn a_job_that_never_returns_asks_for_a_restart_and_needs_none_if_it_wakes_up() {
+    const ADVICE: &str = "restart this process";
+    for_both(&[Some(false)], |program| {
+        let (unblock, lead) = blocking();
+        let program = Program { heartbeat: 50 * MS, grace_period: 50 * MS, ..program };
+        let instance = Program { has_on_promote: false, wait: HOUR, lead, ..program }.start();
+
+        instance.next_error(ErrorKind::Failed);
+        let overrun = instance.next_error(ErrorKind::Overrun);
+        assert!(overrun.contains(ADVICE), "{overrun}");
+        wait_until(|| instance.handle.health_error().is_some_and(|error| error.contains(ADVICE)));
+
+        drop(unblock);
+        eventually(CAP, || instance.handle.health());
+    });
+}
+
+#[test]
 fn a_first_term_logs_a_start_that_is_too_slow_for_later_terms() {
     in_own_process(|| {
         let logged = warnings();
