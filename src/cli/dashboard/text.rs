@@ -31,6 +31,19 @@ pub(crate) fn remove_payload(error: &mut String) {
     }
 }
 
+/// Splits a text at its pairs of backticks. Each item is some prose, and the code that follows it, which may be empty.
+pub(crate) fn prose_and_code(mut text: &str) -> Vec<(&str, &str)> {
+    let mut parts = Vec::new();
+    while let Some((prose, rest)) = text.split_once('`')
+        && let Some((code, rest)) = rest.split_once('`')
+    {
+        parts.push((prose, code));
+        text = rest;
+    }
+    parts.push((text, ""));
+    parts
+}
+
 /// The first lines of a text that is too tall to show at once.
 pub(crate) fn preview(text: &str) -> Option<String> {
     let is_tall = text.lines().nth(25).is_some() || text.chars().nth(2000).is_some();

@@ -60,7 +60,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
             return Ok(render("200 OK", &TaskDetailPage { frame, queue, task: *task, batch }));
         }
         TaskLookup::NotFound => "has succeeded, was cancelled or deleted, or never existed.",
-        _ => "has probably ended, but this was a quick search. `taskrunner queue show` does a full one.",
+        _ => "has probably ended, but this was a quick search. For a full one, use: taskrunner queue show",
     };
     // A dead letter from another version has no index entry, so a quick search can miss it.
     if let Some(letter) = frame.here.get("letter")
@@ -107,6 +107,6 @@ fn find_elsewhere(queue: &OpenQueue, id: &str) -> Result<Option<String>, Error> 
 
 fn json(value: &str) -> String {
     let is_cut = value.chars().nth(MAX_JSON).is_some();
-    let note = if is_cut { "\n\nTruncated. `taskrunner queue show` prints all of it." } else { "" };
+    let note = if is_cut { "\n\nTruncated. To see all of it, use: taskrunner queue show" } else { "" };
     text::indented(&text::excerpt(value, MAX_JSON)) + note
 }

@@ -15,6 +15,14 @@ fn safe_server() -> (Server, Dashboard) {
 }
 
 #[test]
+fn a_command_in_advice_is_shown_as_code() {
+    let server = Server::start();
+    let _elector = Elector::builder(server.url(), "backup").start().expect("it starts");
+    let dashboard = Dashboard::start(&server.url(), None, &[]);
+    dashboard.shows("/", &["run <code>CONFIG SET appendonly yes</code>; wait", "without its data"]);
+}
+
+#[test]
 fn a_job_is_a_problem_when_it_fails_or_is_overdue_but_not_between_runs() {
     let (server, dashboard) = safe_server();
     let run = |script| {
