@@ -3,10 +3,10 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{io, io::Write, sync::mpsc, time::Duration};
-use taskrunner::election::Elector;
+use taskrunner::election::{Elector, WorkResult};
 
-fn send_invoices() -> io::Result<()> {
-    writeln!(io::stdout(), "sending the invoices that are due")
+fn send_invoices() -> WorkResult {
+    Ok(writeln!(io::stdout(), "sending the invoices that are due")?)
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,10 +17,11 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elector = Elector::builder(&url, "invoices")
         .on_promote(|term| println!("{} leads, token {}", std::process::id(), term.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
-        .lead(|leadership| {
+        .heartbeat(Duration::from_secs(30)) // A step that takes longer counts as a hang.
+        .lead(move |leadership| {
             loop {
-                send_invoices()?; // After an error or a panic, another instance takes over.
-                leadership.sleep(Duration::from_secs(2))?; // Returns when the term ends.
+                send_invoices()?; // After an error, a panic or a hang, another instance takes over.
+                leadership.sleep(Duration::from_secs(2))?; // Fails when the term ends.
             }
         })
         .start()?;
