@@ -64,7 +64,8 @@ impl MemoryStore {
 
     /// An empty store whose clock stands still until [`advance`](Self::advance) moves it, for tests.
     ///
-    /// Leases expire by this clock, while electors use the real one.
+    /// Leases expire by this clock, while electors use the real one. So a leader whose lease you expire still leads until
+    /// its next renewal, beside its successor. The guide shows how to [test a crash](crate::guide::testing#a-crash).
     ///
     /// In a group that uses [`every`](crate::election::Builder::every), the date is the real one plus all that you have
     /// advanced. So a test can [skip to tomorrow](crate::guide::testing#a-job-on-a-timer). Other groups keep the real date.
