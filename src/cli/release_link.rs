@@ -68,7 +68,7 @@ impl WorkingDirectory {
                 link.release.display()
             ));
         }
-        let replaced = self.path.as_ref().filter(|path| path.is_dir() && !is_working_directory(path))?;
+        let replaced = self.path.as_ref().filter(|path| is_other_directory(path))?;
         Some(format!(
             "the directory {} was replaced, but commands still run in the old one",
             replaced.display()
@@ -94,6 +94,16 @@ impl ReleaseLink {
 }
 
 pub(super) fn is_working_directory(path: &Path) -> bool {
-    let identity = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
     identity(path) == identity(Path::new("."))
+}
+
+/// Whether the path leads to a directory that is not the working directory.
+pub(super) fn is_other_directory(path: &Path) -> bool {
+    // Reading `.` needs the permission to search it, and reading its full path does not.
+    let working = identity(Path::new(".")).or_else(|| identity(&env::current_dir().ok()?));
+    path.is_dir() && identity(path) != working
+}
+
+fn identity(path: &Path) -> Option<(u64, u64)> {
+    path.metadata().ok().map(|it| (it.dev(), it.ino()))
 }

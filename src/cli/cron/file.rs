@@ -14,7 +14,7 @@ use super::lint::report_warnings;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, io_error, report};
 use crate::cli::process::Reaper;
-use crate::cli::release_link::{DirectoryWatch, WorkingDirectory, is_working_directory};
+use crate::cli::release_link::{DirectoryWatch, WorkingDirectory, is_other_directory, is_working_directory};
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ impl<'a> CrontabFile<'a> {
 
     /// Like [`load`](Self::load), but first follows a switched link that leads to the crontab. After an error, the old directory stays.
     pub(super) fn reload(&mut self) -> Result<Crontab, CliError> {
-        let Some(link) = self.link.clone().filter(|link| link.is_dir() && !is_working_directory(link)) else {
+        let Some(link) = self.link.clone().filter(|link| is_other_directory(link)) else {
             return self.load();
         };
         // A crontab from elsewhere may be written for the old directory.

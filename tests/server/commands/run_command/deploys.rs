@@ -78,3 +78,34 @@ fn a_replaced_directory_is_named_even_after_a_reload() {
     }
     assert!(!updated_in_place.printed().contains("replaced"), "{}", updated_in_place.printed());
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
+fn a_directory_that_may_not_be_searched_is_named_only_if_it_was_replaced() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let scene = Scene::new();
+    let root = scene.dir.path();
+    let start = |name: &str| {
+        fs::create_dir(root.join(name)).expect("a writable directory");
+        let mut command = Command::new("setpriv");
+        // Root may search any directory.
+        if rustix::process::geteuid().is_root() {
+            command.args(["--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"]);
+        }
+        command.args([env!("CARGO_BIN_EXE_taskrunner"), "run", "--group", name, "--ttl", "1h"]);
+        command.args(["--", "sh", "-c", "chmod 0 .; echo hello; exec sleep 600"]);
+        let machine =
+            Process::capture(command.env("REDIS_URL", scene.server.url()).current_dir(root.join(name)));
+        machine.prints("hello");
+        machine
+    };
+    let (kept, replaced) = (start("kept"), start("deployed"));
+
+    fs::remove_dir(root.join("deployed")).expect("it is empty");
+    fs::create_dir(root.join("deployed")).expect("a writable directory");
+    replaced.prints("was replaced");
+    assert!(!kept.printed().contains("was replaced"), "{}", kept.printed());
+    fs::set_permissions(root.join("kept"), fs::Permissions::from_mode(0o700)).expect("it is ours");
+}
