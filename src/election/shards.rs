@@ -33,5 +33,6 @@ mod state;
 
 pub use builder::ShardsBuilder;
 pub use handle::Shards;
+pub(crate) use inspection::standbys_by_lease;
 pub use inspection::{ShardInspection, ShardMember, ShardsInspection, inspect_shards};
 pub use state::ShardsStatus;

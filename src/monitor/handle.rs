@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::unheld::UnheldShards;
 use crate::base::{Instant, locked};
 use crate::election::{self, GroupKind, RedisStore};
+use crate::records::groups::count_job_standbys;
 use crate::records::{GroupKeyList, GroupStatus};
 use crate::runner::{Client, Error, ErrorKind, ServerQueues, Stats};
 
@@ -68,11 +69,13 @@ impl Monitor {
     ///
     /// Why the server did not answer.
     pub fn groups(&self) -> Result<Vec<GroupStatus>, election::Error> {
-        self.group_keys()?.read(self.store())
+        let mut groups = self.group_keys()?.read(self.store())?;
+        count_job_standbys(self.store(), &mut groups);
+        Ok(groups)
     }
 
     /// Scans for groups, unless a slow scan was recent.
-    fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
+    pub(super) fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
         let last_scan = || locked(&self.scanned);
         let began = Instant::now();
         if let Some((keys, expires)) = &*last_scan()

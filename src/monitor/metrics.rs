@@ -63,26 +63,17 @@ impl Monitor {
     }
 }
 
-/// The number of standbys of each sharded group and each job of a crontab, by name, unless its members could not be read.
+/// The number of standbys of each sharded group, by name, unless its members could not be read.
 fn shard_standbys(groups: &[GroupSnapshot]) -> BTreeMap<String, usize> {
     let mut by_name = BTreeMap::new();
-    let mut by_lease = BTreeMap::new();
-    let mut unread = BTreeSet::new();
     let crontabs = BTreeSet::from_iter(groups.iter().filter_map(GroupSnapshot::crontab_name));
-    for group in groups.iter().filter(|group| group.status.kind == Some(GroupKind::Shards)) {
-        if let Some(found) = &group.shards {
-            // Up to 0.1.4, only a crontab's jobs had a series. A new 0 would set off alerts on `< 1` that name no group.
-            if found.standbys() > 0 || crontabs.contains(group.name()) {
-                by_name.insert(group.name().to_owned(), found.standbys());
-            }
-            by_lease.extend(found.shards.iter().map(|shard| (&shard.key, shard.standbys)));
-        } else {
-            unread.insert(group.name());
+    for group in groups {
+        // Up to 0.1.4, only a crontab's jobs had a series. A new 0 would set off alerts on `< 1` that name no group.
+        if let Some(found) = &group.shards
+            && (found.standbys() > 0 || crontabs.contains(group.name()))
+        {
+            by_name.insert(group.name().to_owned(), found.standbys());
         }
-    }
-
-    for job in groups.iter().filter(|job| job.crontab_name().is_some_and(|name| !unread.contains(name))) {
-        by_name.insert(job.name().to_owned(), by_lease.get(&job.status.lease.key).copied().unwrap_or(0));
     }
     by_name
 }

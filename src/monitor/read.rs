@@ -1,7 +1,7 @@
 //! Taking a snapshot of a server or of one group.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl Monitor {
     ///
     /// Those of [`groups`](Self::groups).
     pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
-        let mut groups = Vec::from_iter(self.groups()?.into_iter().map(GroupSnapshot::of));
+        let statuses = self.group_keys()?.read(self.store())?;
+        let mut groups = Vec::from_iter(statuses.into_iter().map(GroupSnapshot::of));
         groups.retain(|group| !is_scratch_name(group.name()));
         let deadline = Instant::now() + SNAPSHOT_LIMIT;
         let mut unread = Vec::from_iter(groups.iter_mut().filter(|group| !group.is_finished()));
@@ -61,6 +62,7 @@ impl Monitor {
             }
             read();
         });
+        copy_job_standbys(&mut groups);
         Ok(with_server(self.store(), groups))
     }
 
@@ -87,6 +89,7 @@ impl Monitor {
             let mut jobs = self.find_jobs(sharded)?;
             self.complete_jobs(sharded, &mut jobs);
             groups.extend(jobs);
+            copy_job_standbys(&mut groups);
         }
         Ok(with_server(self.store(), groups))
     }
@@ -194,6 +197,23 @@ impl Inspector {
     }
 }
 
+/// Gives each job of a crontab its number of standbys, unless the crontab's machines could not be read.
+fn copy_job_standbys(groups: &mut [GroupSnapshot]) {
+    let mut by_lease = BTreeMap::new();
+    let mut unread = BTreeSet::new();
+    for group in groups.iter().filter(|group| group.status.kind == Some(GroupKind::Shards)) {
+        if let Some(found) = &group.shards {
+            by_lease.extend(found.shards.iter().map(|shard| (shard.key.clone(), shard.standbys)));
+        } else {
+            unread.insert(group.name().to_owned());
+        }
+    }
+
+    for job in groups.iter_mut().filter(|job| job.crontab_name().is_some_and(|name| !unread.contains(name))) {
+        job.status.job_standbys = Some(by_lease.get(&job.status.lease.key).copied().unwrap_or(0));
+    }
+}
+
 impl GroupSnapshot {
     /// Whether it is a job that has succeeded, and that only something outside starts again. Its status says all.
     fn is_finished(&self) -> bool {
@@ -232,7 +252,7 @@ impl GroupSnapshot {
     }
 
     fn set_history(&mut self, history: History) {
-        self.status = history.status;
+        self.status = GroupStatus { job_standbys: self.status.job_standbys, ..history.status };
         self.runs = history.runs;
         self.last_term = history.terms.into_iter().next();
     }

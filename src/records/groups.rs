@@ -1,6 +1,6 @@
 //! Reads the records of one group or of all groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::crontab::CatalogEntry;
@@ -10,14 +10,14 @@ use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::base::log;
 use crate::election::store::{IntoLeaseStore, LeaseStore};
-use crate::election::{Error, Group};
+use crate::election::{Error, Group, standbys_by_lease};
 use crate::redis::{CallError, ErrorCode};
 
 /// How many records are in memory at once. A record takes several times as much as the status that is made from it.
 const GROUPS_AT_ONCE: usize = 500;
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
-/// most five requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
+/// most six requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
 /// former name.
 ///
 /// # Errors
@@ -28,10 +28,12 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let (lease, record) = read(store, &group, &fields::of_status(), "look up the leader of")?;
-    Ok(record.status(&lease, Some(group.name())))
+    let mut status = record.status(&lease, Some(group.name()));
+    count_job_standbys(store, [&mut status]);
+    Ok(status)
 }
 
-/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most five
+/// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most six
 /// requests times out after 2 s.
 ///
 /// [The guide](crate::guide::command_line#history) explains the outcomes and reasons.
@@ -43,7 +45,9 @@ pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Hi
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
     let (lease, record) = read(store, &group, &fields::of_history(), "read the history of")?;
-    Ok(record.history(&lease, group.name()))
+    let mut history = record.history(&lease, group.name());
+    count_job_standbys(store, [&mut history.status]);
+    Ok(history)
 }
 
 /// Lists the groups in a store, sorted by name. Groups without a recorded name come last.
@@ -68,7 +72,24 @@ pub fn groups(store: &(impl IntoLeaseStore + ?Sized)) -> Result<Vec<GroupStatus>
         }
         error.is_none()
     });
+    count_job_standbys(store, &mut groups);
     Ok(groups)
+}
+
+/// Completes the statuses that belong to a crontab's jobs, with one request for each crontab.
+pub(crate) fn count_job_standbys<'a>(
+    store: &impl LeaseStore,
+    statuses: impl IntoIterator<Item = &'a mut GroupStatus>,
+) {
+    let mut crontabs = BTreeMap::new();
+    for status in statuses {
+        let Some(crontab) = status.crontab_name() else { continue };
+        match crontabs.entry(crontab.to_owned()).or_insert_with(|| standbys_by_lease(store, crontab)) {
+            Ok(counts) => status.job_standbys = Some(counts.get(&status.lease.key).copied().unwrap_or(0)),
+            // A user who may read only the job's record still gets its status.
+            Err(error) => log::debug!("the standbys of {:?} are unknown: {error}", status.label()),
+        }
+    }
 }
 
 /// The lease key of each group in a store, and whether the group has shards.

@@ -63,6 +63,8 @@ pub struct GroupStatus {
     /// The live candidates that do not lead, sorted by id; at most [`Standby::MAX_LISTED`]. Go instances and older
     /// releases are not listed. One that has stopped or crashed disappears within two ttls.
     pub standbys: Vec<Standby>,
+    /// How many standbys a crontab's job has, if the crontab's machines have been read.
+    pub(crate) job_standbys: Option<usize>,
 }
 
 impl GroupStatus {
@@ -95,8 +97,11 @@ impl GroupStatus {
         text.text
     }
 
-    /// Empty for a sharded or unreadable group and for a crontab's job, where a count of zero would be wrong.
+    /// Empty for a sharded or unreadable group and for a job whose crontab was not read, where a count of zero would be wrong.
     pub(crate) fn standby_metrics(&self) -> String {
+        if let Some(count) = self.job_standbys {
+            return standby_metrics(self.label(), count, &[]);
+        }
         if self.error.is_some() || !self.lists_standbys() {
             return String::new();
         }
@@ -184,6 +189,7 @@ impl RawRecord {
             job,
             error: None,
             standbys: live_standbys(self, self.now()),
+            job_standbys: None,
         }
     }
 

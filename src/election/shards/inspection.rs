@@ -9,7 +9,7 @@ use super::member::Member;
 use crate::base::Instant;
 use crate::election::model::{Error, ErrorKind, Group, INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
-use crate::election::store::{Deadline, IntoLeaseStore, Session, lend_membership, lend_session};
+use crate::election::store::{Deadline, IntoLeaseStore, LeaseStore, Session, lend_membership, lend_session};
 
 /// How many leases one pipeline reads.
 const BATCH: usize = 500;
@@ -91,24 +91,47 @@ pub fn inspect_shards(
     let store = &*store.as_store()?;
     let group = Group::new(group)?;
 
+    with_members(store, &group, |members| {
+        let all_shard_names = known_shard_names(members);
+        let standbys = count_standbys(members);
+
+        let mut session = lend_session(store)?;
+        let mut shards = Vec::with_capacity(all_shard_names.len());
+        for names in all_shard_names.chunks(BATCH) {
+            shards.extend(inspect_leases(&mut *session, &group, names, &standbys)?);
+        }
+        Ok(ShardsInspection { members: members.iter().map(summarize).collect(), shards })
+    })
+}
+
+/// The number of standbys of each known shard, by its lease key. It takes one request.
+pub(crate) fn standbys_by_lease(
+    store: &impl LeaseStore,
+    group: &str,
+) -> Result<BTreeMap<String, usize>, Error> {
+    let group = Group::new(group)?;
+    with_members(store, &group, |members| {
+        let by_name = count_standbys(members).into_iter();
+        Ok(by_name.map(|(name, count)| (group.shard(name).lease().to_owned(), count)).collect())
+    })
+}
+
+/// Reads the group's members, and passes them to `inspect`.
+fn with_members<T>(
+    store: &impl LeaseStore,
+    group: &Group,
+    inspect: impl FnOnce(&[Member<'_>]) -> Result<T, Error>,
+) -> Result<T, Error> {
     // A member sends its own entry in exchange for all entries. The default request has none, so it only reads.
     let read_only = MembershipRequest::default();
-    let reply = lend_membership(store)?.exchange(&group, &read_only, Instant::now() + INSPECT_LIMIT);
+    let reply = lend_membership(store)?.exchange(group, &read_only, Instant::now() + INSPECT_LIMIT);
     let reply = reply.map_err(|error| Error::reading("list the shards of", group.name(), error))?;
     let MembershipReply::Members(entries, texts) = reply else {
         return Err(Error::new(ErrorKind::Transient, "the store's answer does not fit a look-up"));
     };
     // Each entry is one member. It refers to the texts that hold the member's shard names and state.
     let members: Vec<_> = entries.iter().filter_map(|entry| Member::decode(entry, &texts)).collect();
-    let all_shard_names = known_shard_names(&members);
-    let standbys = count_standbys(&members);
-
-    let mut session = lend_session(store)?;
-    let mut shards = Vec::with_capacity(all_shard_names.len());
-    for names in all_shard_names.chunks(BATCH) {
-        shards.extend(inspect_leases(&mut *session, &group, names, &standbys)?);
-    }
-    Ok(ShardsInspection { members: members.iter().map(summarize).collect(), shards })
+    inspect(&members)
 }
 
 /// The name of every shard that any member knows, sorted and without duplicates.

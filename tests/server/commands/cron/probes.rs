@@ -104,3 +104,34 @@ fn an_address_that_is_taken_prevents_the_start_but_not_a_check() {
     assert_has(&job.fleet.exits(&args, 2), &["--http: cannot listen"]);
     job.fleet.exits(&[&args[..], &["--check"]].concat(), 0);
 }
+
+#[test]
+fn every_status_of_a_job_has_the_series_of_its_standbys() {
+    use taskrunner::election::groups;
+    use taskrunner::runner::{Monitor, Snapshot};
+
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let (store, monitor) = (job.fleet.store(), Monitor::new(job.fleet.store()));
+    let statuses = |snapshot: Snapshot| Vec::from_iter(snapshot.groups.into_iter().map(|group| group.status));
+    let has_standbys = |count: usize| {
+        let series = format!("taskrunner_group_standbys{{name=\"shop/backup\"}} {count}\n");
+        eventually(CAP, || {
+            let sources = [
+                group_status(&store, job.group).map(|status| vec![status]),
+                history(&store, job.group).map(|history| vec![history.status]),
+                groups(&store),
+                monitor.groups(),
+                monitor.snapshot().map(statuses),
+                monitor.snapshot_of("shop").map(statuses),
+                monitor.snapshot_of(job.group).map(statuses),
+            ];
+            let found = sources.map(|read| read.iter().flatten().any(|it| it.metrics().contains(&series)));
+            if found.contains(&false) { Err(found) } else { Ok(()) }
+        });
+    };
+
+    let _first = job.lead(&[]);
+    has_standbys(0);
+    let _second = job.start("second", &[]);
+    has_standbys(1);
+}
