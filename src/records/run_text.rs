@@ -36,10 +36,11 @@ impl RunRecord {
         }
     }
 
-    /// The output without the escape sequences of a terminal, such as colours.
+    /// The output without escape sequences such as colours, and without text that a terminal would overwrite.
     pub(crate) fn plain_output(&self) -> String {
         let mut parts = self.output.split('\x1b');
-        parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
+        let text = String::from_iter(parts.next().into_iter().chain(parts.map(after_escape_sequence)));
+        Vec::from_iter(text.split('\n').map(last_version)).join("\n")
     }
 
     pub(crate) fn duration(&self) -> Option<Duration> {
@@ -54,6 +55,21 @@ pub(crate) fn are_agents(names: &str) -> bool {
         name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
     };
     names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
+}
+
+/// What is left of a line that was redrawn with carriage returns or backspaces, as a progress bar is.
+fn last_version(line: &str) -> String {
+    let last = line.rsplit('\r').find(|part| !part.trim().is_empty()).unwrap_or_default();
+    let mut shown = String::new();
+    // Backspaces at the end only move the cursor.
+    for character in last.trim_end_matches('\x08').chars() {
+        if character == '\x08' {
+            shown.pop();
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
 }
 
 /// Skips the sequence at the start of a text that follows an ESC, as ECMA-48 defines it.

@@ -1,6 +1,6 @@
 //! The problems of a command's runs.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{relative, span};
@@ -101,9 +101,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         problem.severity = Severity::Warning;
     }
     if first.outcome == RunOutcome::Abandoned && first.due.is_none() {
-        // A service worked until its machine died. Older releases record no renewals.
+        // A service worked until its machine died.
         let next_start = runs.iter().rfind(|run| run.number > first.number).map(|next| next.started_at);
-        problem.since = next_start.or(status.job.renewed_at).max(Some(first.started_at));
+        problem.since = next_start.or(last_alive(status, first)).max(Some(first.started_at));
     }
     let retry_at =
         status.next_due.filter(|at| *at > status.now && last.has_failed() && last.due > status.last_due);
@@ -135,6 +135,16 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let recovery = if is_scheduled { "The next success" } else { "A run that lasts or succeeds" };
     let advice = format!("{remedy}{sooner}. {recovery} clears this. See its last runs:");
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
+}
+
+/// About when the machine of the last run has died. `None` if the record does not say, as with older releases.
+fn last_alive(status: &GroupStatus, run: &RunRecord) -> Option<SystemTime> {
+    // A schedule's later leaders renew the lease without starting a run.
+    let has_had_other_leader = status.job.declared.as_ref().is_some_and(|(_, id)| *id != run.instance);
+    if takes_requests(status) && (has_had_other_leader || status.lease.leader.is_some()) {
+        return None;
+    }
+    status.leader_since.or(status.job.renewed_at)
 }
 
 /// The sentences that end the cause. `failed` is the newest run that has failed, and `last` the newest of all.

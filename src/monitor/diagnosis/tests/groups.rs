@@ -228,6 +228,35 @@ fn the_problem_of_a_service_does_not_count_the_time_in_which_it_worked() {
 }
 
 #[test]
+fn the_renewals_of_a_later_leader_do_not_reset_the_age_of_an_abandoned_run() {
+    let mut job = command(&[(Abandoned, 600)]);
+    job.status.last_run.as_mut().expect("it has run").instance = "dead/id".to_owned();
+    job.status.leader_since = Some(ago(300));
+    job.status.job.renewed_at = Some(ago(0));
+    assert_eq!(first_problem(job.clone()).since, Some(ago(300)), "a service worked until the takeover");
+
+    job.status.schedule = Some("every 1h".to_owned());
+    job.status.job.declared = Some((String::new(), "web-1/id".to_owned()));
+    assert_eq!(first_problem(job).since, Some(ago(600)), "an operator has started this run");
+}
+
+#[test]
+fn a_failure_quotes_the_last_line_without_the_progress_bar_that_it_has_replaced() {
+    for output in [
+        "[#  ]\r[## ]\rdisk full\n",
+        "[## ]\r\x1b[Kdisk full\r\n",
+        "disk full\r",
+        "10%\x08\x08\x08disk full\n",
+    ] {
+        let mut job = command(&[(Failed, 60)]);
+        let run = job.status.last_run.as_mut().expect("it has run");
+        run.detail = "exit status 1".to_owned();
+        run.output = output.to_owned();
+        assert_eq!(first_problem(job).error.as_deref(), Some("exit status 1: disk full"), "{output:?}");
+    }
+}
+
+#[test]
 fn a_job_that_keeps_losing_its_machine_says_so_and_where_it_runs_now() {
     let mut job = scheduled(&[(Abandoned, 30), (Abandoned, 20), (Running, 10)]);
     job.status.last_run.as_mut().expect("it runs").instance = "web-2/id".to_owned();
