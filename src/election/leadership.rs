@@ -24,7 +24,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 
-use super::model::{Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, look};
+use super::model::{
+    Action, Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, RelayedScript, look,
+};
 use crate::base::{Instant, log};
 pub(crate) use common::CommonState;
 pub use event::Event;
@@ -448,6 +450,20 @@ impl Leadership {
             }
             Some(_) => LeaseLookup::Lost,
             None => LeaseLookup::NoAnswer,
+        }
+    }
+
+    /// Calls a script over the election's connection, and returns its reply. `None` if that fails.
+    pub(crate) fn relay(&self, script: RelayedScript) -> Option<redis::Value> {
+        // In an outage, the renewals need the connection.
+        if self.shared.status().failing_since.is_some() {
+            return None;
+        }
+
+        let operation = LeaseOperation::new(self.group()?, Action::Relay);
+        match self.ask_store(LeaseOperation { relayed: Some(Box::new(script)), ..operation })? {
+            Answer::Relayed(reply) => Some(*reply),
+            _ => None,
         }
     }
 

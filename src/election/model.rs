@@ -26,7 +26,7 @@ pub(crate) use measurements::Measurements;
 pub(crate) use options::{Options, Timing, ttl_for};
 pub use options::{RenewErrorPolicy, Strict};
 pub(crate) use rank::Rank;
-pub(crate) use request::{Action, EndReason, LeaseOperation, UNUSED, look};
+pub(crate) use request::{Action, EndReason, LeaseOperation, RelayedScript, UNUSED, look};
 pub use status::{Counters, Inspection, Leader, Role, Status};
 pub(crate) use status::{INSPECT_LIMIT, inspection};
 pub(crate) use strictness::{CountedReplicas, DataSetId, Strictness, most_replicas};

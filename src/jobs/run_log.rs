@@ -137,6 +137,16 @@ impl RunLog {
     ///
     /// [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term has ended, or why the store did not answer.
     pub fn start(&self, leadership: &Leadership, due: Option<SystemTime>) -> Result<RunRecord, Error> {
+        self.start_since(leadership, due, None)
+    }
+
+    /// Like [`start`](Self::start). `began` is when the run began, if not just now.
+    pub(crate) fn start_since(
+        &self,
+        leadership: &Leadership,
+        due: Option<SystemTime>,
+        began: Option<Instant>,
+    ) -> Result<RunRecord, Error> {
         let token = self.token_of(leadership)?;
         self.update(token, |record, updates| {
             leadership.check()?;
@@ -144,7 +154,11 @@ impl RunLog {
             let is_repeat = record
                 .last_run()
                 .is_some_and(|last| last.outcome == RunOutcome::Running && last.due.encode() == due.encode());
-            let run = begin_run(record, due, is_repeat, updates);
+            let mut run = next_run(record, due, is_repeat);
+            if let Some(began) = began {
+                run.started_at -= began.elapsed();
+            }
+            write_start(record, &run, updates);
             if due.is_none() {
                 updates.push(fields::ANNOUNCED.set(record.job_state().announced));
                 updates.push(fields::NEXT_DUE.set(None));
@@ -356,16 +370,23 @@ pub(crate) fn begin_run(
     is_repeat: bool,
     updates: &mut Vec<Update>,
 ) -> RunRecord {
-    let number = record.get(fields::RUNS).unwrap_or(0) + u64::from(!is_repeat);
-    let run = new_run(record, number, due);
+    let run = next_run(record, due, is_repeat);
+    write_start(record, &run, updates);
+    run
+}
+
+fn next_run(record: &RawRecord, due: Option<SystemTime>, is_repeat: bool) -> RunRecord {
+    new_run(record, record.get(fields::RUNS).unwrap_or(0) + u64::from(!is_repeat), due)
+}
+
+fn write_start(record: &RawRecord, run: &RunRecord, updates: &mut Vec<Update>) {
     updates.extend([
-        fields::RUNS.set(number),
+        fields::RUNS.set(run.number),
         fields::LAST_RUN.set(run.clone()),
-        fields::run(number).set(run.clone()),
+        fields::run(run.number).set(run.clone()),
         fields::LAST_SUCCESS.set(record.last_success()),
         fields::PERIODIC_RUN_SEEN.set(record.text(fields::PERIODIC_RUN).unwrap_or_default().to_owned()),
     ]);
-    run
 }
 
 /// A run that the record's latest term starts now.

@@ -245,6 +245,7 @@ impl Instance {
                 .map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() }),
             data_set: None,
             unreachable_key: None,
+            relayed: None,
         }
     }
 

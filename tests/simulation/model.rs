@@ -435,7 +435,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 Ok(Answer::Outdated) => 5,
                 Ok(Answer::Recorded) => 9,
                 Ok(Answer::Volunteered) => unreachable!("nobody has sought a volunteer"),
-                Ok(Answer::HandedOver) => {
+                Ok(Answer::HandedOver | Answer::Relayed(_)) => {
                     unreachable!("no case asks for it")
                 }
                 Err(error) if error.class() == ErrorClass::Transient => 6,

@@ -9,15 +9,16 @@ use super::exit::EarlyExit;
 use super::invocation::{Invocation, SharedInput};
 use super::notifier::Notifier;
 use super::reaper::Reaper;
+use super::recorder::{RunRecorder, ended_run, report_unrecorded};
 use super::signals::Signals;
 use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
+use crate::base::Instant;
 use crate::base::text::counted;
-use crate::cli::output::{CliError, io_error, report, report_repeated};
-use crate::election::Error;
+use crate::cli::output::{CliError, io_error, report};
 use crate::jobs::RunLog;
 use crate::jobs::planner::{RunEnding, RunResult};
-use crate::jobs::run_log::{EndedRun, JobChange};
+use crate::jobs::run_log::JobChange;
 use crate::records::{RunOutcome, RunRecord, are_agents};
 
 pub(crate) struct Executor<'a> {
@@ -69,43 +70,42 @@ impl<'a> Executor<'a> {
 
     /// For a command without a schedule: executes it, records the run, and runs `--notify` after a failure.
     ///
-    /// The command runs even if its start cannot be recorded.
-    pub(crate) fn run_unscheduled(&self, term: &Term<'_>) -> Result<RunEnding, EarlyExit> {
-        self.run_unscheduled_then(term, |_| {})
-    }
-
-    /// Like [`run_unscheduled`](Self::run_unscheduled), and calls `on_end` before it records the result.
-    pub(crate) fn run_unscheduled_then(
+    /// The command runs even if its start cannot be recorded. `on_end` is called before the result is recorded.
+    pub(crate) fn run_unscheduled(
         &self,
         term: &Term<'_>,
+        recorder: &mut RunRecorder,
         on_end: impl FnOnce(RunEnding),
     ) -> Result<RunEnding, EarlyExit> {
         self.signals.check()?;
-        let record = self.log.start(&term.leadership, None).inspect_err(report_unrecorded);
+        let (executed, ended_at) = recorder.start(|| {
+            let executed = self.execute(term, None, never());
+            let ended_at = Instant::now();
+            if let Ok((ending, _)) = &executed {
+                on_end(*ending);
+            }
+            (executed, ended_at)
+        });
 
-        let executed = self.execute(term, None, never());
-        if let (Err(CliError::Runtime(why)), Ok(record)) = (&executed, &record) {
+        if let Err(CliError::Runtime(why)) = &executed {
             let result = RunResult {
                 due: None,
                 outcome: RunOutcome::Failed,
                 detail: why.clone(),
                 output: String::new(),
             };
-            self.try_record_end(term, record, &result);
+            recorder.end(ended_at, &result);
         }
         let (ending, result) = executed?;
-        on_end(ending);
+        recorder.end(ended_at, &result);
 
-        if let Ok(record) = record {
-            self.try_record_end(term, &record, &result);
-        }
         if ending.is_failure() {
             self.notifier.notify(term, &result);
         }
         Ok(ending)
     }
 
-    /// Makes one attempt to record the result of an unscheduled or interrupted run. It marks no due time as done.
+    /// Makes one attempt to record the result of an interrupted run. It marks no due time as done.
     pub(crate) fn try_record_end(&self, term: &Term<'_>, record: &RunRecord, result: &RunResult) {
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
         if term.lease_remaining().is_zero() {
@@ -152,16 +152,6 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// A result as the run log takes it.
-pub(crate) fn ended_run<'a>(run: &'a RunRecord, result: &'a RunResult) -> EndedRun<'a> {
-    EndedRun { run, outcome: result.outcome, detail: &result.detail, output: &result.output, at: None }
-}
-
 pub(crate) fn describe_dropped(lines: usize) -> String {
     format!("dropped {} of output that nobody read in time", counted(lines, "line"))
-}
-
-fn report_unrecorded(error: &Error) {
-    let what = "the history will not show this run's result";
-    report_repeated(what, &format!("{what}: {error}"));
 }

@@ -44,6 +44,8 @@ pub enum Answer {
     Recorded,
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,
+    /// To a relayed script: its reply.
+    Relayed(Box<redis::Value>),
 }
 
 /// A lease that an instance holds, or that strict mode has [parked](Self::is_parked).

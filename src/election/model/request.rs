@@ -22,6 +22,8 @@ pub struct LeaseOperation {
     pub(crate) reason: Option<EndReason>,
     /// For a request for a volunteer: a key on the cluster node that the leader cannot reach.
     pub(crate) unreachable_key: Option<Box<str>>,
+    /// For [`Action::Relay`]: the script to call.
+    pub(crate) relayed: Option<Box<RelayedScript>>,
     pub(crate) strict: Option<Strictness>,
     /// Set by strict mode: a data set that the script may record as known.
     pub(crate) data_set: Option<DataSetId>,
@@ -35,6 +37,13 @@ pub(crate) struct EndReason {
     pub(crate) error: String,
 }
 
+/// A script of a higher layer. Its keys are the lease key and the term key, and it must not change the lease.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RelayedScript {
+    pub(crate) text: &'static str,
+    pub(crate) arguments: Vec<Vec<u8>>,
+}
+
 impl LeaseOperation {
     /// An operation with only its group and action set. The caller fills in any other field that the action needs.
     pub(crate) fn new(group: &Group, action: Action) -> Self {
@@ -46,6 +55,7 @@ impl LeaseOperation {
             strict: None,
             reason: None,
             unreachable_key: None,
+            relayed: None,
             data_set: None,
         }
     }
@@ -104,6 +114,8 @@ pub(crate) enum Action {
     RecordFailure { token: u64 },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
     SeekVolunteer { token: u64, lasted: Duration },
+    /// Call a script for a job whose own connection has failed.
+    Relay,
 
     // A session sends the remaining actions itself, as follow-ups.
     /// Notify all followers of a release, once the successor has had its head start.

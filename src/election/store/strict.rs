@@ -336,6 +336,7 @@ mod tests {
             reason: None,
             data_set: None,
             unreachable_key: None,
+            relayed: None,
         }
     }
 

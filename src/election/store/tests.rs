@@ -67,6 +67,7 @@ impl TestInstance {
             reason: None,
             data_set: None,
             unreachable_key: None,
+            relayed: None,
             strict: self.strict,
         }
     }

@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use super::{EndedRun, RunLog, new_run, next_due_updates};
-use crate::election::{Error, Operation};
+use crate::base::locked;
+use crate::election::{Error, Leadership, Operation};
 use crate::records::fields::*;
 use crate::records::store::RawRecord;
 use crate::records::value::Update;
@@ -58,6 +59,11 @@ impl JobChange<'_> {
 }
 
 impl RunLog {
+    /// From now on, uses the connection of this term's election whenever its own fails.
+    pub(crate) fn fall_back_on(&self, leadership: &Leadership) {
+        locked(&self.session).session.fall_back_on(leadership);
+    }
+
     pub(crate) fn runs(&self) -> Result<Vec<RunRecord>, Error> {
         let (lease, name) = (self.group.lease(), self.group.name());
         Ok(self.read(lease, &of_history())?.history(lease, name).runs)

@@ -1,15 +1,16 @@
 //! Records on a Redis server.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
+use std::{io, mem};
 
-use redis::{Cmd, FromRedisValue, Value, cmd};
+use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
-use crate::base::Instant;
-use crate::election::model::{Group, LEASE_PREFIX};
+use crate::base::{Instant, log};
+use crate::election::model::{Group, LEASE_PREFIX, RelayedScript};
+use crate::election::{Leadership, is_record_inaccessible};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
@@ -48,6 +49,7 @@ pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
         connection: endpoint.connection(&USAGE)?,
         is_cluster: endpoint.is_cluster(),
         deadline: Instant::NEVER,
+        fallback: None,
     }))
 }
 
@@ -55,6 +57,33 @@ struct RedisRecords {
     connection: Connection,
     is_cluster: bool,
     deadline: Instant,
+    fallback: Option<Fallback>,
+}
+
+/// The election's connection. It can outlast a login, so a leader may have it and be unable to open another.
+struct Fallback {
+    leadership: Leadership,
+    /// Whether the last read has needed it. The write that follows then does too.
+    is_in_use: bool,
+}
+
+impl Fallback {
+    /// Repeats a read if it has failed. If that fails too, the first error stands.
+    fn complete_read(&mut self, query: RecordQuery<'_>, reply: Reply) -> Reply {
+        let was_in_use = mem::take(&mut self.is_in_use);
+        let Err(error) = reply else { return reply };
+        let Some(value) = self.call(READ, query.arguments()) else { return Err(error) };
+
+        self.is_in_use = true;
+        if !was_in_use && is_record_inaccessible(&error) {
+            log::warn!("runs are recorded over the election's connection, because a new one fails: {error}");
+        }
+        Ok(value)
+    }
+
+    fn call(&self, text: &'static str, arguments: impl ToRedisArgs) -> Option<Value> {
+        self.leadership.relay(RelayedScript { text, arguments: arguments.to_redis_args() })
+    }
 }
 
 /// What to read of each group.
@@ -71,8 +100,12 @@ impl RecordQuery<'_> {
         for lease in leases {
             command.arg(lease).arg(Group::term_of(lease));
         }
-        command.arg(u8::from(self.for_update)).arg(self.fields);
+        command.arg(self.arguments());
         command
+    }
+
+    fn arguments(self) -> impl ToRedisArgs {
+        (u8::from(self.for_update), self.fields)
     }
 }
 
@@ -97,6 +130,11 @@ impl RecordSession for RedisRecords {
         self.deadline = deadline;
     }
 
+    #[cfg(feature = "cli")]
+    fn fall_back_on(&mut self, leadership: &Leadership) {
+        self.fallback = Some(Fallback { leadership: leadership.clone(), is_in_use: false });
+    }
+
     fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
         let mut request = Request::about(&keys[0]);
         for key in keys {
@@ -113,7 +151,14 @@ impl RecordSession for RedisRecords {
         revision: &str,
         fields: &[(String, String)],
     ) -> Result<bool, CallError> {
-        self.call(lease, script(WRITE, lease).arg(token).arg(revision).arg(fields))
+        let arguments = (token, revision, fields);
+        if let Some(fallback) = self.fallback_for(lease).filter(|fallback| fallback.is_in_use)
+            && let Some(reply) = fallback.call(WRITE, arguments)
+        {
+            return self.parse(Ok(reply));
+        }
+        // The revision makes it safe to repeat the write.
+        self.call(lease, script(WRITE, lease).arg(arguments))
     }
 
     fn write_as_holder(
@@ -202,7 +247,10 @@ impl RedisRecords {
             for group in batch.chunks(1) {
                 request.add(&query.command(group));
             }
-            for reply in self.send(&request) {
+            for (lease, mut reply) in batch.iter().zip(self.send(&request)) {
+                if let Some(fallback) = self.fallback_for(lease) {
+                    reply = fallback.complete_read(query, reply);
+                }
                 records.push(self.parse_records(reply, 1).map(|mut found| found.remove(0)));
             }
             // A server that does not answer would cost the time limit again for every batch.
@@ -215,6 +263,10 @@ impl RedisRecords {
             }
         }
         records
+    }
+
+    fn fallback_for(&mut self, lease: &str) -> Option<&mut Fallback> {
+        self.fallback.as_mut().filter(|it| it.leadership.group().is_some_and(|group| group.lease() == lease))
     }
 
     /// Scans the node that serves this key.

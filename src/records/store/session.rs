@@ -20,6 +20,10 @@ pub(crate) trait RecordSession: Send {
     /// Ends later requests by this time, even if they have had less than their 2 s.
     fn set_deadline(&mut self, _deadline: Instant) {}
 
+    /// Reads and writes this term's group over the election's connection whenever this session's own fails.
+    #[cfg(feature = "cli")]
+    fn fall_back_on(&mut self, _leadership: &crate::election::Leadership) {}
+
     /// Reads a single group.
     fn read_one(&mut self, lease: &str, fields: &[String], for_update: bool) -> Result<RawRecord, CallError> {
         self.read(&[lease.to_owned()], fields, for_update).pop().expect("one result for each group")

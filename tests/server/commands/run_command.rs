@@ -5,6 +5,7 @@ mod failures;
 #[cfg(target_os = "linux")]
 mod leftovers;
 mod mishaps;
+mod records;
 pub(crate) mod schedule;
 mod signals;
 #[cfg(target_os = "linux")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::args::{OnFailure, RunOptions};
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
-use crate::cli::process::{EarlyExit, Executor, Signals};
+use crate::cli::process::{EarlyExit, Executor, RunRecorder, Signals};
 use crate::election::{Reason, RedisStore};
 use crate::jobs::PeriodicRun;
 use crate::jobs::planner::RunEnding;
@@ -23,8 +23,9 @@ pub(crate) fn run(
         if let Some(period) = period {
             period.skip_if_done(executor.signals)?;
         }
+        let mut recorder = RunRecorder::new(&executor.log, &term.leadership);
         // The period is recorded first: that write waits out an outage, and the history's does not.
-        let ending = executor.run_unscheduled_then(&term, |ending| {
+        let ending = executor.run_unscheduled(&term, &mut recorder, |ending| {
             let is_done = ending.outcome() == RunOutcome::Succeeded
                 || ending.is_failure() && options.on_failure == OnFailure::Skip;
             if let Some(period) = period.filter(|_| is_done)

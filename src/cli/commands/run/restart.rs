@@ -6,7 +6,7 @@ use crate::base::{Backoff, Instant};
 use crate::cli::args::RunOptions;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
-use crate::cli::process::{EarlyExit, Executor};
+use crate::cli::process::{EarlyExit, Executor, RunRecorder};
 use crate::jobs::planner::RunEnding;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
@@ -24,9 +24,10 @@ pub(crate) fn run(
     let mut failed_starts = FailedStarts::default();
     loop {
         let term = candidate.next_term(|| Ok(()))?;
+        let mut recorder = RunRecorder::new(&executor.log, &term.leadership);
         while term.leadership.is_valid() {
             let started = Instant::now();
-            let ending = executor.run_unscheduled(&term)?;
+            let ending = executor.run_unscheduled(&term, &mut recorder, |_| {})?;
             failed_starts.record(ending, started.elapsed());
             if let RunEnding::Stopped(_) = ending {
                 return Ok(ending);

@@ -131,8 +131,8 @@ impl GroupKeys {
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
             Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
             Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
-            // A job needs no connection to this store, so no standby could do better than the leader.
-            Action::SeekVolunteer { .. } => Ok(self.look(server.now).into()),
+            // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
+            Action::SeekVolunteer { .. } | Action::Relay => Ok(self.look(server.now).into()),
             // An announcement changes no key, and its script always gives this answer.
             Action::Announce { .. } => Ok(Answer::Released.into()),
             Action::Withdraw { token } => Ok(self.withdraw(id, token, server.now).into()),

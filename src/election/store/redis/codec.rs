@@ -34,6 +34,7 @@ fn script_of(operation: &LeaseOperation) -> &'static str {
         (Action::RaiseFloor { .. }, _) => script!("raise_floor.lua"),
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
         (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
+        (Action::Relay, _) => operation.relayed.as_ref().map_or("", |script| script.text),
 
         (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
         (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
@@ -97,6 +98,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
             .arg(token)
             .arg(millis(lasted))
             .arg(operation.unreachable_key.as_deref().unwrap_or_default()),
+        Action::Relay => command.arg(operation.relayed.as_ref().map(|script| &script.arguments)),
         Action::Withdraw { token } => command.arg(id).arg(token),
         Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest_ttl).arg(replicas),
         Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
@@ -108,6 +110,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
 /// reply is invalid for the operation's script.
 pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Result<ScriptReply, CallError>> {
     match reply {
+        Ok(reply) if operation.action == Action::Relay => Some(Ok(Answer::Relayed(Box::new(reply)).into())),
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => {
             let lease = operation.group.lease();

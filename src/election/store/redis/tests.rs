@@ -35,6 +35,7 @@ fn operation(action: Action) -> LeaseOperation {
         reason: None,
         data_set: None,
         unreachable_key: None,
+        relayed: None,
     }
 }
 
