@@ -30,7 +30,7 @@ use self::job_table::JobTable;
 use self::job_thread::JobEvent;
 use super::args::CronOptions;
 use super::http::BoundAddress;
-use super::output::{CliError, io_error, report};
+use super::output::{CliError, allow_full_log, announce, io_error, report};
 use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output};
 use crate::base::Instant;
 use crate::base::text::counted;
@@ -50,6 +50,7 @@ pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
 
     match &options.group {
         Some(group) if !options.check => {
+            allow_full_log();
             let signal = serve(options, group, reaper)?;
             Ok(EarlyExit::Signal(signal).exit())
         }
@@ -86,7 +87,7 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
     let mut jobs = JobTable::new(options, &shards, log, reaper, sender);
     jobs.load(crontab, LoadCause::Start);
     check_login(&shards)?;
-    report(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
+    announce(&format!("scheduling {} in group {group:?}", counted(job_count, "job")));
 
     let wakeups = Wakeups { events, signals };
     let signal = run_until_stopped(&mut jobs, &wakeups, file);
@@ -135,7 +136,7 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
         Ok(crontab) => {
             let job_count = crontab.jobs.len();
             jobs.load(crontab, LoadCause::Reload);
-            report(&format!("reloaded; scheduling {}", counted(job_count, "job")));
+            announce(&format!("reloaded; scheduling {}", counted(job_count, "job")));
         }
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {
             report(&format!("not reloaded, so the old jobs go on: {error}"));

@@ -10,23 +10,27 @@ mod time;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 use std::{env, thread};
 
 use clap::ValueEnum;
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Sender, bounded, unbounded};
 use env_logger::fmt::{Formatter, Target};
 use log::{Level, Record};
 
 use self::secrets::{is_secret, redact};
 use crate::base::log::WarningLimit;
+use crate::base::text::counted;
 use crate::base::{Instant, escape_controls, locked, unix_us};
 use crate::election::{Error, ErrorKind};
 
 pub(crate) use json::JsonObject;
 pub(crate) use layout::Layout;
 pub(crate) use time::{time_of_day, utc_time};
+
+static IS_FULL_LOG: AtomicBool = AtomicBool::new(false);
 
 /// How the lines are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,14 +92,7 @@ pub(crate) fn io_error(action: &str, error: &io::Error) -> CliError {
 /// `RUST_LOG` is applied on top of `level`, so a value that is empty or meant for the user's command hides no warnings.
 pub(crate) fn start_log(level: &str) {
     let format = |out: &mut Formatter, record: &Record<'_>| {
-        let time = time_of_day(unix_us(SystemTime::now()));
-        let level = if record.level() == Level::Warn { "warning" } else { record.level().as_str() };
-        writeln!(
-            out,
-            "{time} {:<9} {}",
-            level.to_lowercase(),
-            escape_controls(&redact(record.args().to_string()))
-        )
+        out.write_all(log_line(record.level(), &record.args().to_string()).as_bytes())
     };
     // env_logger prints a filter that it cannot parse.
     let filters = env::var("RUST_LOG").ok().filter(|filters| !is_secret(filters)).unwrap_or_default();
@@ -109,7 +106,17 @@ pub(crate) fn start_log(level: &str) {
         .ok();
 }
 
-/// Standard error, which a thread of its own writes: nothing may hang because nobody reads it. What finds no room is lost.
+/// For a process that stays up. At the level info, it keeps a *full log*: each scheduled run has its lines, and all
+/// messages have the log's format. Otherwise they keep the format that scripts know.
+pub(crate) fn allow_full_log() {
+    IS_FULL_LOG.store(log::log_enabled!(target: log_targets::RUNS, Level::Info), Ordering::Relaxed);
+}
+
+pub(crate) fn is_full_log() -> bool {
+    IS_FULL_LOG.load(Ordering::Relaxed)
+}
+
+/// Standard error, which a thread of its own writes: nothing may hang because nobody reads it. What finds no room is only counted.
 struct StandardError;
 
 struct QueuedText {
@@ -119,26 +126,37 @@ struct QueuedText {
 }
 
 impl StandardError {
-    /// How many texts wait for a slow reader.
-    const MAX_WAITING: usize = 100;
+    /// How many texts wait for a slow reader. All jobs of a crontab may have a line at once.
+    const MAX_WAITING: usize = 10_000;
     /// How long the end of the program waits for the last ones.
     const LIMIT: Duration = Duration::from_secs(1);
 
     fn send(text: Vec<u8>, written: Option<Sender<()>>) {
         static QUEUE: OnceLock<Sender<QueuedText>> = OnceLock::new();
+        static DROPPED: AtomicUsize = AtomicUsize::new(0);
         let queue = QUEUE.get_or_init(|| {
-            let (queue, texts) = bounded(Self::MAX_WAITING);
+            let (queue, texts) = unbounded();
             let write = move || {
-                for QueuedText { text, written } in texts {
+                for QueuedText { text, written } in &texts {
                     // Without standard error, the exit status alone has to do.
                     io::stderr().write_all(&text).ok();
+                    if texts.is_empty()
+                        && let count @ 1.. = DROPPED.swap(0, Ordering::Relaxed)
+                    {
+                        let loss = format!("dropped {} that nobody read in time", counted(count, "message"));
+                        io::stderr().write_all(message_line(Level::Warn, &loss).as_bytes()).ok();
+                    }
                     drop(written);
                 }
             };
             thread::Builder::new().name("tr-stderr".to_owned()).spawn(write).ok();
             queue
         });
-        queue.try_send(QueuedText { text, written }).ok();
+        if queue.len() < Self::MAX_WAITING {
+            queue.send(QueuedText { text, written }).ok();
+        } else {
+            DROPPED.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -160,12 +178,31 @@ pub(crate) fn flush_messages() {
     written.recv_timeout(StandardError::LIMIT).ok();
 }
 
-/// Prints a message on standard error.
+/// Prints a warning on standard error, whatever the log's level.
 pub(crate) fn report(message: &str) {
-    StandardError::send(
-        format!("taskrunner: {}\n", escape_controls(&redact(message.to_owned()))).into_bytes(),
-        None,
-    );
+    report_at(Level::Warn, message);
+}
+
+/// The same for a normal event.
+pub(crate) fn announce(message: &str) {
+    report_at(Level::Info, message);
+}
+
+fn report_at(level: Level, message: &str) {
+    StandardError::send(message_line(level, message).into_bytes(), None);
+}
+
+fn message_line(level: Level, message: &str) -> String {
+    if is_full_log() {
+        return log_line(level, message);
+    }
+    format!("taskrunner: {}\n", escape_controls(&redact(message.to_owned())))
+}
+
+fn log_line(level: Level, message: &str) -> String {
+    let time = time_of_day(unix_us(SystemTime::now()));
+    let level = if level == Level::Warn { "warning" } else { level.as_str() };
+    format!("{time} {:<9} {}\n", level.to_lowercase(), escape_controls(&redact(message.to_owned())))
 }
 
 /// Prints an error that many jobs can have, or one job many times: the first of its kind, and then one a minute with a count.
@@ -182,7 +219,7 @@ pub(crate) fn report_repeated(kind: &str, message: &str) {
 
 /// Prints a message on standard error, and returns the exit status.
 pub(crate) fn exit_with(message: &str, status: u8) -> ExitCode {
-    report(message);
+    report_at(Level::Error, message);
     flush_messages();
     ExitCode::from(status)
 }

@@ -21,7 +21,7 @@ mod writes;
 
 pub(crate) use self::ending::RunEnding;
 pub(crate) use self::leading::{HandOver, NextStep, Work};
-pub(crate) use self::running::Start;
+pub(crate) use self::running::{Start, run_name};
 pub(crate) use self::state::{
     Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult, Timetable,
 };

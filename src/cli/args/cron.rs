@@ -123,6 +123,8 @@ SIGHUP reloads the file. If it has an error, the old jobs go on.
 SIGTERM hands the idle jobs over, and lets the running ones finish. SIGINT or a
 second signal stops them, and another machine repeats those runs.
 
+Set RUST_LOG=info to log the start and the end of each run.
+
 Exit status:
   0        --check found no error
   1        Redis refused the login, or the system refused a resource

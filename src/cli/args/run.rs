@@ -196,7 +196,7 @@ command must not daemonize or prompt on the terminal.
 
 The command gets its group in TASKRUNNER_GROUP, its fencing token in
 TASKRUNNER_TOKEN and, with a schedule, the due time in TASKRUNNER_DUE.
-Set RUST_LOG=info to log when this machine becomes the leader.
+Set RUST_LOG=info to log each change of leadership and each scheduled run.
 
 Exit status: the command's own, or
   0         this period's run is already done (with --once-per)

@@ -15,7 +15,7 @@ use self::once::Period;
 use crate::cli::args::RunOptions;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;
-use crate::cli::output::{io_error, report};
+use crate::cli::output::{allow_full_log, io_error, is_full_log, report};
 use crate::cli::process::{
     EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
 };
@@ -49,6 +49,9 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
     let is_single_run = options.once_per.is_some() || may_give_up && !options.restart;
     let _watch =
         (!is_single_run).then(|| WorkingDirectory::find().watch("restart taskrunner to use the new one"));
+    if !is_single_run {
+        allow_full_log();
+    }
 
     let period =
         options.once_per.map(|period| Period::request(&store, group, period, &signals)).transpose()?;
@@ -76,7 +79,8 @@ fn scheduled_job(options: &RunOptions, timetable: Timetable, log: RunLog) -> Sch
     let digest =
         if options.schedule.commands_differ { String::new() } else { command_digest(&options.command) };
     let definition = Definition { timetable, digest, listing: Listing::default(), is_stopping: false };
-    ScheduledJob::new(definition, String::new(), options.lease.ttl, log)
+    let prefix = if is_full_log() { format!("{}: ", options.target.group) } else { String::new() };
+    ScheduledJob::new(definition, prefix, options.lease.ttl, log)
 }
 
 fn invocation(options: &RunOptions) -> Invocation {

@@ -12,7 +12,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use super::crontab::{Crontab, read_file};
 use super::lint::report_warnings;
 use crate::cli::args::CronOptions;
-use crate::cli::output::{CliError, io_error, report};
+use crate::cli::output::{CliError, announce, io_error, report};
 use crate::cli::process::Reaper;
 use crate::cli::release_link::{DirectoryWatch, WorkingDirectory, is_other_directory, is_working_directory};
 
@@ -67,7 +67,7 @@ impl<'a> CrontabFile<'a> {
         let old_paths = mem::replace(&mut self.directory, WorkingDirectory::find());
         let loaded = self.load();
         if loaded.is_ok() {
-            report(&format!(
+            announce(&format!(
                 "{} leads to another directory, in which jobs start from now on",
                 link.display()
             ));

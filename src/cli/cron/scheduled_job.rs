@@ -2,15 +2,17 @@
 //! planner, and writes what that has decided.
 //!
 //! This file has the quick steps between runs. [perform] takes a run from its start to its record, and [watch] follows the
-//! record meanwhile.
+//! record meanwhile. [lines] logs its start and its end.
 
+mod lines;
 mod perform;
 mod watch;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
-use crate::cli::output::{report, report_repeated};
+use crate::cli::output::{announce, report, report_repeated};
 use crate::election::{Error, Leadership, LockoutWatch, is_record_inaccessible};
 use crate::jobs::RunLog;
 use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
@@ -19,6 +21,11 @@ use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// The pause after each of the first failed Redis calls in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Fewer failed calls in a row may be just an idle connection that the server has closed.
+const QUIET_CALLS: u32 = 2;
+
+/// Whether the log has said that jobs are waiting for Redis, and not yet that it is back. All jobs share one connection.
+static IS_WAITING: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone)]
 pub(crate) struct ScheduledJob {
@@ -26,6 +33,8 @@ pub(crate) struct ScheduledJob {
     pub(super) log: RunLog,
     /// The detail of the last run on this machine that did not succeed.
     pub(super) last_error: String,
+    /// The job's last run, if its term has ended without a result.
+    abandoned: Option<RunRecord>,
     /// The start of its messages.
     prefix: String,
     ttl: Duration,
@@ -49,6 +58,7 @@ impl ScheduledJob {
             planner: Planner::new(definition),
             log,
             last_error: String::new(),
+            abandoned: None,
             prefix,
             ttl,
             token: 0,
@@ -116,6 +126,8 @@ impl ScheduledJob {
             self.last_error = run.detail_with_last_line();
         }
 
+        self.abandoned = status.last_run.clone().filter(|run| run.outcome == RunOutcome::Abandoned);
+
         let history = self.history_for(&status)?;
         let mut alias_records = Vec::new();
         for name in self.planner.aliases() {
@@ -140,6 +152,9 @@ impl ScheduledJob {
         }
         for message in &effects.messages {
             self.say(message);
+        }
+        for message in &effects.announcements {
+            self.announce(message);
         }
 
         self.planner = planner;
@@ -185,6 +200,9 @@ impl ScheduledJob {
     fn check_call<T>(&mut self, leadership: &Leadership, result: Result<T, Error>) -> Option<T> {
         let error = match result {
             Ok(value) => {
+                if self.failed_calls.is_some_and(|failed| failed.count >= QUIET_CALLS) {
+                    announce_end_of_wait();
+                }
                 self.failed_calls = None;
                 return Some(value);
             }
@@ -200,8 +218,8 @@ impl ScheduledJob {
             // Renewals succeed, so nothing else would let another machine try.
             self.say_repeated("stepping down, because the schedule cannot continue", &error);
             leadership.step_down();
-        } else if leadership.is_valid() && failed.count >= 2 {
-            // A single failure may be just an idle connection that the server has closed.
+        } else if leadership.is_valid() && failed.count >= QUIET_CALLS {
+            note_wait_for_redis();
             self.say_repeated("the schedule is waiting for Redis", &error);
         }
         None
@@ -215,10 +233,25 @@ impl ScheduledJob {
         report(&format!("{}{message}", self.prefix));
     }
 
+    fn announce(&self, message: &str) {
+        announce(&format!("{}{message}", self.prefix));
+    }
+
     /// All jobs of a crontab have the same Redis errors, so those of one kind are counted together.
     fn say_repeated(&self, what: &str, error: &Error) {
         let kind = format!("{what}: {:?}", error.kind());
         report_repeated(&kind, &format!("{}{what}: {error}", self.prefix));
+    }
+}
+
+pub(super) fn note_wait_for_redis() {
+    IS_WAITING.store(true, Ordering::Relaxed);
+}
+
+/// Only the first job that reaches Redis again says so.
+pub(super) fn announce_end_of_wait() {
+    if IS_WAITING.swap(false, Ordering::Relaxed) {
+        announce("Redis is back, so the schedule continues");
     }
 }
 

@@ -9,4 +9,5 @@ pub(crate) const HTTP_INSTANCE: &str = "taskrunner::http::instance";
 pub(crate) const HTTP_JOB_METRICS: &str = "taskrunner::http::job_metrics";
 pub(crate) const OUTPUT: &str = "taskrunner::output";
 pub(crate) const QUEUE_WARNINGS: &str = "taskrunner::queue::warnings";
+pub(crate) const RUNS: &str = "taskrunner::runs";
 pub(crate) const WRITER: &str = "taskrunner::writer";

@@ -60,6 +60,11 @@ impl Warnings {
         self.log_as(Topic::Store(error.operation(), error.kind()), error);
     }
 
+    /// Logs the end of an outage.
+    pub(crate) fn log_recovery(&self, group: &str, failing_since: Instant) {
+        log::info!("group {group:?}: Redis is back after {:.1?}", failing_since.elapsed());
+    }
+
     /// Logs a warning, or only a debug message if the topic has had a warning recently.
     pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
         let warning = locked(&self.topics).count(topic, Instant::now());

@@ -322,7 +322,12 @@ impl Coordinator {
         let mut state = self.state.lock();
         match result {
             Ok(reply) => {
-                state.totals.status.failing_since = None;
+                let failing_since = state.totals.status.failing_since.take();
+                drop(state);
+
+                if let Some(since) = failing_since {
+                    self.runtime.warnings.log_recovery(self.runtime.group.name(), since);
+                }
                 Ok(reply)
             }
             Err(error) => {

@@ -79,7 +79,7 @@ impl Planner {
         if let Some((name, _)) = older_term {
             if !self.term.has_waited {
                 self.term.has_waited = true;
-                effects.messages.push(format!(
+                effects.announcements.push(format!(
                     "waiting until no machine has this job under the name {name}, in its file or still running"
                 ));
             }
@@ -90,7 +90,7 @@ impl Planner {
             aliases.filter(|(_, alias)| alias.schedule.is_some() && recency(alias) >= recency(record));
         let (name, _) = later.max_by_key(|(_, alias)| recency(alias))?;
         effects.writes.push(Write::Adopt(name.clone()));
-        effects.messages.push(format!("continuing the history of {name}"));
+        effects.announcements.push(format!("continuing the history of {name}"));
         // The next decision needs the adopted record.
         Some(NextStep::Sleep(Duration::ZERO))
     }
@@ -188,11 +188,13 @@ impl Planner {
         }
 
         let earlier_runs = history.iter().filter(|run| run.due == Some(due));
+        let attempt = earlier_runs.clone().count() + 1;
         let failures = earlier_runs.clone().filter(|run| run.has_failed()).count();
         let abandoned = earlier_runs.filter(|run| run.outcome == RunOutcome::Abandoned).count();
         NextStep::Work(Work::Run(Some(DueRun {
             due,
             done_until,
+            attempt,
             has_retry: failures < timetable.retries as usize,
             is_hopeless: abandoned >= MAX_ABANDONED,
         })))
@@ -252,7 +254,9 @@ impl Planner {
             && !self.term.is_announced
         {
             self.term.is_announced = true;
-            effects.messages.push(format!("this instance leads; the next run is due at {}", rfc3339(due)));
+            effects
+                .announcements
+                .push(format!("this instance leads; the next run is due at {}", rfc3339(due)));
         }
         NextStep::Sleep(next_run_in.saturating_add(TICK))
     }

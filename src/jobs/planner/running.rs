@@ -287,6 +287,6 @@ impl Planner {
     }
 }
 
-pub(super) fn run_name(due: Option<SystemTime>) -> String {
+pub(crate) fn run_name(due: Option<SystemTime>) -> String {
     due.map_or_else(|| "the requested run".to_owned(), |due| format!("the run due at {}", rfc3339(due)))
 }

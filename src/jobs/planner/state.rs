@@ -59,7 +59,10 @@ pub(crate) struct Decision<T> {
 #[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) writes: Vec<Write>,
+    /// Warnings.
     pub(crate) messages: Vec<String>,
+    /// Messages about normal events.
+    pub(crate) announcements: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -112,6 +115,8 @@ pub(crate) struct DueRun {
     pub(crate) due: SystemTime,
     /// The run also stands in for the missed due times up to this one.
     pub(crate) done_until: SystemTime,
+    /// Counts the runs for this due time from 1, as far back as the history goes.
+    pub(crate) attempt: usize,
     /// Whether a failure will be retried.
     pub(super) has_retry: bool,
     /// It has lost its machine too often to be started again.

@@ -8,6 +8,7 @@ mod failures;
 mod files;
 mod isolation;
 mod jobs;
+mod logs;
 mod operating;
 mod outages;
 mod probes;
@@ -60,8 +61,14 @@ impl CronFixture {
 
     /// Starts a machine that runs the file `crontab`.
     fn cron(&self, name: &str, flags: &[&str]) -> Process {
-        let args = ["cron", "--group", "shop", "--wait", "100ms", "--name", name, "crontab"];
-        Process::capture(self.command(&args).args(flags))
+        Process::capture(&mut self.cron_command(name, flags))
+    }
+
+    fn cron_command(&self, name: &str, flags: &[&str]) -> Command {
+        let mut command =
+            self.command(&["cron", "--group", "shop", "--wait", "100ms", "--name", name, "crontab"]);
+        command.args(flags);
+        command
     }
 
     /// Runs `taskrunner` to its end, checks its exit status, and returns what it has printed.
@@ -147,13 +154,18 @@ impl JobFixture {
     }
 
     pub(crate) fn start(&self, name: &str, flags: &[&str]) -> Process {
+        Process::capture(&mut self.command(name, flags))
+    }
+
+    fn command(&self, name: &str, flags: &[&str]) -> Command {
         if self.mode == Mode::Cron {
-            return self.fleet.cron(name, flags);
+            return self.fleet.cron_command(name, flags);
         }
         let mut command = self.fleet.command(&["run", "--group", self.group, "--every", self.every]);
         command.args(["--capture", "--wait", "100ms", "--name", name]).args(flags);
         command.args(self.options.split_whitespace().map(|option| format!("--{option}")));
-        Process::capture(command.args(["--", "sh", "job.sh"]))
+        command.args(["--", "sh", "job.sh"]);
+        command
     }
 
     /// Starts the only machine, and waits until it takes requests.

@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use crate::base::Instant;
 use crate::cli::args::RunOptions;
-use crate::cli::output::{CliError, report};
+use crate::cli::output::{CliError, announce};
 use crate::cli::process::{
     CHECK_INTERVAL, EarlyExit, Holder, KEEPER_ALLOWANCE, Signals, Term, report_unless_logged,
 };
@@ -85,7 +85,7 @@ impl<'a> Candidate<'a> {
                 && let Some(explanation) = self.explain(&status)
                 && explained.as_ref() != Some(&explanation)
             {
-                report(explained.insert(explanation));
+                announce(explained.insert(explanation));
             }
             let pause = give_up_at
                 .checked_duration_since(Instant::now())

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::slot::SlotState;
 use super::{JobTable, PollResult, ROUND};
 use crate::base::{Instant, since_epoch};
-use crate::cli::cron::scheduled_job::pause_after_redis_errors;
+use crate::cli::cron::scheduled_job::{announce_end_of_wait, note_wait_for_redis, pause_after_redis_errors};
 use crate::cli::output::report_repeated;
 use crate::election::{Error, LockoutWatch, is_record_inaccessible};
 use crate::jobs::crontab::CrontabRecord;
@@ -24,6 +24,9 @@ impl JobTable<'_> {
         let was_last_resort = self.is_last_resort;
         let result = match self.sync_record() {
             Ok(record) => {
+                if self.failed_polls >= QUIET_POLLS {
+                    announce_end_of_wait();
+                }
                 self.failed_polls = 0;
                 self.lockout.reset();
                 self.volunteer_if_asked(&record);
@@ -85,6 +88,7 @@ impl JobTable<'_> {
     fn count_failed_poll(&mut self, error: &Error) {
         self.failed_polls = self.failed_polls.saturating_add(1);
         if self.failed_polls >= QUIET_POLLS {
+            note_wait_for_redis();
             let what = "the jobs are waiting for Redis";
             report_repeated(&format!("{what}: {:?}", error.kind()), &format!("{what}: {error}"));
         }

@@ -60,9 +60,7 @@ impl ScheduledJob {
             Start::RunCommand => self.run_command(&active, term, executor)?,
             Start::OnlyRecord(finished) => finished,
         };
-        if let Some(message) = &finished.message {
-            self.say(message);
-        }
+        self.log_end(&active, &finished);
 
         if finished.result.outcome == RunOutcome::Interrupted {
             record_interruption(&active, &finished, term, executor)?;
@@ -106,6 +104,7 @@ impl ScheduledJob {
             background.make_way_for(&self.planner.definition().timetable.schedule, done_until, started_at);
         }
 
+        self.log_start(active);
         match self.execute_and_watch(active, term, executor) {
             Ok((ending, result)) => {
                 // The shell may have exited since the last poll of the watch.
@@ -113,6 +112,7 @@ impl ScheduledJob {
                 Ok(self.planner.ended(ending, result))
             }
             Err(error) => {
+                self.log_supervision_failure(active);
                 if let CliError::Runtime(why) = &error {
                     executor.try_record_end(term, active.record, &self.planner.supervision_failed(why));
                 }

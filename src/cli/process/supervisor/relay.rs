@@ -10,7 +10,7 @@ use signal_hook::consts::SIGTERM;
 use super::observed::Observed;
 use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::base::Instant;
-use crate::cli::output::report;
+use crate::cli::output::announce;
 use crate::cli::process::background::BackgroundLimit;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
 use crate::cli::process::link::KeeperLink;
@@ -192,7 +192,7 @@ impl<'a> Relay<'a> {
         // A run that began while this machine was stopping gets only the rest of `--finish`.
         let left = invocation.finish_by.map_or(invocation.finish, |end| end.time_left());
         let whole_millis = Duration::new(left.as_secs(), left.subsec_millis() * 1_000_000);
-        report(&format!(
+        announce(&format!(
             "{}letting the run finish for up to {}; another signal stops it",
             invocation.message_prefix(),
             format_duration(whole_millis)

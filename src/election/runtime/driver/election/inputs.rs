@@ -282,7 +282,12 @@ impl Election {
         }
 
         self.shared.measure(|measurements| measurements.answered(round_trip));
-        self.shared.update_status(|status| status.failing_since = None);
+        let mut failing_since = None;
+        self.shared.update_status(|status| failing_since = status.failing_since.take());
+        // The coordinator logs it once for all shards.
+        if let Some(since) = failing_since.filter(|_| !self.group().is_shard()) {
+            self.handle.warnings.log_recovery(self.group().name(), since);
+        }
     }
 
     /// Counts a failed operation, and shows in the status that the store is failing. A failed renewal that will be
