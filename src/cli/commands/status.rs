@@ -17,6 +17,7 @@ use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
 const NAME_WIDTH: usize = 9;
+/// Not for jobs, which Go instances do not run.
 const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
@@ -40,8 +41,8 @@ pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
 /// Reports each failure that the status does not show by itself.
 fn passes_check(options: &StatusOptions, store: &RedisStore, status: &GroupStatus) -> Result<bool, CliError> {
     let is_working = match options.max_age {
-        Some(max_age) => check_last_success(status, max_age),
-        None if status.kind == Some(GroupKind::Shards) => check_holders(store, status.label())?,
+        Some(max_age) => check_last_success(store, status, max_age),
+        None if status.kind == Some(GroupKind::Shards) => check_holders(store, status)?,
         None => status.lease.leader.is_some(),
     };
     let has_standbys = match options.min_standbys {
@@ -55,18 +56,19 @@ fn passes_check(options: &StatusOptions, store: &RedisStore, status: &GroupStatu
     Ok(is_working && has_standbys && disagreement.is_none())
 }
 
-fn check_last_success(status: &GroupStatus, max_age: Duration) -> bool {
+fn check_last_success(store: &RedisStore, status: &GroupStatus, max_age: Duration) -> bool {
     if status.has_succeeded_within(max_age) {
         return true;
     }
 
     let group = status.label();
     report(&match status.kind {
-        Some(GroupKind::Shards) => {
+        Some(GroupKind::Shards) if is_crontab(store, status) => {
             format!(
-                "--max-age does not apply to group {group:?}, which has shards; name a job of a crontab as GROUP/JOB"
+                "--max-age does not apply to group {group:?}, which is a crontab; name a job as GROUP/JOB"
             )
         }
+        Some(GroupKind::Shards) => format!("--max-age does not apply to group {group:?}, which has shards"),
         Some(GroupKind::Queue) if status.last_run.is_none() => {
             format!(
                 "--max-age does not apply to group {group:?}, which is a task queue; use `taskrunner problems`"
@@ -87,13 +89,15 @@ fn check_last_success(status: &GroupStatus, max_age: Duration) -> bool {
     false
 }
 
-fn check_holders(store: &RedisStore, group: &str) -> Result<bool, CliError> {
+fn check_holders(store: &RedisStore, status: &GroupStatus) -> Result<bool, CliError> {
+    let group = status.label();
     let found = inspect_shards(store, group)?;
     // Instances that only route requests know no shards. One that is stopping is no candidate, but may still hold them all.
     let is_served = !found.shards.is_empty() || found.members.iter().any(|member| member.is_candidate);
     let is_held = is_served && found.shards.iter().all(|shard| shard.leader.is_some());
     if !is_held {
-        report(&format!("not every shard of group {group:?} has a holder"));
+        let part = if is_crontab(store, status) { "job" } else { "shard" };
+        report(&format!("not every {part} of group {group:?} has a holder"));
     }
     Ok(is_held)
 }
@@ -105,8 +109,14 @@ fn check_standbys(store: &RedisStore, status: &GroupStatus, required: usize) -> 
         let job = jobs.iter().find(|job| job.key == status.lease.key);
         (job.map_or(0, |job| job.standbys), "start another machine that has this job")
     } else if status.kind == Some(GroupKind::Shards) {
-        let rule = "the remaining instances must be able to hold every shard or job";
+        let rule = if is_crontab(store, status) {
+            "the remaining machines must have every job"
+        } else {
+            "the remaining instances must be able to hold every shard"
+        };
         (inspect_shards(store, group)?.standbys(), rule)
+    } else if status.kind == Some(GroupKind::Job) {
+        (status.standbys.len(), "start it on another machine")
     } else {
         (status.standbys.len(), UNCOUNTED)
     };
@@ -121,13 +131,15 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
     let GroupStatus { lease, now, .. } = status;
     let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
     let remaining_ms = lease.remaining.map(millis);
+    let has_jobs = crontab.is_some() || status.kind == Some(GroupKind::Shards) && is_crontab(store, status);
     let mut fields = vec![("group", status.label().to_owned()), ("key", key_text(&lease.key))];
     match &lease.leader {
         None if crontab.is_some_and(|it| !it.machines.is_empty()) => {
             fields.push(("holder", "one for each job; see below".to_owned()));
         }
         None if crontab.is_none() && status.kind == Some(GroupKind::Shards) => {
-            fields.push(("holder", "each shard or job has its own lease".to_owned()));
+            let part = if has_jobs { "job" } else { "shard" };
+            fields.push(("holder", format!("each {part} has its own lease")));
         }
         None => {
             fields.push(("holder", "nobody".to_owned()));
@@ -154,7 +166,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         fields.push(("last run", format!("{} on {}", past(run.started_at), instance_name(&run.instance))));
         fields.push(("result", outcome(run) + &took));
     }
-    if status.kind == Some(GroupKind::Job) || status.last_run.is_some() {
+    if (status.kind == Some(GroupKind::Job) || status.last_run.is_some()) && !may_be_service(status) {
         fields.push(("succeeded", status.last_success.map_or_else(|| "never".to_owned(), past)));
     }
     fields.extend(status.schedule.clone().map(|schedule| ("schedule", schedule)));
@@ -164,17 +176,35 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
     );
     if status.exists && status.lists_standbys() {
-        fields.push(("standbys", format!("{} ({UNCOUNTED})", standby_count(status))));
+        let caveat =
+            if status.kind == Some(GroupKind::Job) { String::new() } else { format!(" ({UNCOUNTED})") };
+        fields.push(("standbys", standby_count(status) + &caveat));
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }
     if status.kind == Some(GroupKind::Shards) {
-        fields.push(("note", "this group has shards; `taskrunner shards` shows who holds them".to_owned()));
+        let note = if has_jobs {
+            "this group is a crontab; `taskrunner shards` shows each job's lease"
+        } else {
+            "this group has shards; `taskrunner shards` shows who holds them"
+        };
+        fields.push(("note", note.to_owned()));
     } else if !status.exists && crontab.is_none() {
         fields.push(("note", why_missing(store, status)));
     }
     let mut lines = Layout::of_stdout().fields(NAME_WIDTH, &fields);
     lines.extend(crontab.into_iter().flat_map(crontab_tables));
     lines
+}
+
+/// A service runs until it is stopped, so it needs no success.
+fn may_be_service(status: &GroupStatus) -> bool {
+    let has_schedule = status.schedule.is_some() || status.next_due.is_some();
+    let is_open_ended = status.last_run.as_ref().is_some_and(|run| run.due.is_none() && !run.has_failed());
+    !has_schedule && is_open_ended && status.last_success.is_none()
+}
+
+fn is_crontab(store: &RedisStore, status: &GroupStatus) -> bool {
+    read_crontab(store, &status.lease.key).is_some()
 }
 
 /// Explains a status that does not exist. A sharded group has none once its last instance has stopped cleanly.
@@ -192,7 +222,7 @@ pub(super) fn why_missing(store: &RedisStore, status: &GroupStatus) -> String {
 pub(super) fn crontab_of(store: RedisStore, status: &GroupStatus) -> Option<CrontabView> {
     // A crontab whose machines have all stopped cleanly has no status of its own.
     let may_be_crontab = status.kind == Some(GroupKind::Shards) || !status.exists;
-    if !may_be_crontab || read_crontab(&store, &status.lease.key).is_none() {
+    if !may_be_crontab || !is_crontab(&store, status) {
         return None;
     }
     let monitor = Monitor::new(store);

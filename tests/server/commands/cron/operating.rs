@@ -101,3 +101,22 @@ fn resign_and_status_know_who_holds_the_jobs_of_a_crontab() {
     wait_until(|| job.status().lease.leader.is_none());
     job.fleet.exits(&["status", "--group", "shop", "--check"], 3);
 }
+
+#[test]
+fn status_describes_a_crontab_a_job_and_a_service_in_their_own_words() {
+    let job = JobFixture::new(Mode::Cron, "", "true");
+    let _machine = job.lead(&[]);
+    let _service = Process::capture(&mut job.fleet.command(&["run", "--group", "api", "--", "sleep", "600"]));
+    wait_until(|| job.fleet.status("api").last_run.is_some());
+    let status = |line: &str, code| job.fleet.exits(&Vec::from_iter(line.split(' ')), code);
+
+    let crontab = status("status --group shop", 0)
+        + &status("status --group shop --check --max-age 1h --min-standbys 1", 3);
+    assert_has(&crontab, &["is a crontab"]);
+    assert!(!crontab.replace("`taskrunner shards`", "").contains("shard"), "{crontab}");
+
+    assert_has(&status("status --group shop/backup", 0), &["succeeded  never"]);
+    let service = status("status --group api --check --min-standbys 1", 3);
+    assert_has(&service, &["running for", "standbys   0\n"]);
+    assert!(!service.contains("never") && !service.contains("Go "), "{service}");
+}
