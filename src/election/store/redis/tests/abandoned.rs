@@ -5,6 +5,7 @@
 
 use std::io::Read;
 
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 
 use super::*;
@@ -29,6 +30,15 @@ fn after_a_win() -> (Box<dyn Session>, Peer) {
     (session, server.join().expect("the server"))
 }
 
+/// Waits without reading. A process that another test is starting shares the client's socket until its `exec`. That
+/// delays the close, and reading would let the rest of the script through meanwhile.
+fn wait_for_reset(peer: &Peer) {
+    let mut sockets = [PollFd::new(&peer.stream, PollFlags::HUP)];
+    let timeout = LONG.try_into().expect("a timeout");
+    let ready = rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&timeout)));
+    assert_eq!(ready, Ok(1), "the connection was not reset");
+}
+
 #[test]
 fn an_abandoned_release_still_arrives_but_an_attempt_does_not() {
     for (actions, arrives) in [(&[RELEASE][..], true), (&[ATTEMPT], false), (&[ATTEMPT, RELEASE], false)] {
@@ -40,6 +50,9 @@ fn an_abandoned_release_still_arrives_but_an_attempt_does_not() {
             peer.stream.peek(&mut [0]).expect("the request begins");
             deadline.shorten(Instant::now());
         });
+        if !arrives {
+            wait_for_reset(&peer);
+        }
         assert_eq!(peer.command().is_some(), arrives, "{actions:?}");
     }
 }
