@@ -27,6 +27,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use redis::{Cmd, Parser, Value, cmd};
 use rustix::net::{self as sys, AddressFamily, SocketAddrUnix, SocketType};
 pub(crate) use servers::CAP;
+use servers::Uninterrupted;
 
 pub(crate) use super::subscription::message;
 use super::*;
@@ -63,7 +64,7 @@ impl Peer {
 
     /// The next command's words; none when the client has closed.
     pub(crate) fn command(&mut self) -> Option<Vec<String>> {
-        match self.parser.parse_value(&mut self.stream).ok()? {
+        match self.parser.parse_value(Uninterrupted(&self.stream)).ok()? {
             Value::Array(words) => {
                 Some(words.iter().map(|word| redis::from_redis_value_ref(word).expect("text")).collect())
             }
@@ -75,6 +76,11 @@ impl Peer {
         let words = self.command().unwrap_or_else(|| panic!("the client closed instead of {name}"));
         assert_eq!(words[0], name);
         words
+    }
+
+    /// Waits until a request begins, and reads none of it.
+    pub(crate) fn wait_for_request(&self) {
+        Uninterrupted(&self.stream).peek(&mut [0]).expect("a request");
     }
 
     /// Sends it; the client may have closed already.

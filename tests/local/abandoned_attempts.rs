@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::Command;
 
-use harness::{CAP, Process};
+use harness::{CAP, Process, Uninterrupted};
 use redis::{Parser, Value};
 use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size, set_socket_timeout};
 
@@ -24,16 +24,16 @@ fn the_kernel_does_not_deliver_the_attempt_of_a_killed_process() {
     // Its other connection subscribes to release notifications.
     let attempt = listener.incoming().take(20).find_map(|stream| {
         let mut stream = stream.expect("it connects");
-        Parser::new().parse_value(&stream).ok()?;
+        Parser::new().parse_value(Uninterrupted(&stream)).ok()?;
         stream.write_all(HELLO).ok()?;
         let mut start = [0; 20];
-        stream.peek(&mut start).ok()?;
+        Uninterrupted(&stream).peek(&mut start).ok()?;
         String::from_utf8_lossy(&start).contains("EVAL").then_some(stream)
     });
     let attempt = attempt.expect("it sends an attempt");
     instance.kill();
     assert!(
-        !matches!(Parser::new().parse_value(&attempt), Ok(Value::Array(_))),
+        !matches!(Parser::new().parse_value(Uninterrupted(&attempt)), Ok(Value::Array(_))),
         "the whole attempt has arrived"
     );
 }

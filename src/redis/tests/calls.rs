@@ -221,7 +221,7 @@ fn the_commands_of_a_request_that_was_sent_in_part_are_known_not_to_be_sent_if_t
     let (done, wait) = unbounded::<()>();
     let (url, server) = serve(move |listener| {
         let peer = Peer::shake_hands(&listener);
-        peer.stream.peek(&mut [0]).expect("the request");
+        peer.wait_for_request();
         begins.send(()).expect("the test waits");
         // Nothing is read of a request that is larger than the buffers of both sides.
         wait.recv().ok();

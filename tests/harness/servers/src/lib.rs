@@ -8,6 +8,7 @@
 
 pub mod cases;
 pub mod rounds;
+mod uninterrupted;
 pub mod wait;
 
 #[cfg(unix)]
@@ -31,6 +32,7 @@ pub mod server;
 
 pub use cases::cases;
 pub use rounds::rounds;
+pub use uninterrupted::Uninterrupted;
 pub use wait::{BULK_CAP, CAP, eventually, wait_until};
 #[cfg(unix)]
 pub use {

@@ -47,7 +47,7 @@ fn an_abandoned_release_still_arrives_but_an_attempt_does_not() {
         let deadline = Deadline::new(Instant::now() + LONG, &session.waker());
         thread::scope(|scope| {
             scope.spawn(|| session.execute(&batch, &deadline));
-            peer.stream.peek(&mut [0]).expect("the request begins");
+            peer.wait_for_request();
             deadline.shorten(Instant::now());
         });
         if !arrives {
