@@ -16,7 +16,7 @@ type Served = StreamOwned<ServerConnection, TcpStream>;
 
 /// A connection over TLS, and the thread of its server, which has done its handshake.
 fn connect<T: Send + 'static>(serve: impl FnOnce(Served) -> T + Send + 'static) -> (Stream, JoinHandle<T>) {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("a good name");
     let certificate = params.self_signed(&key).expect("a certificate");
     #[allow(deprecated, reason = "the library uses this provider")]

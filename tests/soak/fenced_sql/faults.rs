@@ -107,6 +107,11 @@ pub(super) fn a_client_that_stops_reading_a_result_is_rolled_back(engine: Engine
 
 pub(super) fn writes_resume_after_a_standby_has_led_on_the_old_primary(engine: Engine) {
     let servers = Sentinels::start();
+    // A stall must neither start a failover nor abort ours.
+    let set = ["SENTINEL", "SET", MASTER, "down-after-milliseconds", "30000", "failover-timeout", "30000"];
+    for index in 0..3 {
+        assert_eq!(servers.sentinel(index).command(&set).text(), "OK");
+    }
     let mut group = Group::new(engine);
     group.add(&servers.url());
     group.next_commit();

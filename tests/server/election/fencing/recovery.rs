@@ -1,7 +1,7 @@
 //! A group whose token has fallen behind a fence gets a larger one.
 
 use harness::electors::{
-    LONG, MS, demotion, follows, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
+    LONG, MS, demotion, expect_listeners, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
 };
 use harness::{CAP, Proxy, Reply, Server, wait_until};
 use redis::pipe;
@@ -141,13 +141,15 @@ fn an_instance_that_has_led_or_followed_on_an_old_primary_has_the_leader_resign(
         let highest = leads(&winner).token();
         let witness = if has_led { winner } else { through_proxy() };
         wait_until(|| witness.status().leader.is_some());
+        expect_listeners(&mut old_primary.admin(), leader.key(), if has_led { 1 } else { 2 });
 
         proxy.retarget(primary.address());
         proxy.reset_all();
         wait_until(|| field(&primary, &leader, "resign") == Some(behind));
         witness.stop().expect("it holds nothing");
         let standby = start(&primary.url());
-        follows(&standby);
+        // The leader may already have renewed and resigned.
+        wait_until(|| standby.status().leader.is_some());
         prompt_renewal(&mut primary.admin(), leader.key(), 2);
         assert_eq!(next(&events, "demoted", demotion), (behind, Reason::Resigned));
         assert!(standby.wait_for_leadership(CAP).expect("it takes over").token() > highest);
