@@ -105,3 +105,33 @@ fn answer(
     run(script!("volunteer.lua"), &[group.lease(), group.term()], &[id.as_str(), key])?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::Instant;
+    use crate::election::model::{Action, Group, Rank};
+    use crate::election::store::redis::{RedisStore, USAGE};
+    use crate::redis::tests::{CAP, bulk, listen};
+
+    #[test]
+    fn an_answer_that_the_leases_end_cuts_short_gets_one_more_try() {
+        let (_silent, url) = listen();
+        let store = RedisStore::open(&url).expect("a good URL");
+        let connection = store.endpoint.connection(&USAGE).expect("descriptors");
+        let action =
+            Action::Acquire { attempt: 1, floor: 0, wait: CAP, rank: Rank::DEFAULT, after_outage: false };
+        let acquire = LeaseOperation::new(&Group::new("shop").expect("a good name"), action);
+
+        let mut volunteer = Volunteer::default();
+        for (request, gives_up) in [("1 ", false), ("1 ", true), ("2 ", false), ("2 ", true)] {
+            // The lease has no time left.
+            let held = Value::Array(vec![bulk("held"), bulk("leader"), Value::Int(0), bulk("7")]);
+            let mut reply = Value::Array(vec![bulk("locked_out"), bulk(request), held]);
+            let deadline = Deadline::new(Instant::now() + CAP, &connection.waker());
+            volunteer.unwrap_and_answer(&acquire, &mut reply, &connection, &deadline);
+            assert_eq!(volunteer.last_request == request, gives_up, "{request:?}");
+        }
+        assert!(volunteer.is_locked_out);
+    }
+}
