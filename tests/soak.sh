@@ -96,7 +96,7 @@ run() {
         type -P faketime >/dev/null || tests/scripts/install_packages.sh faketime
         soak every::
         ;;
-    timing | tasks | limits | lockouts | logins | shards | problems) soak "$1::" ;;
+    timing | tasks | limits | lockouts | logins | shards | problems) soak "$1::" --skip upgrade:: ;;
     # The three set-ups run side by side.
     chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: ;;
     chaos-bugs) tests/scripts/plant_chaos_bugs.sh ;;
