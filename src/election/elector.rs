@@ -475,7 +475,7 @@ impl Elector {
     /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
     /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
     /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
-    /// On a very busy machine it can take 0.7 s longer, and a slow logger or waker can add 250 ms each.
+    /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
     ///
     /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
     /// for a failover. A logger, waker or error destructor that is stuck is left behind after at most 250 ms each, and
