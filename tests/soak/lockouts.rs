@@ -125,9 +125,12 @@ impl Site {
         standby
     }
 
+    fn group(&self) -> &'static str {
+        if self.job == Job::Crontab { "shop/job" } else { "shop" }
+    }
+
     fn token(&self) -> Option<u64> {
-        let group = if self.job == Job::Crontab { "shop/job" } else { "shop" };
-        eventually(CAP, || group_status(&self.server.url(), group)).lease.leader?.token
+        eventually(CAP, || group_status(&self.server.url(), self.group())).lease.leader?.token
     }
 
     /// The address of the connection that renews the lease.
@@ -151,10 +154,10 @@ impl Site {
     fn lock_out(&self, fault: impl FnOnce()) {
         let mut admin = self.server.admin();
         let election = self.election_address();
-        // A command that could not record its result would keep its lease for a ttl, so this strikes between two runs.
-        if self.job == Job::Command {
+        // A command that could not record its result would step down after a ttl, so this strikes between two runs.
+        if matches!(self.job, Job::Command | Job::Crontab) {
             self.wait_for_run("first");
-            let last_run = || group_status(&self.server.url(), "shop").ok()?.last_run;
+            let last_run = || group_status(&self.server.url(), self.group()).ok()?.last_run;
             wait_until(|| last_run().is_some_and(|run| run.ended_at.is_some()));
         }
 
