@@ -30,17 +30,16 @@ impl RunRecord {
 
     /// The detail and the last line of the output, as in `exit status 3: disk full`.
     pub(crate) fn detail_with_last_line(&self) -> String {
-        match self.plain_output().lines().map(str::trim).rfind(|line| !line.is_empty()) {
-            Some(line) => format!("{}: {line:.100}", self.detail),
+        match self.plain_output().lines().map(last_version).rfind(|line| !line.trim().is_empty()) {
+            Some(line) => format!("{}: {:.100}", self.detail, line.trim()),
             None => self.detail.clone(),
         }
     }
 
-    /// The output without escape sequences such as colours, and without text that a terminal would overwrite.
+    /// The output without the escape sequences of a terminal, such as colours.
     pub(crate) fn plain_output(&self) -> String {
         let mut parts = self.output.split('\x1b');
-        let text = String::from_iter(parts.next().into_iter().chain(parts.map(after_escape_sequence)));
-        Vec::from_iter(text.split('\n').map(last_version)).join("\n")
+        parts.next().into_iter().chain(parts.map(after_escape_sequence)).collect()
     }
 
     pub(crate) fn duration(&self) -> Option<Duration> {
@@ -59,7 +58,17 @@ pub(crate) fn are_agents(names: &str) -> bool {
 
 /// What is left of a line that was redrawn with carriage returns or backspaces, as a progress bar is.
 fn last_version(line: &str) -> String {
-    let last = line.rsplit('\r').find(|part| !part.trim().is_empty()).unwrap_or_default();
+    let line = line.trim();
+    let last = match line.rsplit_once('\r') {
+        // A single one in mid-sentence is part of a value from a file with CRLF line ends.
+        Some((before, after))
+            if !before.contains('\r') && after.starts_with([' ', ':', ',', '.', '\'', '"', ')']) =>
+        {
+            line
+        }
+        Some((_, after)) => after,
+        None => line,
+    };
     let mut shown = String::new();
     // Backspaces at the end only move the cursor.
     for character in last.trim_end_matches('\x08').chars() {
