@@ -176,9 +176,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         status.next_due.map(|due| ("next due", format!("{} ({})", timestamp(due), until_due(due, status)))),
     );
     if status.exists && status.lists_standbys() {
-        let caveat =
-            if status.kind == Some(GroupKind::Job) { String::new() } else { format!(" ({UNCOUNTED})") };
-        fields.push(("standbys", standby_count(status) + &caveat));
+        fields.push(("standbys", standby_count(status)));
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }
     if status.kind == Some(GroupKind::Shards) {
@@ -199,7 +197,10 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
 /// A service runs until it is stopped, so it needs no success.
 fn may_be_service(status: &GroupStatus) -> bool {
     let has_schedule = status.schedule.is_some() || status.next_due.is_some();
-    let is_open_ended = status.last_run.as_ref().is_some_and(|run| run.due.is_none() && !run.has_failed());
+    let is_open_ended = status
+        .last_run
+        .as_ref()
+        .is_some_and(|run| run.due.is_none() && !run.has_failed() && run.outcome != RunOutcome::Abandoned);
     !has_schedule && is_open_ended && status.last_success.is_none()
 }
 

@@ -50,7 +50,7 @@ fn status_prints_names_and_metadata_as_text() {
     let _leader = leader(&open(&server));
     let standby = follower(instance(&open(&server), "web 2").metadata(ODD));
     let (_, text, _) = status(&server, "");
-    let lines: Vec<&str> = text.lines().skip_while(|line| !line.starts_with("standbys   1 (Go ")).collect();
+    let lines: Vec<&str> = text.lines().skip_while(|line| *line != "standbys   1").collect();
     let [_, line] = lines[..] else { panic!("{text}") };
     assert!(line.starts_with(&format!("standby    {} (seen ", standby.id())), "{line}");
     assert!(line.ends_with(r#" ago): a "b"\\n1 2 <script>\u{1b}[2J"#), "{line}");
