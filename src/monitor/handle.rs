@@ -75,7 +75,7 @@ impl Monitor {
     }
 
     /// Scans for groups, unless a slow scan was recent.
-    pub(super) fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
+    pub(crate) fn group_keys(&self) -> Result<GroupKeyList, election::Error> {
         let last_scan = || locked(&self.scanned);
         let began = Instant::now();
         if let Some((keys, expires)) = &*last_scan()

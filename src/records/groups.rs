@@ -10,7 +10,7 @@ use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::base::log;
 use crate::election::store::{IntoLeaseStore, LeaseStore};
-use crate::election::{Error, Group, standbys_by_lease};
+use crate::election::{Error, ErrorKind, Group, standbys_by_lease};
 use crate::redis::{CallError, ErrorCode};
 
 /// How many records are in memory at once. A record takes several times as much as the status that is made from it.
@@ -87,7 +87,13 @@ pub(crate) fn count_job_standbys<'a>(
         match crontabs.entry(crontab.to_owned()).or_insert_with(|| standbys_by_lease(store, crontab)) {
             Ok(counts) => status.job_standbys = Some(counts.get(&status.lease.key).copied().unwrap_or(0)),
             // A user who may read only the job's record still gets its status.
-            Err(error) => log::debug!("the standbys of {:?} are unknown: {error}", status.label()),
+            Err(error) => {
+                log::debug!("the standbys of {:?} are unknown: {error}", status.label());
+                // A server that does not answer would cost the time limit again for every crontab.
+                if error.kind() == ErrorKind::Transient {
+                    return;
+                }
+            }
         }
     }
 }

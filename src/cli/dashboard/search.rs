@@ -89,7 +89,7 @@ impl Search {
         }
         let groups = match given("group") {
             Some(group) => vec![group_status(source.store(), group)?],
-            None => source.monitor.groups()?,
+            None => source.monitor.group_keys()?.read(source.store())?,
         };
         let mut search = Self {
             filter: filter_of(link),
