@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
+use super::signals::Signals;
 use crate::base::{Backoff, Instant};
-use crate::cli::output::report_repeated;
-use crate::election::{Error, Leadership};
+use crate::cli::output::{log_targets, report_repeated};
+use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::RunLog;
 use crate::jobs::planner::RunResult;
 use crate::jobs::run_log::{EndedRun, JobChange};
@@ -16,6 +17,9 @@ use crate::lua::constants::RING_SIZE;
 use crate::records::RunRecord;
 
 const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(500), Duration::from_secs(5));
+/// How long the last result of a term may delay the exit or the handover.
+const FINISH_LIMIT: Duration = Duration::from_secs(10);
+const FINISH_PAUSE: Duration = Duration::from_millis(200);
 
 /// Writes the runs of one term, in order. Dropping it reports a result that it could not write.
 pub(crate) struct RunRecorder {
@@ -59,13 +63,27 @@ impl RunRecorder {
         self.retry_during(run)
     }
 
-    /// Records the end of the latest run. If the write fails, the next start retries it.
+    /// Records the end of the latest run. If the write fails, the next start or [`finish`](Self::finish) retries it.
     pub(super) fn end(&mut self, at: Instant, result: &RunResult) {
         if let Some(run) = self.open.back_mut() {
             run.end = Some((at, result.clone()));
         }
         // Without the lease, Redis is unreachable or would refuse. Readers then see an abandoned run.
         if !self.leadership.lease_remaining().is_zero() {
+            self.error = self.catch_up().err();
+        }
+    }
+
+    /// Waits out a short outage, since no later term can record these runs. A stop signal or the lease's end ends the wait.
+    pub(crate) fn finish(mut self, signals: &Signals) {
+        let give_up_at = Instant::now() + FINISH_LIMIT;
+        while let Some(error) = &self.error
+            && matches!(error.kind(), ErrorKind::Transient | ErrorKind::WrongNode)
+            && Instant::now() < give_up_at
+            && self.leadership.lease_remaining() > FINISH_PAUSE
+            && signals.stop_within(FINISH_PAUSE).is_none()
+        {
+            log::debug!(target: log_targets::RUNS, "trying again to record the result: {error}");
             self.error = self.catch_up().err();
         }
     }

@@ -9,12 +9,12 @@ use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::{Instant, log};
+use crate::election::Leadership;
 use crate::election::model::{Group, LEASE_PREFIX, RelayedScript};
-use crate::election::{Leadership, is_record_inaccessible};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
-    CallError, Connection, Deadline, Endpoint, ErrorCode, Outcome, Reply, Request, Usage, slot,
+    CallError, Connection, Deadline, Endpoint, ErrorClass, ErrorCode, Outcome, Reply, Request, Usage, slot,
 };
 
 const READ: &str = lua!("records/store/scripts/read_record.lua");
@@ -24,6 +24,8 @@ const WRITE_AS_HOLDER: &str = lua!("records/store/scripts/write_as_holder.lua");
 const FORGET: &str = lua!("records/store/scripts/forget.lua");
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
+/// A call that fails sooner than this was refused, and has not timed out.
+const PROMPT_FAILURE: Duration = Duration::from_millis(500);
 /// How many scripts that each read one group go into one round trip.
 const BATCH: usize = 100;
 /// How many groups one script reads. With 32 standbys each and the longest metadata, their reply has under 3 MB.
@@ -65,17 +67,24 @@ struct Fallback {
     leadership: Leadership,
     /// Whether the last read has needed it. The write that follows then does too.
     is_in_use: bool,
+    has_warned: bool,
 }
 
 impl Fallback {
-    /// Repeats a read if it has failed. If that fails too, the first error stands.
-    fn complete_read(&mut self, query: RecordQuery<'_>, reply: Reply) -> Reply {
+    /// Repeats a read if it was refused. If that fails too, the first error stands.
+    fn complete_read(&mut self, query: RecordQuery<'_>, reply: Reply, took: Duration) -> Reply {
         let was_in_use = mem::take(&mut self.is_in_use);
         let Err(error) = reply else { return reply };
+        if error.code().is_none() && took >= PROMPT_FAILURE {
+            // Redis may hang. A timeout would close the election's connection, which may be the last one that works.
+            return Err(error);
+        }
         let Some(value) = self.call(READ, query.arguments()) else { return Err(error) };
 
         self.is_in_use = true;
-        if !was_in_use && is_record_inaccessible(&error) {
+        // One failed connect is not worth a mail from cron.
+        if !self.has_warned && (was_in_use || error.class() == ErrorClass::Permanent) {
+            self.has_warned = true;
             log::warn!("runs are recorded over the election's connection, because a new one fails: {error}");
         }
         Ok(value)
@@ -132,7 +141,8 @@ impl RecordSession for RedisRecords {
 
     #[cfg(feature = "cli")]
     fn fall_back_on(&mut self, leadership: &Leadership) {
-        self.fallback = Some(Fallback { leadership: leadership.clone(), is_in_use: false });
+        self.fallback =
+            Some(Fallback { leadership: leadership.clone(), is_in_use: false, has_warned: false });
     }
 
     fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {
@@ -247,9 +257,10 @@ impl RedisRecords {
             for group in batch.chunks(1) {
                 request.add(&query.command(group));
             }
+            let began = Instant::now();
             for (lease, mut reply) in batch.iter().zip(self.send(&request)) {
                 if let Some(fallback) = self.fallback_for(lease) {
-                    reply = fallback.complete_read(query, reply);
+                    reply = fallback.complete_read(query, reply, began.elapsed());
                 }
                 records.push(self.parse_records(reply, 1).map(|mut found| found.remove(0)));
             }

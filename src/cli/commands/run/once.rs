@@ -24,7 +24,7 @@ pub(crate) fn run(
             period.skip_if_done(executor.signals)?;
         }
         let mut recorder = RunRecorder::new(&executor.log, &term.leadership);
-        // The period is recorded first: that write waits out an outage, and the history's does not.
+        // The period is recorded first: without that write, another machine repeats the run.
         let ending = executor.run_unscheduled(&term, &mut recorder, |ending| {
             let is_done = ending.outcome() == RunOutcome::Succeeded
                 || ending.is_failure() && options.on_failure == OnFailure::Skip;
@@ -34,6 +34,7 @@ pub(crate) fn run(
                 report(&format!("the run is done, but another machine may do it again: {error}"));
             }
         })?;
+        recorder.finish(executor.signals);
         // Otherwise broken machines that are restarted at once could pass the lease among themselves for ever.
         if options.priority != 0 && ending.may_succeed_elsewhere() {
             term.leadership.fail(format!("the command has ended ({ending})"));

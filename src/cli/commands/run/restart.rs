@@ -22,7 +22,7 @@ pub(crate) fn run(
     options: &RunOptions,
 ) -> Result<RunEnding, EarlyExit> {
     let mut failed_starts = FailedStarts::default();
-    loop {
+    'terms: loop {
         let term = candidate.next_term(|| Ok(()))?;
         let mut recorder = RunRecorder::new(&executor.log, &term.leadership);
         while term.leadership.is_valid() {
@@ -37,8 +37,9 @@ pub(crate) fn run(
                     "the command has failed {} times in a row ({ending}); leaving it to other machines for {pause:?}",
                     failed_starts.0
                 ));
+                recorder.finish(executor.signals);
                 term.hand_over(&format!("the command keeps failing: {ending}"), pause);
-                break;
+                continue 'terms;
             }
             match ending {
                 RunEnding::Demoted(_) => {
@@ -48,6 +49,7 @@ pub(crate) fn run(
             }
             executor.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
         }
+        recorder.finish(executor.signals);
     }
 }
 
