@@ -206,7 +206,9 @@ fn log_line(level: Level, message: &str) -> String {
 }
 
 /// Prints an error that many jobs can have, or one job many times: the first of its kind, and then one a minute with a count.
-pub(crate) fn report_repeated(kind: &str, message: &str) {
+///
+/// Returns whether it has printed this one.
+pub(crate) fn report_repeated(kind: &str, message: &str) -> bool {
     static ERRORS: LazyLock<Mutex<WarningLimit<String>>> =
         LazyLock::new(|| Mutex::new(WarningLimit::new(Duration::from_secs(60))));
     let unprinted = locked(&ERRORS).count(kind.to_owned(), Instant::now());
@@ -215,6 +217,7 @@ pub(crate) fn report_repeated(kind: &str, message: &str) {
         Some(0) => report(message),
         Some(count) => report(&format!("{message}; {count} more errors since the last warning")),
     }
+    unprinted.is_some()
 }
 
 /// Prints a message on standard error, and returns the exit status.

@@ -8,12 +8,13 @@ mod lines;
 mod perform;
 mod watch;
 
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{announce, report, report_repeated};
-use crate::election::{Error, Leadership, LockoutWatch, is_record_inaccessible};
+use crate::election::{Error, ErrorKind, Leadership, LockoutWatch, is_record_inaccessible};
 use crate::jobs::RunLog;
 use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
 use crate::jobs::run_log::JobChange;
@@ -42,6 +43,8 @@ pub(crate) struct ScheduledJob {
     token: u64,
     /// `None` if the leader's last call has succeeded.
     failed_calls: Option<FailedCalls>,
+    /// Whether it is waiting for an outage to end. Unlike `failed_calls`, this outlasts the term.
+    is_in_outage: bool,
     lockout: LockoutWatch,
 }
 
@@ -63,6 +66,7 @@ impl ScheduledJob {
             ttl,
             token: 0,
             failed_calls: None,
+            is_in_outage: false,
             lockout: LockoutWatch::default(),
         }
     }
@@ -109,6 +113,9 @@ impl ScheduledJob {
     /// For a standby: reads the record, and returns how long to wait before the next read.
     pub(crate) fn observe(&mut self, own_id: &str) -> Duration {
         let Ok(status) = self.log.status() else { return POLL_INTERVAL };
+        if mem::take(&mut self.is_in_outage) {
+            announce_end_of_wait();
+        }
         self.decide(|planner| planner.observe(&status, own_id)).unwrap_or(POLL_INTERVAL)
     }
 
@@ -200,7 +207,8 @@ impl ScheduledJob {
     fn check_call<T>(&mut self, leadership: &Leadership, result: Result<T, Error>) -> Option<T> {
         let error = match result {
             Ok(value) => {
-                if self.failed_calls.is_some_and(|failed| failed.count >= QUIET_CALLS) {
+                let was_in_outage = mem::take(&mut self.is_in_outage);
+                if was_in_outage || self.failed_calls.is_some_and(|failed| failed.count >= QUIET_CALLS) {
                     announce_end_of_wait();
                 }
                 self.failed_calls = None;
@@ -219,8 +227,10 @@ impl ScheduledJob {
             self.say_repeated("stepping down, because the schedule cannot continue", &error);
             leadership.step_down();
         } else if leadership.is_valid() && failed.count >= QUIET_CALLS {
-            note_wait_for_redis();
-            self.say_repeated("the schedule is waiting for Redis", &error);
+            self.is_in_outage = matches!(error.kind(), ErrorKind::Transient | ErrorKind::WrongNode);
+            if self.say_repeated("the schedule is waiting for Redis", &error) {
+                note_wait_for_redis();
+            }
         }
         None
     }
@@ -237,10 +247,10 @@ impl ScheduledJob {
         announce(&format!("{}{message}", self.prefix));
     }
 
-    /// All jobs of a crontab have the same Redis errors, so those of one kind are counted together.
-    fn say_repeated(&self, what: &str, error: &Error) {
+    /// All jobs of a crontab have the same Redis errors, so those of one kind are counted together. Returns whether it has printed.
+    fn say_repeated(&self, what: &str, error: &Error) -> bool {
         let kind = format!("{what}: {:?}", error.kind());
-        report_repeated(&kind, &format!("{}{what}: {error}", self.prefix));
+        report_repeated(&kind, &format!("{}{what}: {error}", self.prefix))
     }
 }
 

@@ -88,9 +88,10 @@ impl JobTable<'_> {
     fn count_failed_poll(&mut self, error: &Error) {
         self.failed_polls = self.failed_polls.saturating_add(1);
         if self.failed_polls >= QUIET_POLLS {
-            note_wait_for_redis();
             let what = "the jobs are waiting for Redis";
-            report_repeated(&format!("{what}: {:?}", error.kind()), &format!("{what}: {error}"));
+            if report_repeated(&format!("{what}: {:?}", error.kind()), &format!("{what}: {error}")) {
+                note_wait_for_redis();
+            }
         }
     }
 

@@ -2,10 +2,10 @@
 
 use super::ScheduledJob;
 use super::watch::ActiveRun;
-use crate::base::text::duration;
+use crate::base::text::{duration, span};
 use crate::cli::output::is_full_log;
 use crate::election::instance_name;
-use crate::jobs::planner::{FinishedRun, run_name};
+use crate::jobs::planner::{FinishedRun, RunEnding, run_name};
 
 impl ScheduledJob {
     pub(super) fn log_start(&self, run: &ActiveRun<'_>) {
@@ -24,12 +24,27 @@ impl ScheduledJob {
         // Without an ending, the command was not started.
         let has_details = is_full_log() && finished.ending.is_some();
         match &finished.message {
-            Some(message) if has_details => self.say(&with_details(message, run)),
+            Some(message) if has_details => self.say(&with_details(message, run, finished.ending)),
             Some(message) => self.say(message),
             None if has_details => {
-                self.announce(&with_details(&format!("{} succeeded", run_name(run.record.due)), run));
+                self.announce(&with_details(
+                    &format!("{} succeeded", run_name(run.record.due)),
+                    run,
+                    finished.ending,
+                ));
             }
             None => {}
+        }
+    }
+
+    /// Its end may be logged much later, or never if the machine dies.
+    pub(super) fn log_early_success(&self, run: &ActiveRun<'_>) {
+        if is_full_log() {
+            let name = run_name(run.record.due);
+            let attempt = describe_attempt(run);
+            self.announce(&format!(
+                "{name} exited with status 0, and its background processes go on ({attempt})"
+            ));
         }
     }
 
@@ -37,13 +52,18 @@ impl ScheduledJob {
     pub(super) fn log_supervision_failure(&self, run: &ActiveRun<'_>) {
         if is_full_log() {
             let message = format!("{} was interrupted by a system error", run_name(run.record.due));
-            self.say(&with_details(&message, run));
+            self.say(&with_details(&message, run, None));
         }
     }
 }
 
-fn with_details(message: &str, run: &ActiveRun<'_>) -> String {
-    format!("{message} ({}, took {})", describe_attempt(run), duration(run.start.elapsed()))
+fn with_details(message: &str, run: &ActiveRun<'_>, ending: Option<RunEnding>) -> String {
+    let took = match (ending, run.succeeded_at()) {
+        // As in the history, processes that had to be stopped do not count.
+        (Some(RunEnding::Lingered(_)), Some(at)) => span(run.record.started_at, at),
+        _ => duration(run.start.elapsed()),
+    };
+    format!("{message} ({}, took {took})", describe_attempt(run))
 }
 
 fn describe_attempt(run: &ActiveRun<'_>) -> String {

@@ -120,8 +120,11 @@ impl ScheduledJob {
                 output: "",
                 at: Some(succeeded_at),
             };
+            let change = JobChange { ended: Some(ended), ..JobChange::default() };
             // After an error, the next poll tries again.
-            self.log.change(run.record.token, &JobChange { ended: Some(ended), ..JobChange::default() }).ok();
+            if self.log.change(run.record.token, &change).is_ok() {
+                self.log_early_success(run);
+            }
         }
     }
 }

@@ -125,3 +125,70 @@ fn a_schedule_that_has_waited_for_redis_says_when_it_continues() {
         machine.prints("Redis is back, so the schedule continues");
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_schedule_says_that_it_continues_after_an_outage_that_has_ended_its_term() {
+    let job = JobFixture::new(Mode::Run, "", "true");
+    let proxy = Proxy::to(&job.fleet.server);
+    let machine = Process::capture(job.command("first", &["--ttl", "5s"]).env("REDIS_URL", proxy.url()));
+
+    // On a stalled machine, a term can end before the schedule has noticed the outage.
+    wait_until(|| {
+        job.fleet.wait_for_leader(job.group, "first");
+        proxy.refuse(true);
+        proxy.reset_all();
+        wait_until(|| job.status().lease.leader.is_none());
+        proxy.refuse(false);
+        machine.stderr().contains("the schedule is waiting for Redis")
+    });
+    machine.prints("Redis is back, so the schedule continues");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_end_of_an_outage_has_a_line_only_if_its_start_had_one() {
+    let job = JobFixture::new(Mode::Run, "", "true");
+    let proxy = Proxy::to(&job.fleet.server);
+    let mut command = job.command("first", &["--ttl", "1h"]);
+    command.env("RUST_LOG", "taskrunner::runs=info,taskrunner::output=debug");
+    let machine = Process::capture(command.env("REDIS_URL", proxy.url()));
+    job.fleet.wait_for_leader(job.group, "first");
+    let count = |text: &str| machine.stderr().matches(text).count();
+
+    for outages in 1..=2 {
+        let before = count("is waiting for Redis");
+        proxy.refuse(true);
+        proxy.reset_all();
+        wait_until(|| count("is waiting for Redis") > before);
+        proxy.refuse(false);
+        job.control("run");
+        wait_until(|| count(" succeeded (") >= outages);
+    }
+    let log = machine.stderr();
+    let warnings =
+        log.lines().filter(|line| line.contains(" warning ") && line.contains("is waiting for Redis"));
+    assert!(log.matches("the schedule continues").count() <= warnings.count(), "{log}");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
+fn the_logged_duration_leaves_out_a_helper_that_had_to_be_stopped() {
+    let job = JobFixture::new(Mode::Cron, "", "sleep 600 &");
+    let machine = Process::capture(job.command("first", &["--ttl", "1h"]).env("RUST_LOG", "info"));
+    job.fleet.wait_for_leader(job.group, "first");
+    job.control("run");
+    machine.prints("its background processes go on");
+    let run = job.status().last_run.expect("it has run");
+    let recorded = run.ended_at.expect("it has ended").duration_since(run.started_at).expect("in order");
+
+    job.control("run");
+    let logged = eventually(CAP, || {
+        let log = machine.stderr();
+        let took = log.split_once(", took ").and_then(|(_, rest)| rest.split_once(')'));
+        took.and_then(|(took, _)| humantime::parse_duration(took).ok()).ok_or(log)
+    });
+    // The log rounds down.
+    assert!(logged <= recorded, "{logged:?} against {recorded:?}");
+}
