@@ -84,6 +84,11 @@ impl Error {
         Self::with(kind, format!("could not {}", action.into()), error)
     }
 
+    /// Whether the same call may work later. A refused login is permanent, but says nothing about the call or its keys.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.kind() != ErrorKind::Permanent || election::is_connect_error(self)
+    }
+
     /// Whether the server has refused the call for its size.
     pub(crate) fn is_too_large(&self) -> bool {
         self.source().and_then(|source| source.downcast_ref()).is_some_and(CallError::is_too_large)

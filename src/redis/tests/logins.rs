@@ -78,3 +78,14 @@ fn a_new_user_gets_half_of_the_call_limit_to_log_in() {
     look(&mut connection, CAP).expect("the new user logs in");
     server.join().expect("no panic");
 }
+
+#[test]
+#[cfg(feature = "runner")]
+fn to_a_runner_a_refused_login_may_pass_and_a_refused_command_may_not() {
+    let may_pass = |server: Fake| {
+        let error = look(&mut connection(&server.url()), LONG).expect_err("it is refused");
+        crate::runner::Error::call("read a key", error).may_pass()
+    };
+    assert!(may_pass(Fake::new(|_| b"-WRONGPASS invalid username-password pair\r\n".to_vec())));
+    assert!(!may_pass(server("standalone", &[b"-NOPERM No permissions to access a key\r\n"])));
+}

@@ -236,7 +236,7 @@ impl QueueIntake {
     fn read_first_pause(&self, connection: &mut BoundedConnection) -> Result<(), Error> {
         let is_paused = match self.store.session(connection).consumer_group().is_paused() {
             // The Redis user may lack permission for the key, which the heartbeat thread reports.
-            Err(error) if error.kind() == ErrorKind::Permanent => false,
+            Err(error) if !error.may_pass() => false,
             result => result?,
         };
 

@@ -242,7 +242,7 @@ pub(super) fn failure_to_start(
 /// A permanent error would recur, so the entry then waits for the reclaim delay. Otherwise only this worker pauses briefly.
 pub(super) fn hand_back_unchecked(task: &HeldTask<'_>, error: Error) {
     let HeldTask { instance, queue, fetched, .. } = task;
-    let is_permanent = error.kind() == ErrorKind::Permanent;
+    let is_permanent = !error.may_pass();
     instance.report_unless(&instance.exiting, error);
 
     if is_permanent {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::admission::FAILURE_PAUSE;
 use super::suspects::{Suspect, SuspectStart};
 use crate::base::{Instant, log};
-use crate::runner::error::{Error, ErrorKind};
+use crate::runner::error::Error;
 use crate::runner::model::{CrashRecord, Entry, MIN_CRASHES, NextInstance, RetryLimits};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::Holding;
@@ -46,9 +46,9 @@ pub(super) fn limits_of(instance: &Instance, queue: &QueueState, entry: &Entry, 
         Ok(record) => record.spares(&counts, limits),
         Err(error) => {
             // An outage must not make a dead letter of a task that may be healthy.
-            let is_transient = error.kind() != ErrorKind::Permanent;
+            let may_pass = error.may_pass();
             instance.report_unless(&instance.exiting, error);
-            is_transient
+            may_pass
         }
     };
     RetryLimits { is_spared, ..limits }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
 use super::settlement::Acknowledgement;
 use crate::base::text::counted;
-use crate::election::is_connect_error;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
@@ -131,8 +130,7 @@ impl Operation for UniqueLock {
             let Some(Err(error)) = replies.next() else { return false };
             let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
             // A permission or a login may work later. Any other permanent error means that the key is not a lock of ours.
-            let is_worth_retrying =
-                error.kind() != ErrorKind::Permanent || is_denied(&error) || is_connect_error(&error);
+            let is_worth_retrying = error.may_pass() || is_denied(&error);
             first_error.get_or_insert(error);
             is_worth_retrying
         });
