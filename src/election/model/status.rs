@@ -33,6 +33,9 @@ pub struct Status {
     pub overrun: Option<(u64, Instant)>,
     /// What has happened since the elector started.
     pub counters: Counters,
+    /// Whether the store has ever answered a request without an error.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the command line reads it"))]
+    pub(crate) has_answered: bool,
 }
 
 /// What an instance is doing.

@@ -18,6 +18,9 @@ use crate::election::{
 /// Shorter waits are not reported.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
 
+/// How long a standby that has never led waits out a refusal. Only a restart can give it a new password.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
+
 pub(crate) struct Candidate<'a> {
     /// The leader work sends each term here, and returns when the sender is dropped. Declared before the elector, whose
     /// drop waits for that work.
@@ -63,19 +66,19 @@ impl<'a> Candidate<'a> {
         let give_up_at = since + limit.unwrap_or(Duration::MAX);
         let (mut explained, mut error) = (None, None);
         let mut is_standby = false;
-        let mut has_logged_in = false;
+        let mut refusal = RefusalTimer::default();
         loop {
             self.signals.check()?;
             let status = self.elector.status();
             is_standby |= self.options.schedule.is_set() && status.leader.is_some();
-            // Strict mode can withhold the lease, so Redis may have answered an attempt without naming a leader.
-            has_logged_in |=
-                status.leader.is_some() || status.counters.attempts > 1 && status.failing_since.is_none();
             // An instance that has led never gives up. Nor does a schedule's standby, whose settings have worked too.
             if status.counters.promotions == 0 && !is_standby {
                 // The status covers an error from before the subscription began.
                 let last_error = error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it));
-                self.check_attempt(&status, last_error.filter(|it| !(has_logged_in && self.waits_out(it))))?;
+                let may_wait = status.has_answered && last_error.is_some_and(|it| self.waits_out(it));
+                if !may_wait || refusal.note(status.failing_since, Instant::now()) >= REFUSAL_LIMIT {
+                    self.check_attempt(&status, last_error)?;
+                }
                 error = None;
                 if Instant::now() >= give_up_at {
                     self.give_up()?;
@@ -113,11 +116,11 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Whether an instance that has logged in before keeps trying after this error. Redis forgets unsaved users and
-    /// permissions when it restarts, and an instance that is meant to stay up may have no supervisor.
+    /// Whether an instance that has logged in before keeps trying for a while after this error. Redis forgets unsaved
+    /// users and permissions when it restarts, and an instance that is meant to stay up may have no supervisor.
     fn waits_out(&self, error: &Error) -> bool {
         let stays_up = self.options.restart || self.options.schedule.is_set();
-        stays_up && !self.options.tries_once() && is_record_inaccessible(error)
+        stays_up && !self.options.tries_once() && is_refusal(error)
     }
 
     /// Fails after a permanent error, and with `--try` after any unsuccessful attempt.
@@ -159,7 +162,7 @@ impl<'a> Candidate<'a> {
             Some(leader) if leader.id != self.elector.id() => {
                 Some(format!("waiting for {}, which leads group {group:?}", leader.id))
             }
-            None if self.options.lease.strict.is_some() => Some(format!(
+            None if self.options.lease.strict.is_some() && status.has_answered => Some(format!(
                 "waiting for the lease of group {group:?}; if Redis may have lost data, strict mode withholds it for the longest ttl"
             )),
             _ => None,
@@ -167,6 +170,50 @@ impl<'a> Candidate<'a> {
     }
 }
 
+/// Measures a refusal. An outage before it does not count, since Redis may lose its users in a long restart.
+#[derive(Default)]
+struct RefusalTimer {
+    began_at: Option<Instant>,
+}
+
+impl RefusalTimer {
+    /// Notes that the last error is a refusal, and announces a new one. Returns how long it has lasted, or zero if it is over.
+    fn note(&mut self, failing_since: Option<Instant>, now: Instant) -> Duration {
+        let Some(failing_since) = failing_since else { return Duration::ZERO };
+        if let Some(began_at) = self.began_at.filter(|at| *at >= failing_since) {
+            return now.saturating_duration_since(began_at);
+        }
+
+        self.began_at = Some(now);
+        announce(
+            "Redis refuses this standby; if that lasts a minute, it exits with status 69, so that a supervisor can restart it with a new password",
+        );
+        Duration::ZERO
+    }
+}
+
+/// Whether an attempt has failed because of the login or its permissions.
+fn is_refusal(error: &Error) -> bool {
+    error.kind() == ErrorKind::Permanent
+        && error.operation() != Some(Operation::Subscribe)
+        && is_record_inaccessible(error)
+}
+
 fn crashed() -> CliError {
     CliError::Runtime("a thread of the election has panicked".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_refusal_gets_a_minute_whatever_has_failed_before() {
+        let at = |seconds: u64| Instant::from_millis(seconds * 1000);
+        let mut timer = RefusalTimer::default();
+        let mut gives_up = |failing_since, now| timer.note(failing_since, at(now)) >= REFUSAL_LIMIT;
+        assert_eq!([100, 159, 160].map(|now| gives_up(Some(at(0)), now)), [false, false, true]);
+        assert!(!gives_up(None, 200));
+        assert_eq!([300, 359, 360].map(|now| gives_up(Some(at(300)), now)), [false, false, true]);
+    }
 }

@@ -82,7 +82,7 @@ fn with_try_a_machine_does_not_wait_again_after_resigning() {
 }
 
 #[test]
-fn with_restart_only_a_refusal_of_the_first_login_ends_the_wait() {
+fn with_restart_a_standby_waits_out_a_refusal_unless_it_is_of_the_first_login() {
     let scene = Scene::new();
     let url = scene.server.url().replace("//", "//app:secret@");
     let start = || scene.start(&["--restart", "--wait", "100ms", "--redis", &url], "echo standby >> $OUT");
@@ -102,4 +102,18 @@ fn with_restart_only_a_refusal_of_the_first_login_ends_the_wait() {
     create_user();
     scene.server.command(&["DEL", &lease]);
     scene.wait_for("standby");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_strict_standby_waits_out_a_refusal_of_its_second_attempt() {
+    let scene = Scene::new();
+    // A subscription would cause a second attempt at once.
+    scene.server.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all", "-subscribe"]);
+    let url = scene.server.url().replace("//", "//app:secret@");
+    let standby =
+        scene.start(&["--restart", "--strict", "0", "--ttl", "1h", "--wait", "3s", "--redis", &url], "true");
+    standby.prints("strict mode withholds");
+    scene.server.command(&["ACL", "DELUSER", "app"]);
+    standby.prints("if that lasts a minute, it exits with status 69");
 }

@@ -283,7 +283,10 @@ impl Election {
 
         self.shared.measure(|measurements| measurements.answered(round_trip));
         let mut failing_since = None;
-        self.shared.update_status(|status| failing_since = status.failing_since.take());
+        self.shared.update_status(|status| {
+            status.has_answered = true;
+            failing_since = status.failing_since.take();
+        });
         // The coordinator logs it once for all shards.
         if let Some(since) = failing_since.filter(|_| !self.group().is_shard()) {
             self.handle.warnings.log_recovery(self.group().name(), since);
