@@ -131,6 +131,11 @@ impl CallError {
         self.is_during_refresh
     }
 
+    /// Whether a quick retry is useless or harmful. After a refused login, each retry may call the function for credentials.
+    pub(crate) fn needs_long_pause(&self) -> bool {
+        self.class == ErrorClass::Permanent || (self.is_login_refused && !self.is_during_refresh)
+    }
+
     /// Whether this error or one of its sources is a call that has spent its time waiting for credentials.
     pub(crate) fn is_due_to_late_credentials(error: &(dyn Error + 'static)) -> bool {
         let mut causes = std::iter::successors(Some(error), |&error| error.source());

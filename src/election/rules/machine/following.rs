@@ -177,14 +177,11 @@ impl Following {
         step.report(Operation::Acquire, error);
     }
 
-    /// Plans the next request after a failed one. A permanent error needs a person to fix it, so its retry comes only
+    /// Plans the next request after a failed one. A permanent error or a refused login is retried only
     /// after `wait`, the longest time between two attempts.
     fn back_off(&mut self, error: &CallError, step: &mut Step<'_>) {
         let backoff = grow_backoff(step);
-        let delay = match error.class() {
-            ErrorClass::Permanent => step.timing.wait,
-            ErrorClass::Transient | ErrorClass::WrongNode => step.random_up_to(backoff),
-        };
+        let delay = if error.needs_long_pause() { step.timing.wait } else { step.random_up_to(backoff) };
         self.plan_request(step.now + delay, step);
     }
 

@@ -13,7 +13,7 @@ use crate::base::{Instant, locked, log};
 use crate::election::model::{Error, Group};
 use crate::election::runtime::thread::{ElectorId, Thread, ThreadRole};
 use crate::election::store::{Listener, ListenerEvent};
-use crate::redis::{CallError, Deadline, ErrorClass, Waker};
+use crate::redis::{CallError, Deadline, Waker};
 
 /// How much later than the next term a notification may arrive. It travels on another connection, and the successor gets
 /// a head start.
@@ -211,9 +211,10 @@ impl ListenerLoop {
     }
 
     /// How long to wait after this error before connecting again. A permanent error, such as a missing permission, lasts
-    /// until a person acts, so it gets the long pause `retry_after`. The other pauses have a random jitter.
+    /// until a person acts, so it gets the long pause `retry_after`. So does a refused login. The other pauses have a
+    /// random jitter.
     fn pause_after(&self, error: &CallError, backoff: Reconnects, retry_after: Duration) -> Duration {
-        if error.class() == ErrorClass::Permanent {
+        if error.needs_long_pause() {
             retry_after
         } else if self.is_urgent.load(Ordering::Relaxed) {
             // This instance leads, and must find out at once if the store returns without its lease.
