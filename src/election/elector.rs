@@ -478,8 +478,8 @@ impl Elector {
     /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
     ///
     /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
-    /// for a failover. A logger, waker or error destructor that is stuck is left behind after at most 250 ms each, and
-    /// is not an error.
+    /// for a failover, and background refreshes of a login [with a lifetime](super::Credentials::valid_for). A logger, waker
+    /// or error destructor that is stuck is left behind after at most 250 ms each, and is not an error.
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it

@@ -105,6 +105,15 @@ pub(super) struct Connected {
     pub(super) scripts: SentScripts,
 }
 
+impl Connected {
+    /// Logs once that this connection could not move to a new login, unless the move was cut short, as by a stop.
+    pub(super) fn warn_of_login(&mut self, how: &str, error: &CallError, deadline: &Deadline) {
+        if !deadline.is_operation_over() && !mem::replace(&mut self.has_warned_of_login, true) {
+            log::warn!("could not log in {how}, so the old one stays in use: {error}");
+        }
+    }
+}
+
 impl Connector {
     pub(super) fn new(endpoint: Endpoint, usage: &'static Usage) -> Self {
         let lookups = Lookups::default();
@@ -204,15 +213,24 @@ impl Connector {
 
     /// Connects with the present credentials, in half of the time left. The rest is for the call itself.
     fn log_in_again(&mut self, old: &mut Connected, how: &str, deadline: &Deadline) -> Option<Connected> {
-        match self.connect(self.endpoint.is_cluster().then_some(&old.address), &deadline.share(2)) {
+        let half = deadline.share(2);
+        let result = if self.endpoint.is_cluster() {
+            self.connect_to(&old.address, 1, &half)
+        } else {
+            self.connect(None, &half)
+        };
+        match result {
+            // It has fallen back to the old login.
+            Ok(new) if new.credentials == old.credentials => {
+                old.warn_of_login(how, &CallError::not_sent(format!("{} refused it", new.address)), deadline);
+                None
+            }
             Ok(new) => {
                 log::debug!("the credentials have changed; logged in to {} {how}", new.address);
                 Some(Connected { check_user_at: old.check_user_at, ..new })
             }
             Err(error) => {
-                if !mem::replace(&mut old.has_warned_of_login, true) {
-                    log::warn!("could not log in {how}, so the old one stays in use: {error}");
-                }
+                old.warn_of_login(how, &error, deadline);
                 None
             }
         }

@@ -55,8 +55,6 @@ struct LoginState {
     cache: LoginCache,
     /// The oldest first. All but the last are overdue, so no two have begun at the same time.
     running: Vec<Refresh>,
-    /// The time of the first refusal since the last successful login.
-    refused_since: Option<Instant>,
     /// Whether an overdue refresh was logged since the last one that ended in time.
     has_warned_of_delay: bool,
     handles: usize,
@@ -139,11 +137,7 @@ impl LoginHandle {
         let mut logins = 0;
         loop {
             logins += 1;
-            match log_in(&credentials) {
-                Ok(done) => {
-                    self.state().refused_since = None;
-                    return Ok(done);
-                }
+            match self.try_with_fallback(&credentials, &log_in) {
                 Err(refusal) if refusal.is_login_refused() && logins < MAX_LOGINS => {
                     credentials = self.replace(&credentials, refusal, since, deadline)?;
                 }
@@ -151,7 +145,7 @@ impl LoginHandle {
                 Err(error) if logins > 1 && error.class() == ErrorClass::Transient => {
                     return Err(error.with_late_credentials());
                 }
-                Err(error) => return Err(error),
+                result => return result,
             }
         }
     }
@@ -212,7 +206,36 @@ impl LoginHandle {
         }
     }
 
-    /// Waits for other credentials than the refused ones. The error is permanent only if the function has no others, or hangs.
+    /// Tries these credentials, and after a refusal the cache's fallback. The cache learns each outcome.
+    fn try_with_fallback<T>(
+        &self,
+        credentials: &Credentials,
+        log_in: impl Fn(&Credentials) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let try_login = |login: &Credentials| {
+            let result = log_in(login);
+            match &result {
+                Ok(_) => self.state().cache.note_accepted(login),
+                Err(error) if error.is_login_refused() => {
+                    self.state().cache.note_refused(login, Instant::now())
+                }
+                Err(_) => {}
+            }
+            result
+        };
+
+        let result = try_login(credentials);
+        let fallback = self.state().cache.fallback(Instant::now()).cloned();
+        match (result, fallback) {
+            (Err(error), Some(other)) if error.is_login_refused() && !other.is_same_login(credentials) => {
+                try_login(&other)
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Waits for other credentials than the refused ones. The error is permanent if the function has no others, if it
+    /// hangs, or if the backoff allows no refresh in time.
     fn replace(
         &self,
         refused: &Credentials,
@@ -220,15 +243,15 @@ impl LoginHandle {
         since: Instant,
         deadline: &Deadline,
     ) -> Result<Credentials, CallError> {
-        let refused_since = *self.state().refused_since.get_or_insert_with(Instant::now);
         let result = self.wait_for(|new| !new.is_same_login(refused), RefreshCause::Refused, since, deadline);
         let error = match self.state().cache.failure() {
             Some(failure) => failure.after_refusal(&refusal),
             None => refusal,
         };
+        let refused_for = self.state().cache.refused_for(Instant::now());
         match result {
             Ok(Some(new)) => Ok(new),
-            Err(timeout) if refused_since.elapsed() < REFUSAL_GRACE => Err(timeout.during_refresh(error)),
+            Err(timeout) if refused_for < REFUSAL_GRACE => Err(timeout.during_refresh(error)),
             Ok(None) | Err(_) => Err(error),
         }
     }

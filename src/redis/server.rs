@@ -64,10 +64,13 @@ impl Credentials {
     ///
     /// After half of the lifetime, a store that is in use calls the function again in the background. A stop does not wait
     /// for that call. Each connection then moves to the new login between two of its calls. If it cannot, it logs a
-    /// warning, keeps the old login, and tries again.
+    /// warning, keeps the old login, and tries again. New connections also use the old login while the new one is refused.
+    ///
+    /// A connection cannot move while it waits for tasks, so keep a runner's `block` below a quarter of the lifetime.
     ///
     /// The function is also called again if it has failed, or if the server refuses the login or a permission. The pause
-    /// between such calls doubles from 100 ms to 5 s, or to a minute for a permission.
+    /// between such calls doubles from 100 ms to 5 s, or to a minute for a permission. A proxy that refuses a login with
+    /// an error of its own, rather than one of Redis, causes no such call.
     ///
     /// Defaults to no lifetime: the function is called for each new connection, and open connections keep their login.
     ///

@@ -117,9 +117,14 @@ impl Subscription {
                 .connector
                 .follow_name(&mut connected, &to_connect)
                 .or_else(|| self.follow_slot(&connected, &to_connect))
-                .or_else(|| self.connector.follow_login(&mut connected, &to_connect))
             {
                 return self.subscribe(new, channels, &to_connect);
+            }
+            if let Some(new) = self.connector.follow_login(&mut connected, &to_connect) {
+                match self.subscribe(new, channels, &to_connect) {
+                    Ok(event) => return Ok(event),
+                    Err(error) => connected.warn_of_login("with the new password", &error, deadline),
+                }
             }
             let event = match connected
                 .stream

@@ -1,4 +1,5 @@
-//! What the refreshes have returned, and when the next one may begin. It has no thread, and reads no clock.
+//! What the refreshes have returned, what the server has accepted, and when the next refresh may begin. It has no thread,
+//! and reads no clock.
 
 use std::time::Duration;
 
@@ -27,15 +28,23 @@ pub(super) enum RefreshCause {
 #[derive(Default)]
 pub(super) struct LoginCache {
     last_good: Option<Issued>,
+    /// The login that the server accepted last. Once that is refused or expires, the next one takes its place.
+    ///
+    /// A new login can take a while to become valid. Without this, each could be replaced before it works.
+    fallback: Option<Issued>,
     last_ended: Option<EndedRefresh>,
-    /// `None` after a refresh that was due and has succeeded.
+    /// The time of the first refusal since the last successful login.
+    refused_since: Option<Instant>,
+    /// `None` after a refresh that was due and has succeeded, unless logins are being refused.
     backoff: Option<Backoff>,
 }
 
+#[derive(Clone)]
 struct Issued {
     credentials: Credentials,
     /// When their refresh began. Their lifetime counts from then.
     at: Instant,
+    was_accepted: bool,
 }
 
 struct EndedRefresh {
@@ -49,7 +58,7 @@ struct EndedRefresh {
 impl LoginCache {
     pub(super) fn record(&mut self, result: Result<Credentials, CallError>, began_at: Instant, now: Instant) {
         if self.last_ended.as_ref().is_none_or(|last| last.began_at <= began_at) {
-            let pause = if result.is_ok() && self.is_due(began_at) {
+            let pause = if result.is_ok() && self.is_due(began_at) && self.refused_since.is_none() {
                 self.backoff = None;
                 Duration::ZERO
             } else {
@@ -62,8 +71,36 @@ impl LoginCache {
         if let Ok(credentials) = result
             && self.last_good.as_ref().is_none_or(|last| last.at <= began_at)
         {
-            self.last_good = Some(Issued { credentials, at: began_at });
+            self.last_good = Some(Issued { credentials, at: began_at, was_accepted: false });
+            if self.fallback(now).is_none() {
+                self.fallback.clone_from(&self.last_good);
+            }
         }
+    }
+
+    pub(super) fn note_accepted(&mut self, login: &Credentials) {
+        self.refused_since = None;
+        if let Some(issued) = self.last_good.iter().chain(&self.fallback).find(|it| it.is(login)) {
+            self.fallback = Some(Issued { was_accepted: true, ..issued.clone() });
+        }
+    }
+
+    pub(super) fn note_refused(&mut self, login: &Credentials, now: Instant) {
+        self.refused_since.get_or_insert(now);
+        if self.fallback.as_ref().is_some_and(|it| it.is(login) && it.was_accepted) {
+            self.fallback = self.last_good.clone().filter(|last| !last.is(login));
+        }
+    }
+
+    /// The login to try when the last one is refused. Only a login within its lifetime qualifies.
+    pub(super) fn fallback(&self, now: Instant) -> Option<&Credentials> {
+        let Issued { credentials, at, .. } = self.fallback.as_ref()?;
+        (now < *at + credentials.lifetime?).then_some(credentials)
+    }
+
+    /// For how long the server has refused every login.
+    pub(super) fn refused_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.refused_since.unwrap_or(now))
     }
 
     pub(super) fn forget_credentials(&mut self) {
@@ -92,8 +129,9 @@ impl LoginCache {
     pub(super) fn allows_refresh(&self, cause: RefreshCause, at: Instant) -> bool {
         let Some(last) = self.last_ended.as_ref().filter(|_| self.has_lifetime()) else { return true };
         let has_paused = at >= last.ended_at + last.pause.min(LONGEST_URGENT_PAUSE);
+        let is_working = last.failure.is_none() && self.refused_since.is_none();
         match cause {
-            RefreshCause::Routine => self.is_due(at) && (last.failure.is_none() || has_paused),
+            RefreshCause::Routine => self.is_due(at) && (is_working || has_paused),
             RefreshCause::Refused => has_paused,
             RefreshCause::Denied => at >= last.ended_at + last.pause,
         }
@@ -113,6 +151,12 @@ impl LoginCache {
     fn after_quarters(&self, quarters: u32) -> Option<Instant> {
         let last = self.last_good.as_ref()?;
         Some(last.at + last.credentials.lifetime? / 4 * quarters)
+    }
+}
+
+impl Issued {
+    fn is(&self, login: &Credentials) -> bool {
+        self.credentials.is_same_login(login)
     }
 }
 
@@ -189,5 +233,34 @@ mod tests {
         let mut cache = cache_with(login(HOUR));
         assert_eq!(pauses(&mut cache, Routine, &Err(CallError::not_sent("down"))), [HALF_HOUR_MS, 100, 200]);
         assert!(!cache.should_wait(AT(0) + HOUR));
+    }
+
+    #[test]
+    fn refreshes_of_an_expired_token_back_off_until_a_login_is_accepted() {
+        let expired = login(Duration::ZERO);
+        let result = Ok(expired.clone());
+        let mut cache = cache_with(expired.clone());
+        cache.note_refused(&expired, AT(0));
+        assert_eq!(pauses(&mut cache, Routine, &result), [250, 250, 250, 400, 800, 1600, 3200, 5000]);
+        cache.note_accepted(&expired);
+        assert_eq!(pauses(&mut cache, Routine, &result), [250; 2]);
+    }
+
+    #[test]
+    fn the_fallback_stays_until_it_stops_working_or_expires() {
+        let [old, next, last] =
+            ["old", "next", "last"].map(|it| Credentials::new(Some(it), it).valid_for(HOUR));
+        let mut cache = cache_with(old.clone());
+        cache.note_accepted(&old);
+        cache.record(Ok(next.clone()), AT(1), AT(1));
+        cache.note_refused(&next, AT(1));
+        assert_eq!(cache.fallback(AT(1)), Some(&old));
+
+        cache.note_refused(&old, AT(2));
+        cache.record(Ok(last), AT(2), AT(2));
+        cache.note_refused(&next, AT(2));
+        assert_eq!(cache.fallback(AT(2)), Some(&next));
+        assert_eq!(cache.fallback(AT(1) + HOUR), None);
+        assert_eq!(cache_with(Credentials::new(None, "no lifetime")).fallback(AT(0)), None);
     }
 }

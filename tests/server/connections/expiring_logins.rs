@@ -1,8 +1,8 @@
 //! Logins that expire or are lost, with and without `valid_for`.
 
-use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use crossbeam_channel::unbounded;
 use harness::electors::{leads, patient, side_by_side};
@@ -166,9 +166,63 @@ fn a_task_that_fails_while_the_login_is_refused_becomes_a_dead_letter_afterwards
     dispatch(&client).expect("the default user needs no token");
 
     gate.hold(|| servers.expire_token());
-    wait_until(|| {
-        errors.try_iter().any(|error| error.contains("move the entry") && error.contains("WRONGPASS"))
-    });
+    // If the pool has opened a connection meanwhile, the delivery is confirmed first, and that call fails instead.
+    let is_of_task = |error: &str| error.contains("move the entry") || error.contains("acknowledge 1 task");
+    wait_until(|| errors.try_iter().any(|error| is_of_task(&error) && error.contains("WRONGPASS")));
     provider.issue(Some(token(1)));
     wait_until(|| eventually(CAP, || client.stats()).dead_letters == 1);
+}
+
+#[test]
+fn a_login_that_becomes_valid_late_is_used_although_others_were_fetched_since() {
+    let servers = TokenServers::start(Topology::Server);
+    let (provider, store) = Provider::of(&servers, token(0).valid_for(HOUR));
+    dispatch(&client(&store, CAP)).expect("the token is valid");
+
+    servers.expire_token();
+    for login in [new_user(), token(7).valid_for(HOUR)] {
+        provider.issue(Some(login));
+        dispatch(&client(&store, CAP)).expect_err("no login is valid yet");
+    }
+    let calls = provider.calls();
+    create_new_user(&servers);
+    dispatch(&client(&store, CAP)).expect("the earlier login has become valid");
+    assert_eq!(provider.calls(), calls);
+}
+
+#[test]
+fn a_subscription_stays_if_the_new_login_may_not_subscribe() {
+    let servers = TokenServers::start(Topology::Server);
+    let server = &servers.primaries[0];
+    set_user(server, "new", &["allkeys", "allchannels", "+@all", "-subscribe"]);
+    let (provider, store) = Provider::of(&servers, token(0).valid_for(SECOND));
+    let _elector = patient(Elector::builder(store, "g").ttl(HOUR)).start().expect("good options");
+    let is_subscribed = || server.admin().our_clients().iter().any(|line| line.contains(" flags=P"));
+    wait_until(is_subscribed);
+
+    provider.issue(Some(new_user()));
+    for _ in 0..2 {
+        wait_until(|| servers.has_refused());
+        server.command(&["ACL", "LOG", "RESET"]);
+    }
+    assert!(is_subscribed());
+}
+
+#[test]
+#[ignore = "slow"]
+fn electors_seldom_call_a_failing_function_after_a_refusal() {
+    let servers = TokenServers::start(Topology::Server);
+    let (provider, store) = Provider::of(&servers, token(0));
+    let elector = patient(Elector::builder(store, "g").ttl(HOUR)).start().expect("good options");
+    leads(&elector);
+
+    let began = Instant::now();
+    let before = provider.calls();
+    provider.issue(None);
+    servers.expire_token();
+    wait_until(|| servers.has_refused());
+    thread::sleep(SECOND);
+    // The allowance grows with the time, so a slow machine does no harm.
+    let calls = u64::from(provider.calls() - before);
+    assert!(calls <= 10 + 4 * began.elapsed().as_secs(), "{calls}");
 }
