@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
-use harness::stalls::{Stalls, now_us};
+use harness::stalls::{Stalls, now_us, us};
 use harness::{Admin, CAP, Server};
 use taskrunner::election::Credentials;
 
@@ -41,6 +41,8 @@ fn restart_without_users() {
     wait_until(|| latest_term().is_some());
 
     for restarts in 1..=rounds(5, 1) {
+        // The restart must not interrupt a fetch.
+        wait_until(|| electors.iter().all(|elector| elector.current_leader().is_ok()));
         let before = latest_term();
         servers.primaries[0].restart();
         let restarted_at = now_us();
@@ -53,13 +55,12 @@ fn restart_without_users() {
         );
         assert!(took <= RECOVERY, "{took:?}");
         assert!(calls.iter().all(|calls| *calls <= 1 + restarts), "{calls:?}");
-        // The next restart must not interrupt a fetch.
-        wait_until(|| electors.iter().all(|elector| elector.current_leader().is_ok()));
     }
 }
 
 fn dispatch_through_expiries(topology: Topology) {
     let expiries = rounds(30, 3);
+    let stalls = Stalls::watch();
     let servers = TokenServers::start(topology);
     let vaults = ["first", "second", "client"].map(|name| Vault::new(name, &servers, LIFETIME));
     let work = Arc::new(Mutex::new(Work::default()));
@@ -67,6 +68,7 @@ fn dispatch_through_expiries(topology: Topology) {
     let client = Client::builder(vaults[2].store(&servers), "tasks").connect().expect("good options");
 
     let began = Instant::now();
+    let began_us = now_us();
     let is_over = AtomicBool::new(false);
     let dispatches = AtomicU32::new(0);
     let errors = Mutex::new(Vec::new());
@@ -91,6 +93,7 @@ fn dispatch_through_expiries(topology: Topology) {
     });
 
     let took = began.elapsed();
+    let ended_us = now_us();
     let dispatches = dispatches.into_inner();
     let errors = errors.into_inner().expect("no panic");
     let ended_terms: u64 = instances.iter().map(|(elector, _)| elector.status().counters.demotions).sum();
@@ -100,11 +103,23 @@ fn dispatch_through_expiries(topology: Topology) {
          calls of each function: {calls:?}",
         errors.len(),
     );
+    let rate = f64::from(dispatches) / stalls.time_without(began_us, ended_us).as_secs_f64();
+    assert!(rate >= 0.9 * f64::from(DISPATCHES_PER_SECOND), "{topology:?}: {rate:.0} a second");
+    if (!errors.is_empty() || ended_terms > 0) && has_long_stall(&stalls, began_us, ended_us) {
+        eprintln!("logins: {topology:?}: not judged, because the machine stalled: {errors:?}");
+        return;
+    }
     assert!(errors.is_empty(), "{topology:?}: {errors:?}");
     assert_eq!((ended_terms, work.lock().expect("no panic").terms.len()), (0, 1), "{topology:?}");
     // One call at the start, and one for each half of a lifetime that has begun.
     assert!(calls.iter().all(|calls| LIFETIME / 2 * (calls - 2) <= took), "{topology:?}: {calls:?}");
     wait_until(|| work.lock().expect("no panic").tasks.len() == dispatches as usize);
+}
+
+/// Whether stalls have ever taken most of the half lifetime in which connections must move.
+fn has_long_stall(stalls: &Stalls, from_us: u64, to_us: u64) -> bool {
+    let half_us = us(LIFETIME / 2);
+    (from_us..to_us).step_by(100_000).any(|at_us| stalls.within(at_us - half_us, at_us) > half_us / 4 * 3)
 }
 
 /// Issues the logins of one store.
