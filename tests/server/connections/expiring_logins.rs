@@ -220,7 +220,8 @@ fn electors_seldom_call_a_failing_function_after_a_refusal() {
     let before = provider.calls();
     provider.issue(None);
     servers.expire_token();
-    wait_until(|| servers.has_refused());
+    // A leader reconnects fastest once one of its calls has failed.
+    elector.current_leader().expect_err("there is no valid token");
     thread::sleep(SECOND);
     // The allowance grows with the time, so a slow machine does no harm.
     let calls = u64::from(provider.calls() - before);
