@@ -214,7 +214,7 @@ fn electors_seldom_call_a_failing_function_after_a_refusal() {
     let servers = TokenServers::start(Topology::Server);
     let (provider, store) = Provider::of(&servers, token(0));
     let elector = patient(Elector::builder(store, "g").ttl(HOUR)).start().expect("good options");
-    leads(&elector);
+    let term = leads(&elector);
 
     let began = Instant::now();
     let before = provider.calls();
@@ -222,6 +222,8 @@ fn electors_seldom_call_a_failing_function_after_a_refusal() {
     servers.expire_token();
     // A leader reconnects fastest once one of its calls has failed.
     elector.current_leader().expect_err("there is no valid token");
+    thread::sleep(SECOND);
+    term.step_down();
     thread::sleep(SECOND);
     // The allowance grows with the time, so a slow machine does no harm.
     let calls = u64::from(provider.calls() - before);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::{Effect, Phase, Step};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, HIGHEST_FLOOR, HeldLease, Operation};
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::CallError;
 
 #[derive(Debug, Default)]
 pub(super) struct Floor {
@@ -134,7 +134,7 @@ impl Phase {
 
     /// Handles the answer to a raise. A permanent error is not retried, so it cannot hold a release back.
     pub(super) fn raise_answered(self, result: Result<Answer, CallError>, step: &mut Step<'_>) -> Self {
-        let can_retry = result.as_ref().is_err_and(|error| error.class() != ErrorClass::Permanent);
+        let can_retry = result.as_ref().is_err_and(|error| !error.needs_long_pause());
         // Otherwise the floor has risen again meanwhile.
         if step.floor.raise == RaiseState::InFlight {
             step.floor.raise = if can_retry { RaiseState::Failed } else { RaiseState::NotNeeded };

@@ -10,7 +10,7 @@ use super::requests::{RequestInFlight, Requests};
 use super::{Effect, ElectionActivity, Following, Phase, Step, UnreleasedLease, following};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, Operation, Reason, RenewErrorPolicy};
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::CallError;
 use clean_up::CleanUpWait;
 
 /// The shortest delay before a failed release is sent again.
@@ -178,11 +178,11 @@ impl Releasing {
         if step.floor.is_being_raised() { Phase::Releasing(self) } else { self.finish(step) }
     }
 
-    /// Plans a retry. After a permanent error it gives up, since the lease expires before anybody can fix the cause.
+    /// Plans a retry. After a permanent error or a refused login it gives up, since the lease expires before the cause passes.
     pub(super) fn release_failed(mut self, error: CallError, step: &mut Step<'_>) -> Phase {
-        let is_permanent = error.class() == ErrorClass::Permanent;
+        let gives_up = error.needs_long_pause();
         self.error = Some(error);
-        if is_permanent {
+        if gives_up {
             return self.finish(step);
         }
 
