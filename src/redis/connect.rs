@@ -219,9 +219,14 @@ impl Connector {
         } else {
             self.connect(None, &half)
         };
+        let has_fallen_back = |new: &Connected| {
+            new.credentials
+                .as_ref()
+                .zip(old.credentials.as_ref())
+                .is_some_and(|(new, old)| new.is_same_login(old))
+        };
         match result {
-            // It has fallen back to the old login.
-            Ok(new) if new.credentials == old.credentials => {
+            Ok(new) if has_fallen_back(&new) => {
                 old.warn_of_login(how, &CallError::not_sent(format!("{} refused it", new.address)), deadline);
                 None
             }

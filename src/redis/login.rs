@@ -217,7 +217,7 @@ impl LoginHandle {
             match &result {
                 Ok(_) => self.state().cache.note_accepted(login),
                 Err(error) if error.is_login_refused() => {
-                    self.state().cache.note_refused(login, Instant::now())
+                    self.state().cache.note_refused(login, Instant::now());
                 }
                 Err(_) => {}
             }
@@ -228,7 +228,10 @@ impl LoginHandle {
         let fallback = self.state().cache.fallback(Instant::now()).cloned();
         match (result, fallback) {
             (Err(error), Some(other)) if error.is_login_refused() && !other.is_same_login(credentials) => {
-                try_login(&other)
+                let done = try_login(&other)?;
+                // The refused login may never work. If no refresh can start now, the next refusal tries again.
+                self.join_or_start(&mut self.state(), RefreshCause::Denied).ok();
+                Ok(done)
             }
             (result, _) => result,
         }
@@ -306,9 +309,8 @@ impl LoginHandle {
             return Ok(running.cloned());
         }
 
-        // A refresh ahead of an expiry can be running at any time, so it must not fail a stop.
-        let is_ahead = cause == RefreshCause::Routine && state.cache.has_lifetime();
-        let lookups = if is_ahead { &Lookups::default() } else { &self.lookups };
+        // With a lifetime, a refresh can be running at any time, so it must not fail a stop.
+        let lookups = if state.cache.has_lifetime() { &Lookups::default() } else { &self.lookups };
         let login = Arc::clone(&self.login);
         let thread = RunningLookup::start("tr-credentials", DOING, lookups, move || {
             login.refresh(began_at);

@@ -20,7 +20,7 @@ pub(super) enum RefreshCause {
     Routine,
     /// The server has refused the login.
     Refused,
-    /// The ACL has refused a command. A program that works can lack a permission for good.
+    /// The server has refused a command, or a login whose fallback works. A program can work like that for good.
     Denied,
 }
 
