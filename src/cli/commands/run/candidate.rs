@@ -76,7 +76,12 @@ impl<'a> Candidate<'a> {
                 // The status covers an error from before the subscription began.
                 let last_error = error.as_ref().or(status.last_error.as_ref().map(|(it, _)| it));
                 let may_wait = status.has_answered && last_error.is_some_and(|it| self.waits_out(it));
-                if !may_wait || refusal.note(status.failing_since, Instant::now()) >= REFUSAL_LIMIT {
+                if last_error.is_some_and(|it| it.kind() != ErrorKind::Permanent) {
+                    refusal = RefusalTimer::default();
+                }
+                // Only a refused attempt shows that the refusal lasts, and `--wait` can be over a minute.
+                let refused_at = status.last_error.as_ref().map_or(since, |(_, at)| *at);
+                if !may_wait || refusal.note(status.failing_since, refused_at) >= REFUSAL_LIMIT {
                     self.check_attempt(&status, last_error)?;
                 }
                 error = None;
@@ -178,13 +183,13 @@ struct RefusalTimer {
 
 impl RefusalTimer {
     /// Notes that the last error is a refusal, and announces a new one. Returns how long it has lasted, or zero if it is over.
-    fn note(&mut self, failing_since: Option<Instant>, now: Instant) -> Duration {
+    fn note(&mut self, failing_since: Option<Instant>, refused_at: Instant) -> Duration {
         let Some(failing_since) = failing_since else { return Duration::ZERO };
         if let Some(began_at) = self.began_at.filter(|at| *at >= failing_since) {
-            return now.saturating_duration_since(began_at);
+            return refused_at.saturating_duration_since(began_at);
         }
 
-        self.began_at = Some(now);
+        self.began_at = Some(refused_at.max(failing_since));
         announce(
             "Redis refuses this standby; if that lasts a minute, it exits with status 69, so that a supervisor can restart it with a new password",
         );
