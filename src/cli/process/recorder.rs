@@ -74,13 +74,13 @@ impl RunRecorder {
         }
     }
 
-    /// Waits out a short outage, since no later term can record these runs. A stop signal or the lease's end ends the wait.
+    /// Waits out a short outage, since no later term can record these runs. A stop signal or the term's end ends the wait.
     pub(crate) fn finish(mut self, signals: &Signals) {
         let give_up_at = Instant::now() + FINISH_LIMIT;
         while let Some(error) = &self.error
             && matches!(error.kind(), ErrorKind::Transient | ErrorKind::WrongNode)
             && Instant::now() < give_up_at
-            && self.leadership.lease_remaining() > FINISH_PAUSE
+            && self.leadership.is_valid()
             && signals.stop_within(FINISH_PAUSE).is_none()
         {
             log::debug!(target: log_targets::RUNS, "trying again to record the result: {error}");

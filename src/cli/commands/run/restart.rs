@@ -22,7 +22,7 @@ pub(crate) fn run(
     options: &RunOptions,
 ) -> Result<RunEnding, EarlyExit> {
     let mut failed_starts = FailedStarts::default();
-    'terms: loop {
+    loop {
         let term = candidate.next_term(|| Ok(()))?;
         let mut recorder = RunRecorder::new(&executor.log, &term.leadership);
         while term.leadership.is_valid() {
@@ -39,7 +39,7 @@ pub(crate) fn run(
                 ));
                 recorder.finish(executor.signals);
                 term.hand_over(&format!("the command keeps failing: {ending}"), pause);
-                continue 'terms;
+                break;
             }
             match ending {
                 RunEnding::Demoted(_) => {
@@ -49,7 +49,6 @@ pub(crate) fn run(
             }
             executor.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
         }
-        recorder.finish(executor.signals);
     }
 }
 
