@@ -453,6 +453,11 @@ impl Leadership {
         }
     }
 
+    /// Whether the election's connection has worked since then.
+    pub(crate) fn has_renewed_since(&self, since: Instant) -> bool {
+        self.shared.status().renewed_at.is_some_and(|at| at > since)
+    }
+
     /// Calls a script over the election's connection, and returns its reply. `None` if that fails.
     pub(crate) fn relay(&self, script: RelayedScript) -> Option<redis::Value> {
         // In an outage, the renewals need the connection.

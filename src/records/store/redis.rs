@@ -67,17 +67,24 @@ struct Fallback {
     leadership: Leadership,
     /// Whether the last read has needed it. The write that follows then does too.
     is_in_use: bool,
+    /// When the first of the reads that have timed out in a row ended.
+    slow_since: Option<Instant>,
     has_warned: bool,
 }
 
 impl Fallback {
-    /// Repeats a read if it was refused. If that fails too, the first error stands.
+    /// Repeats a failed read, unless Redis may hang. If that fails too, the first error stands.
     fn complete_read(&mut self, query: RecordQuery<'_>, reply: Reply, took: Duration) -> Reply {
         let was_in_use = mem::take(&mut self.is_in_use);
+        let slow_since = self.slow_since.take();
         let Err(error) = reply else { return reply };
         if error.code().is_none() && took >= PROMPT_FAILURE {
-            // Redis may hang. A timeout would close the election's connection, which may be the last one that works.
-            return Err(error);
+            // A timeout would close the election's connection, which may be the last one that works. So a renewal
+            // must first show that only new connections hang.
+            let slow_since = *self.slow_since.insert(slow_since.unwrap_or_else(Instant::now));
+            if !self.leadership.has_renewed_since(slow_since) {
+                return Err(error);
+            }
         }
         let Some(value) = self.call(READ, query.arguments()) else { return Err(error) };
 
@@ -141,8 +148,12 @@ impl RecordSession for RedisRecords {
 
     #[cfg(feature = "cli")]
     fn fall_back_on(&mut self, leadership: &Leadership) {
-        self.fallback =
-            Some(Fallback { leadership: leadership.clone(), is_in_use: false, has_warned: false });
+        self.fallback = Some(Fallback {
+            leadership: leadership.clone(),
+            is_in_use: false,
+            slow_since: None,
+            has_warned: false,
+        });
     }
 
     fn read_hashes(&mut self, keys: &[String], fields: &[String]) -> Result<Vec<RawRecord>, CallError> {

@@ -1,7 +1,10 @@
 //! The record of a service whose writes fail.
 
+use std::net::TcpListener;
+
 use harness::Proxy;
 use harness::command_line::taskrunner;
+use harness::electors::{expect_listeners, prompt_renewal};
 use taskrunner::election::RunOutcome::{Abandoned, Failed, Interrupted, Running};
 use taskrunner::election::{RunRecord, history};
 
@@ -52,6 +55,13 @@ fn connections(scene: &Scene) -> Vec<String> {
     let list = list.text();
     let others = list.lines().filter(|line| !line.contains("cmd=client"));
     others.filter_map(|line| Some(line.strip_prefix("id=")?.split_once(' ')?.0.to_owned())).collect()
+}
+
+fn close_connection_for_records(scene: &Scene) {
+    // The election has connected first.
+    for id in connections(scene).iter().skip(1) {
+        scene.server.command(&["CLIENT", "KILL", "ID", id]);
+    }
 }
 
 #[test]
@@ -152,15 +162,30 @@ fn a_write_that_times_out_does_not_cost_the_election_its_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_machine_whose_new_connections_hang_records_its_runs_after_a_renewal() {
+    let scene = Scene::new();
+    let (proxy, machine) = start_behind_proxy(&scene, &["--restart"]);
+    let key = key_of(&scene.group);
+    expect_listeners(&mut scene.server.admin(), &key, 1);
+
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    proxy.retarget(silent.local_addr().expect("an address"));
+    close_connection_for_records(&scene);
+    crash(&scene);
+    machine.prints("the history does not show this run yet");
+
+    prompt_renewal(&mut scene.server.admin(), &key, 1);
+    wait_for_runs(&scene, &[Failed, Running]);
+}
+
+#[test]
 fn a_single_failed_connect_causes_no_warning() {
     let scene = Scene::new();
     let (proxy, machine) = start_behind_proxy(&scene, &[]);
 
     proxy.refuse(true);
-    // The election has connected first.
-    for id in connections(&scene).iter().skip(1) {
-        scene.server.command(&["CLIENT", "KILL", "ID", id]);
-    }
+    close_connection_for_records(&scene);
     crash(&scene);
 
     let (_, said) = end(machine);
