@@ -132,7 +132,7 @@ impl Phase {
         }
     }
 
-    /// Handles the answer to a raise. A permanent error is not retried, so it cannot hold a release back.
+    /// Handles the answer to a raise. A permanent error or a refused login is not retried, so it cannot hold a release back.
     pub(super) fn raise_answered(self, result: Result<Answer, CallError>, step: &mut Step<'_>) -> Self {
         let can_retry = result.as_ref().is_err_and(|error| !error.needs_long_pause());
         // Otherwise the floor has risen again meanwhile.
