@@ -2,6 +2,8 @@
 //!
 //! This folder executes the operations of `model`. It starts no thread, and never decides when to acquire or renew.
 
+#[cfg(feature = "runner")]
+pub(crate) mod handover;
 mod kept;
 pub(crate) mod membership;
 mod memory;

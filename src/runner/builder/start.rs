@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::spawn::{CallbackThreads, ClosureBodies, ClosureBody, SettlerBody, spawn_threads};
 use super::{Builder, ElectionOptions};
+use crate::base::Instant;
 use crate::base::os::machine_name;
 use crate::election::{self, Elector, RedisStore};
 use crate::runner::client::{Client, Hooks, Registration, TaskScope, TestClient};
@@ -130,7 +131,8 @@ impl Builder {
         let (callback_queue, events) = CallbackQueue::new();
         let shared = SharedParts::new(store, tasks, self.settings, callback_queue);
         let client = shared.client().with_hooks(self.dispatch_hooks);
-        let LeaderParts { chores, closures } = shared.leader_parts(self.policy, &self.callbacks);
+        let LeaderParts { chores, closures } =
+            shared.leader_parts(self.policy, &self.callbacks, &workload.schedules);
 
         let election = configure_election(redis, self.group, &shared.settings, self.election)?;
         let elector = start_elector(election, chores)?;
@@ -169,7 +171,12 @@ impl SharedParts {
         )
     }
 
-    fn leader_parts(&self, policy: Option<Box<CapacityPolicy>>, callbacks: &EventCallbacks) -> LeaderParts {
+    fn leader_parts(
+        &self,
+        policy: Option<Box<CapacityPolicy>>,
+        callbacks: &EventCallbacks,
+        schedules: &[QueueSchedules],
+    ) -> LeaderParts {
         let (key_thread, run_keys) = ClosureThread::new();
         let (policy_thread, run_policy) = ClosureThread::new();
         let run_policy: ClosureBody = Box::new(run_policy);
@@ -180,6 +187,8 @@ impl SharedParts {
             store: Arc::clone(&self.store),
             settings: Arc::clone(&self.settings),
             tasks: Arc::clone(&self.tasks),
+            scheduled_queues: schedules.iter().map(|(store, _)| Arc::clone(&store.name)).collect(),
+            started_at: Instant::now(),
             callbacks: self.callbacks.clone(),
             exiting: Arc::clone(&self.exiting),
             wakeups: self.wakeups.clone(),

@@ -2,6 +2,7 @@
 //!
 //! A schedule records the time up to which it is done. One script adds the tasks that are due and advances that time,
 //! unless it has changed since the leader read it. So each task is added once, even if a reply or the leader is lost.
+//! Schedules that are due together share a call. A leader that stops leaves the rest to its successor.
 //!
 //! The leader reads all schedules only when their definitions have changed. In between it remembers when each is due.
 //!
@@ -9,16 +10,20 @@
 //! while no leader could run it. To *reconcile* is to apply the instances' declarations to the stored schedules. A schedule
 //! that no live instance declares is *retired*. Release 4f39bc6 bypasses the declarations and writes the schedules directly.
 
+mod skipped;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use self::skipped::SkippedOccurrences;
 use super::term::LeaderTerm;
 use crate::base::{Backoff, Instant, log, millis};
+use crate::election::store::handover::LedPeriod;
 use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::StoredSchedule;
-use crate::runner::store::{ChoreError, ScheduleRun, ScheduleStep};
-use crate::schedule::Missed;
+use crate::runner::store::{ChoreError, SCHEDULES_PER_CALL, ScheduleRun, ScheduleStep};
+use crate::schedule::{Missed, ScheduleTiming};
 
 /// The longest time between two looks, because the server's clock can run faster or slower than ours.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -30,9 +35,11 @@ const MARGIN: Duration = Duration::from_millis(1);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The shortest time between two checks of the declarations, which cost the server several times as much as a read.
 const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
+/// How often a leader that has just started checks whether its instance has declared its schedules.
+const DECLARATION_PAUSE: Duration = Duration::from_millis(20);
 /// How many schedules a look reads besides those that are due, since release 4f39bc6 changes them without notice.
 const SPOT_CHECKS: usize = 20;
-/// How many tasks one call adds.
+/// How many tasks a look adds for one schedule.
 const MAX_TASKS: usize = 100;
 /// How long a retired schedule keeps its state.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -44,8 +51,10 @@ const AT_ONCE: u64 = 0;
 /// What the leader remembers about the schedules during its term.
 #[derive(Debug, Default)]
 pub(super) struct PeriodicScheduler {
-    /// The server's time in Unix ms at the leader's first look, or when the server was last full. What was due before it was missed.
+    /// The server's time in Unix ms at the leader's first look, or when the server was last full.
     pub(super) leads_since: Option<u64>,
+    /// What was due before `leads_since` was missed, except within these periods. `None` until they are read.
+    led_periods: Option<Vec<LedPeriod>>,
     /// When the declarations were last checked.
     pub(super) reconciled_at: Option<Instant>,
     /// When they were last applied, in Unix µs, if the definitions stay as they are until the next time.
@@ -56,6 +65,8 @@ pub(super) struct PeriodicScheduler {
     next_spot_check: usize,
     /// The version at which all schedules were last read.
     read_as_of: Option<DefinitionsVersion>,
+    /// The bytes of the longest message at that version.
+    longest_message: usize,
     /// When to look at each schedule, by name, in Unix ms. `u64::MAX` means never.
     timetable: BTreeMap<String, u64>,
     /// These are checked at each look, since resuming one changes no definition.
@@ -63,6 +74,7 @@ pub(super) struct PeriodicScheduler {
 
     /// The unique schedules that are running their missed occurrences one by one, by name.
     pub(super) catching_up: HashMap<String, CatchUp>,
+    skipped: SkippedOccurrences,
 }
 
 /// While this stays the same, so do the definitions of the schedules.
@@ -84,15 +96,28 @@ pub(super) struct CatchUp {
     backoff: Backoff,
 }
 
+/// A schedule's next step, and what the leader needs once it knows the result.
+struct PlannedStep<'a> {
+    step: ScheduleStep<'a>,
+    timing: ScheduleTiming,
+    /// The step's occurrences up to this time, in Unix ms, were missed.
+    missed_until: u64,
+}
+
 impl PeriodicScheduler {
     /// Adds the tasks that are due. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
         let began = Instant::now();
+        if self.awaits_own_declaration(term)? {
+            self.leads_since.get_or_insert(server_millis(term)?);
+            return Ok(began + DECLARATION_PAUSE);
+        }
+
         // `pause` is the time until the next look. Each reason to come back sooner lowers it.
         let until_reconciling = self.reconcile_if_due(term, began)?;
         let mut pause = until_reconciling.unwrap_or(Duration::MAX);
-        let now =
-            term.session.server_millis().map_err(|error| Error::call("read the server's time", error))?;
+        let now = server_millis(term)?;
+        let started_at = now.saturating_sub(millis(term.chores.started_at.elapsed()));
         let schedules = self.read_due(term, now)?;
 
         // If an older release has written a schedule directly, only a reconciliation takes that into account. It comes soon.
@@ -102,10 +127,13 @@ impl PeriodicScheduler {
         }
 
         let leads_since = *self.leads_since.get_or_insert(now);
-        for schedule in &schedules {
-            let look_at = self.look_at(term, schedule, leads_since, now)?;
-            self.timetable.insert(schedule.name.clone(), look_at.unwrap_or(u64::MAX));
+        if self.led_periods.is_none() && !schedules.is_empty() {
+            self.led_periods = Some(term.fence.led_periods(&mut term.session, started_at)?);
         }
+        let result = self.run_schedules(term, &schedules, leads_since, now);
+        std::mem::take(&mut self.skipped).log(term.store());
+        result?;
+        self.remove_expired(term, &schedules, leads_since, now)?;
 
         pause = pause.min(self.until_next_due(now));
         // The clocks drift apart during a long sleep, so it ends early and is followed by a short one.
@@ -116,6 +144,15 @@ impl PeriodicScheduler {
         let longest = if self.timetable.is_empty() { LONGEST_PAUSE_WITHOUT } else { LONGEST_PAUSE };
         // Counted from before the read, so that no task is late for the time that this took.
         Ok(began + pause.min(term.unless_polled(longest)))
+    }
+
+    /// Whether this instance has just started, and is about to declare its schedules. Reconciling before that would retire
+    /// them, and what the last leader has left would count as missed.
+    fn awaits_own_declaration(&self, term: &mut LeaderTerm<'_>) -> Result<bool, Error> {
+        let is_new =
+            self.reconciled_at.is_none() && term.chores.started_at.elapsed() < term.session.call_limit();
+        let declares = term.chores.scheduled_queues.contains(&term.store().name);
+        Ok(is_new && declares && !term.session.schedules().has_declared(&term.fence)?)
     }
 
     /// Has the server apply the declarations, and returns `None`. If it has just done so, this only returns the time until
@@ -166,6 +203,7 @@ impl PeriodicScheduler {
             self.timetable = all.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)).collect();
             self.paused.clear();
             self.read_as_of = version;
+            self.longest_message = all.iter().map(|schedule| schedule.message.len()).max().unwrap_or(0);
             return Ok(all);
         }
 
@@ -176,7 +214,7 @@ impl PeriodicScheduler {
         self.add_spot_checks();
 
         let due = self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str());
-        let schedules = store.read(&Vec::from_iter(due))?;
+        let schedules = store.read_many(&Vec::from_iter(due), self.longest_message)?;
         // The due ones are replaced by those that were found, so deleted schedules are forgotten.
         self.timetable.retain(|_, at| *at > now);
         self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)));
@@ -194,96 +232,175 @@ impl PeriodicScheduler {
         self.next_spot_check += SPOT_CHECKS;
     }
 
-    /// Runs a schedule, unless it is paused or retired. A retired one is removed in the end.
-    /// Returns when to look at it again, in Unix ms, or `None` if there is no need.
-    fn look_at(
+    /// Adds the tasks of these schedules that are due, in as few calls as their budget allows, and notes when to look at
+    /// each again. Times are in Unix ms.
+    pub(super) fn run_schedules(
         &mut self,
         term: &mut LeaderTerm<'_>,
-        schedule: &StoredSchedule,
+        schedules: &[StoredSchedule],
         leads_since: u64,
         now: u64,
-    ) -> Result<Option<u64>, ChoreError> {
-        if schedule.is_paused || schedule.is_retired {
-            self.catching_up.remove(&schedule.name);
-            if schedule.is_paused {
-                self.paused.insert(schedule.name.clone());
+    ) -> Result<(), ChoreError> {
+        let mut steps = Vec::new();
+        for schedule in schedules {
+            if schedule.is_paused || schedule.is_retired {
+                self.suspend(schedule);
+                continue;
             }
-            return if schedule.is_retired {
-                remove_if_expired(term, schedule, leads_since, now)
-            } else {
-                Ok(None)
-            };
+            match self.plan(schedule, leads_since, now) {
+                Ok(planned) if planned.step.done_until == schedule.done_until => self.finish(&planned, now),
+                Ok(planned) => steps.push(planned),
+                Err(error) => self.retry_later(term, [schedule], error, now),
+            }
         }
 
-        match self.run_schedule(term, schedule, leads_since, now) {
-            // Only reported, so that a broken schedule delays no other.
-            Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
-                term.chores.callbacks.report(error);
-                Ok(Some(now + millis(RETRY_AFTER)))
+        // Those with a lock come last, since on a cluster each takes calls of its own.
+        steps.sort_by_key(|planned| planned.step.needs_lock);
+        let mut rest = &steps[..];
+        while !rest.is_empty() {
+            let count = term.session.schedules().steps_per_call(rest.iter().map(|planned| &planned.step));
+            let (part, later) = rest.split_at(count);
+            match self.run_steps(term, part, now) {
+                Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
+                    self.retry_later(term, part.iter().map(|planned| planned.step.schedule), error, now);
+                }
+                result => result?,
             }
-            next => next,
+            rest = later;
+        }
+        Ok(())
+    }
+
+    /// Decides which occurrences of a schedule get a task now. If there are many, the next look goes on.
+    fn plan<'a>(
+        &self,
+        schedule: &'a StoredSchedule,
+        leads_since: u64,
+        now: u64,
+    ) -> Result<PlannedStep<'a>, Error> {
+        let timing = schedule.timing()?;
+        let is_unique = schedule.task()?.unique;
+
+        // What was due while the schedule was retired, or is very late, was missed under any leader.
+        let always_missed_until = Missed::until(schedule.revived_at, now);
+        let period = self.next_period(schedule, &timing, always_missed_until);
+        let since = period.map_or(leads_since, |period| period.since.min(leads_since));
+        let until = period.map_or(now, |period| period.until.min(now));
+        let missed_until = match self.catching_up.get(&schedule.name) {
+            Some(catch_up) => catch_up.missed_until,
+            None => since.max(always_missed_until),
+        };
+
+        // A unique task holds a lock until it ends, so a step adds only one.
+        let max_tasks = if is_unique { 1 } else { MAX_TASKS };
+        // `due` has the occurrences that get a task. `done_until` also passes the missed ones that the policy skips.
+        let (due, done_until) =
+            timing.plan(schedule.missed, schedule.done_until, missed_until, until, max_tasks);
+
+        // If every missed occurrence has to run, a unique one waits for the one before it.
+        let was_missed = due.first().is_some_and(|due| *due <= missed_until);
+        let waits_for_lock = is_unique && schedule.missed == Missed::All && was_missed;
+        let needs_lock = is_unique && !due.is_empty();
+        let step = ScheduleStep { schedule, due, done_until, needs_lock, waits_for_lock };
+        Ok(PlannedStep { step, timing, missed_until })
+    }
+
+    /// The first period with a leader that lasts until the schedule's next occurrence, and beyond `after`.
+    fn next_period(
+        &self,
+        schedule: &StoredSchedule,
+        timing: &ScheduleTiming,
+        after: u64,
+    ) -> Option<LedPeriod> {
+        // This policy loses nothing. A unique task would, if the occurrences that it has inherited did not wait for its lock.
+        if schedule.missed == Missed::All {
+            return None;
+        }
+        let next = timing.next_after(schedule.done_until)?;
+        self.led_periods.iter().flatten().copied().find(|period| period.until >= next && period.until > after)
+    }
+
+    /// Sends steps that fit into one call, and acts on their results.
+    fn run_steps(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        part: &[PlannedStep<'_>],
+        now: u64,
+    ) -> Result<(), ChoreError> {
+        let steps = Vec::from_iter(part.iter().map(|planned| &planned.step));
+        if let Some(adding) = steps.iter().find(|step| !step.due.is_empty()) {
+            self.check_memory(term, &adding.schedule.name, now)?;
+        }
+        let results = term.session.schedules().run(&term.fence, &steps)?;
+
+        for (planned, result) in part.iter().zip(results) {
+            let ScheduleStep { schedule, waits_for_lock, .. } = planned.step;
+            let name = &schedule.name;
+            let new_catch_up = CatchUp { missed_until: planned.missed_until, backoff: BACKOFF };
+            match result {
+                ScheduleRun::Refused(error) => self.retry_later(term, [schedule], error, now),
+                ScheduleRun::Changed => self.look_again(schedule, AT_ONCE),
+                // An earlier task still holds the lock, and the occurrence stays due.
+                ScheduleRun::Locked if waits_for_lock => {
+                    let pause = self.catching_up.entry(name.clone()).or_insert(new_catch_up).backoff.next();
+                    self.look_again(schedule, now + millis(pause));
+                }
+                // An earlier task still holds the lock, and the schedule has advanced without a new one.
+                ScheduleRun::Locked => {
+                    term.chores.callbacks.report(duplicate_run(name, &schedule.task()?.task_name));
+                    self.skipped.add(planned);
+                    self.finish(planned, now);
+                }
+                ScheduleRun::Done => {
+                    if waits_for_lock {
+                        // The next missed occurrence starts with a new backoff.
+                        self.catching_up.insert(name.clone(), new_catch_up);
+                    }
+                    self.skipped.add(planned);
+                    self.finish(planned, now);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a schedule is done up to the end of this step.
+    fn finish(&mut self, planned: &PlannedStep<'_>, now: u64) {
+        let next = planned.timing.next_after(planned.step.done_until).unwrap_or(u64::MAX);
+        let has_caught_up = next > now;
+        if has_caught_up {
+            self.catching_up.remove(&planned.step.schedule.name);
+        }
+        self.look_again(planned.step.schedule, next);
+    }
+
+    /// Notes that a schedule is paused or retired. [`remove_expired`](Self::remove_expired) sets a retired one's next look.
+    fn suspend(&mut self, schedule: &StoredSchedule) {
+        self.catching_up.remove(&schedule.name);
+        if schedule.is_paused {
+            self.paused.insert(schedule.name.clone());
+        }
+        if !schedule.is_retired {
+            self.look_again(schedule, u64::MAX);
         }
     }
 
-    /// Adds the tasks of one schedule that are due, or some of them if there are many.
-    /// Returns when to look at it again, or `None` if it has no further occurrence. All times are in Unix ms.
-    pub(super) fn run_schedule(
+    /// Reports why these schedules cannot run. The look goes on, so that they delay no others.
+    fn retry_later<'a>(
         &mut self,
-        term: &mut LeaderTerm<'_>,
-        schedule: &StoredSchedule,
-        leads_since: u64,
+        term: &LeaderTerm<'_>,
+        schedules: impl IntoIterator<Item = &'a StoredSchedule>,
+        error: Error,
         now: u64,
-    ) -> Result<Option<u64>, ChoreError> {
-        let name = &schedule.name;
-        let timing = schedule.timing()?;
-        let mut task = schedule.task()?;
-
-        let missed_until = match self.catching_up.get(name) {
-            Some(catch_up) => catch_up.missed_until,
-            // What was due before this leader began, or while the schedule was retired, was missed.
-            None => Missed::until(leads_since.max(schedule.revived_at), now),
-        };
-        // A unique task holds a lock until it ends, and one call takes one lock.
-        let max_tasks = if task.unique { 1 } else { MAX_TASKS };
-        // `due` has the occurrences that get a task. `done_until` also passes the missed ones that the policy skips.
-        let (due, done_until) =
-            timing.plan(schedule.missed, schedule.done_until, missed_until, now, max_tasks);
-        let next = timing.next_after(done_until);
-
-        if done_until != schedule.done_until {
-            if !due.is_empty() {
-                self.check_memory(term, name, now)?;
-            }
-
-            // If every missed occurrence has to run, a unique one waits for the one before it.
-            let was_missed = due.first().is_some_and(|due| *due <= missed_until);
-            let waits_for_lock = task.unique && schedule.missed == Missed::All && was_missed;
-            let new_catch_up = CatchUp { missed_until, backoff: BACKOFF };
-
-            let step = ScheduleStep { due, done_until, waits_for_lock };
-            match term.session.schedules().run(&term.fence, schedule, &mut task, step)? {
-                // The schedule has changed since it was read, so it is read again at once.
-                ScheduleRun::Changed => return Ok(Some(now)),
-                // An earlier task still holds the lock, and the occurrence stays due.
-                ScheduleRun::Locked if waits_for_lock => {
-                    let catch_up = self.catching_up.entry(name.clone()).or_insert(new_catch_up);
-                    return Ok(Some(now + millis(catch_up.backoff.next())));
-                }
-                // An earlier task still holds the lock, and the schedule has advanced without a new one.
-                ScheduleRun::Locked => term.chores.callbacks.report(duplicate_run(name, &task.task_name)),
-                ScheduleRun::Done if waits_for_lock => {
-                    // The next missed occurrence starts with a new backoff.
-                    self.catching_up.insert(name.clone(), new_catch_up);
-                }
-                ScheduleRun::Done => {}
-            }
+    ) {
+        term.chores.callbacks.report(error);
+        for schedule in schedules {
+            self.look_again(schedule, now + millis(RETRY_AFTER));
         }
+    }
 
-        let has_caught_up = next.is_none_or(|next| next > now);
-        if has_caught_up {
-            self.catching_up.remove(name);
-        }
-        Ok(next)
+    fn look_again(&mut self, schedule: &StoredSchedule, at: u64) {
+        self.timetable.insert(schedule.name.clone(), at);
     }
 
     /// Fails if the server is out of memory. The leader's scripts can write even then, and would add more and more tasks.
@@ -292,34 +409,49 @@ impl PeriodicScheduler {
         let Err(error) = term.session.check_memory() else { return Ok(()) };
         if error.is_out_of_memory() {
             self.leads_since = Some(now);
+            self.led_periods = Some(Vec::new());
         }
         Err(Error::call(format!("run the schedule {schedule:?}"), error))
     }
+
+    /// Removes those of these schedules that have been retired for long enough, and notes when the other retired ones will be.
+    fn remove_expired(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        schedules: &[StoredSchedule],
+        leads_since: u64,
+        now: u64,
+    ) -> Result<(), ChoreError> {
+        let mut expired = Vec::new();
+        for schedule in schedules.iter().filter(|schedule| schedule.is_retired) {
+            // For a retired schedule, `declared_at` is when it was retired.
+            // A new leader also waits a while, so that instances can first declare their schedules again.
+            let kept_until =
+                schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR);
+            if now <= kept_until {
+                self.look_again(schedule, kept_until.saturating_add(1));
+            } else {
+                expired.push(schedule);
+            }
+        }
+
+        let group = &term.store().keys.group;
+        for part in expired.chunks(SCHEDULES_PER_CALL) {
+            for name in term.session.schedules().remove(&term.fence, part)? {
+                log::warn!(
+                    "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"
+                );
+            }
+            for schedule in part {
+                self.look_again(schedule, u64::MAX);
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Removes a retired schedule that has been kept for long enough, and returns `None`. Otherwise returns when to remove it,
-/// in Unix ms.
-fn remove_if_expired(
-    term: &mut LeaderTerm<'_>,
-    schedule: &StoredSchedule,
-    leads_since: u64,
-    now: u64,
-) -> Result<Option<u64>, ChoreError> {
-    // For a retired schedule, `declared_at` is when it was retired.
-    // A new leader also waits a while, so that instances can first declare their schedules again.
-    let kept_until =
-        schedule.declared_at.saturating_add(millis(KEPT_FOR)).max(leads_since + REMOVES_NONE_FOR);
-    if now <= kept_until {
-        return Ok(Some(kept_until.saturating_add(1)));
-    }
-
-    if term.session.schedules().remove(&term.fence, schedule)? {
-        let (group, name) = (&term.session.keys.group, &schedule.name);
-        log::warn!(
-            "group {group:?}: removed the schedule {name:?}, which no instance has declared for a day"
-        );
-    }
-    Ok(None)
+fn server_millis(term: &mut LeaderTerm<'_>) -> Result<u64, Error> {
+    term.session.server_millis().map_err(|error| Error::call("read the server's time", error))
 }
 
 /// The error for an occurrence that was skipped because of its lock.

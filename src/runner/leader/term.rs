@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::closures::ClosureThread;
+use crate::base::Instant;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, Load, TasksByName};
@@ -20,6 +21,9 @@ pub(crate) struct Chores {
     pub(crate) settings: Arc<Settings>,
     /// All tasks that are declared here, including those that run only elsewhere.
     pub(crate) tasks: Arc<TasksByName<AnyTask>>,
+    /// The names of the queues for which this instance declares schedules.
+    pub(crate) scheduled_queues: Vec<Arc<str>>,
+    pub(crate) started_at: Instant,
     pub(crate) callbacks: CallbackQueue,
     /// Ends the chores when the task runner stops.
     pub(crate) exiting: Arc<StopSignal>,

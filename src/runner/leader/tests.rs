@@ -110,6 +110,8 @@ impl Leader {
             store,
             settings: Arc::new(Settings { queue, ..Settings::default() }),
             tasks: Arc::new(by_name(tasks).expect("good tasks")),
+            scheduled_queues: Vec::new(),
+            started_at: Instant::now(),
             callbacks,
             exiting,
             wakeups: Wakeups::default(),

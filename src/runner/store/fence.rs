@@ -13,9 +13,10 @@ use redis::{Cmd, FromRedisValue, Value};
 use super::Session;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
-use super::reply::decode;
+use super::reply::{decode, text};
 use super::script::{FenceCheck, Script};
 use crate::base::Instant;
+use crate::election::store::handover::LedPeriod;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::{Error, ErrorKind};
 
@@ -75,6 +76,19 @@ impl<'a> ChoreFence<'a> {
     /// How long the term lasts without another renewal. Zero if it has ended.
     pub(crate) fn remaining(&self) -> Duration {
         self.leadership.remaining()
+    }
+
+    /// Reads when the group has had a working leader, up to this term. See [`LedPeriod::up_to`].
+    pub(crate) fn led_periods(
+        &self,
+        session: &mut Session<'_>,
+        standby_since: u64,
+    ) -> Result<Vec<LedPeriod>, Error> {
+        let key = self.group.term();
+        let values: Vec<Value> = session
+            .query(key, redis::cmd("HMGET").arg(key).arg(LedPeriod::fields()))
+            .map_err(|error| Error::call(format!("read the earlier terms in {key:?}"), error))?;
+        Ok(LedPeriod::up_to(self.leadership.token(), standby_since, values.iter().filter_map(text)))
     }
 
     /// The time limit for a call that has no fence, and therefore has to end within the term.

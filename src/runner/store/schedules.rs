@@ -12,50 +12,32 @@
 //! An *occurrence* is a time at which a schedule is due. The *fence* makes a script fail once the leader's term has ended.
 
 pub(super) mod declarations;
+pub(super) mod run;
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
 
 use redis::{Value, cmd};
-use sha1::{Digest, Sha1};
 
-use super::locks::LockRequest;
-use super::reply::{int, malformed, text, text_pairs};
-use super::script::id_seed;
-use super::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
-use crate::base::millis;
+use super::reply::{decode, int, malformed, text, text_pairs};
+use super::{ChoreError, ChoreFence, Script, Session, script};
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{StoredSchedule, TaskMessage, UniqueLock};
+use crate::runner::model::StoredSchedule;
 use crate::schedule::Missed;
 
-const RUN_SCHEDULE: Script = script!("schedules/run");
 const PAUSE_SCHEDULE: Script = script!("schedules/pause");
-const REMOVE_SCHEDULE: Script = script!("schedules/remove");
+const REMOVE_SCHEDULES: Script = script!("schedules/remove");
 
 /// The fields of a schedule are these, each with a colon and its name.
 const FIELDS: [&str; 9] =
     ["timing", "missed", "message", "done", "declared", "retired", "revived", "last", "paused"];
 /// How many fields one command reads.
 const MAX_FIELDS: usize = 900;
-
-/// How to advance a schedule. Times are in Unix ms.
-pub(crate) struct ScheduleStep {
-    /// The occurrences to add a task for.
-    pub(crate) due: Vec<u64>,
-    pub(crate) done_until: u64,
-    /// If another task holds the unique lock, the occurrence stays due instead of being skipped.
-    pub(crate) waits_for_lock: bool,
-}
-
-/// The result of a [`ScheduleStep`].
-pub(crate) enum ScheduleRun {
-    Done,
-    /// Another task holds the unique lock.
-    Locked,
-    /// The schedule has changed since it was read.
-    Changed,
-}
+/// How many such commands share a round trip, and how many bytes of messages they read. A single command can read more.
+const MAX_READS: usize = 10;
+const MAX_READ_BYTES: usize = 1 << 20;
+/// How many schedules one script advances or removes, and how many tasks it adds.
+pub(crate) const SCHEDULES_PER_CALL: usize = 250;
 
 /// The schedules of a queue's periodic tasks.
 pub(crate) struct ScheduleStore<'a> {
@@ -73,7 +55,18 @@ impl ScheduleStore<'_> {
 
     /// Reads those of these schedules that exist, sorted by name.
     pub(crate) fn read(&mut self, names: &[&str]) -> Result<Vec<StoredSchedule>, Error> {
-        Ok(parse_schedules(self.read_fields(names, &FIELDS)?))
+        Ok(parse_schedules(self.read_fields(names, &FIELDS, 1)?))
+    }
+
+    /// Like [`read`](Self::read) in fewer round trips, for a caller that knows the bytes of the longest message.
+    pub(crate) fn read_many(
+        &mut self,
+        names: &[&str],
+        longest_message: usize,
+    ) -> Result<Vec<StoredSchedule>, Error> {
+        let bytes_per_read = MAX_FIELDS / FIELDS.len() * longest_message.max(1);
+        let reads = (MAX_READ_BYTES / bytes_per_read).clamp(1, MAX_READS);
+        Ok(parse_schedules(self.read_fields(names, &FIELDS, reads)?))
     }
 
     /// Reads all schedules in short steps, and so not as of one moment. A user who may not scan reads them at once.
@@ -99,29 +92,39 @@ impl ScheduleStore<'_> {
 
     /// Which of these schedules are paused.
     pub(crate) fn paused_among(&mut self, names: &[&str]) -> Result<HashSet<String>, Error> {
-        let found = self.read_fields(names, &["paused"])?;
+        let found = self.read_fields(names, &["paused"], MAX_READS)?;
         Ok(found.into_iter().map(|(field, _)| field["paused:".len()..].to_owned()).collect())
     }
 
-    /// Reads these kinds of fields, such as `paused`, of the named schedules.
+    /// Reads these kinds of fields, such as `paused`, of the named schedules, with `reads` commands in each round trip.
     /// Returns those that exist, as `kind:name` and value.
-    fn read_fields(&mut self, names: &[&str], kinds: &[&str]) -> Result<Vec<(String, String)>, Error> {
+    fn read_fields(
+        &mut self,
+        names: &[&str],
+        kinds: &[&str],
+        reads: usize,
+    ) -> Result<Vec<(String, String)>, Error> {
         let key = &self.session.keys.schedules();
-        let mut found = Vec::new();
-
         // One command has all fields of a schedule, so that they are of one moment.
-        for names in names.chunks(MAX_FIELDS / kinds.len()) {
-            let fields = Vec::from_iter(
-                names.iter().flat_map(|name| kinds.iter().map(move |kind| format!("{kind}:{name}"))),
-            );
-            let values: Vec<Value> = self
-                .session
-                .query(key, cmd("HMGET").arg(key).arg(&fields))
-                .map_err(|error| not_read(key, error))?;
+        let names_per_read = MAX_FIELDS / kinds.len();
+        let fields_of = |names: &[&str]| {
+            Vec::from_iter(
+                names.iter().flat_map(|name| kinds.iter().map(move |kind| [*kind, *name].join(":"))),
+            )
+        };
 
-            for (field, value) in fields.into_iter().zip(values) {
-                if let Some(value) = text(&value) {
-                    found.push((field, value.to_owned()));
+        let mut found = Vec::new();
+        for names in names.chunks(names_per_read * reads) {
+            let parts = Vec::from_iter(names.chunks(names_per_read).map(fields_of));
+            let commands = parts.iter().map(|fields| cmd("HMGET").arg(key).arg(fields).take());
+            let replies = self.session.connection.send_all(key, commands);
+
+            for (fields, reply) in parts.into_iter().zip(replies) {
+                let values: Vec<Value> = reply.and_then(decode).map_err(|error| not_read(key, error))?;
+                for (field, value) in fields.into_iter().zip(values) {
+                    if let Some(value) = text(&value) {
+                        found.push((field, value.to_owned()));
+                    }
                 }
             }
         }
@@ -147,91 +150,20 @@ impl ScheduleStore<'_> {
         reply.map(drop).map_err(|error| Error::call("record the last run of a schedule", error))
     }
 
-    /// Adds the schedule's `task` once for each time that is due in the step, and advances the schedule.
-    ///
-    /// A unique task first takes its lock, which is written into `task`. If another task holds the lock, none is added, and
-    /// the schedule advances only if the step does not wait for the lock.
-    pub(crate) fn run(
-        &mut self,
-        fence: &ChoreFence<'_>,
-        schedule: &StoredSchedule,
-        task: &mut TaskMessage<'_>,
-        mut step: ScheduleStep,
-    ) -> Result<ScheduleRun, ChoreError> {
-        let keys = self.session.keys;
-        let key = keys.schedules();
-        let action = || format!("run the schedule {:?} in {key:?}", schedule.name);
-        let lock_lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
-
-        // The script takes a unique task's lock, except on a cluster, where that needs a call before it.
-        let mut lock_keys = Vec::new();
-        let mut is_held_by_another = false;
-        if task.unique && !step.due.is_empty() {
-            let lock = lock_of_next_run(keys, schedule, task);
-            task.unique_lock_value = lock.value.clone().into();
-            let request = LockRequest::for_stored_task(keys, &lock, lock_lasts);
-
-            if keys.is_cluster {
-                // This call has no fence, so it must end within the term.
-                let limit = fence.unfenced_limit(&self.session)?;
-                match self
-                    .session
-                    .locks()
-                    .take(&request, limit)
-                    .map_err(|error| Error::call(action(), error))?
-                {
-                    // A lock has two possible keys, and the message must name the one that was taken.
-                    Some(taken) => task.unique_key = taken.lock.name.into(),
-                    // Another task holds the lock.
-                    None if step.waits_for_lock => return Ok(ScheduleRun::Locked),
-                    None => {
-                        // The schedule advances without a task.
-                        step.due.clear();
-                        is_held_by_another = true;
-                    }
-                }
-            } else {
-                lock_keys.extend(request.keys);
-            }
-        }
-
-        let all_keys = [&key, &keys.stream].into_iter().chain(&lock_keys);
-        let mut eval = fence.eval(RUN_SCHEDULE, &Vec::from_iter(all_keys.map(String::as_str)));
-        // The script replies "changed", and adds nothing, unless the stored time is still `schedule.done_until`.
-        eval.arg(id_seed()).arg(&schedule.name).arg(schedule.done_until).arg(step.done_until);
-        // A unique task's message now names its lock. Any other is sent as it is stored.
-        eval.arg(if task.unique { task.to_json() } else { schedule.message.clone() });
-        eval.arg(&*task.unique_lock_value).arg(millis(lock_lasts)).arg(step.waits_for_lock).arg(step.due);
-
-        let reply = fence.send(&mut self.session, &key, &eval, action)?;
-        Ok(match text(&reply) {
-            Some("changed") => ScheduleRun::Changed,
-            Some("done") if !is_held_by_another => ScheduleRun::Done,
-            // The script has replied "duplicate", or the lock was found to be held before it ran.
-            _ => ScheduleRun::Locked,
-        })
-    }
-
-    /// Removes a schedule, unless it was declared again since it was read. Returns whether it was removed.
+    /// Removes up to [`SCHEDULES_PER_CALL`] schedules, except those that were declared again since they were read. Returns
+    /// the names of the removed ones.
     pub(crate) fn remove(
         &mut self,
         fence: &ChoreFence<'_>,
-        schedule: &StoredSchedule,
-    ) -> Result<bool, ChoreError> {
+        schedules: &[&StoredSchedule],
+    ) -> Result<Vec<String>, ChoreError> {
         let key = self.session.keys.schedules();
-        let mut eval = fence.eval(REMOVE_SCHEDULE, &[&key]);
-        eval.arg(&schedule.name).arg(schedule.declared_at);
-
-        let action = || format!("remove the schedule {:?} from {key:?}", schedule.name);
-        let reply = fence.send(&mut self.session, &key, &eval, action)?;
-        Ok(int(&reply) == Some(1))
+        let mut eval = fence.eval(REMOVE_SCHEDULES, &[&key]);
+        for schedule in schedules {
+            eval.arg(&schedule.name).arg(schedule.declared_at);
+        }
+        fence.query(&mut self.session, &key, &eval, || format!("remove retired schedules from {key:?}"))
     }
-}
-
-/// The lock of a unique schedule's next task. Its value is made from the schedule, so that every later attempt recognises it.
-fn lock_of_next_run(keys: &QueueKeys, schedule: &StoredSchedule, task: &TaskMessage<'_>) -> UniqueLock {
-    let digest = Sha1::digest(format!("{} {} {}", keys.schedules(), schedule.done_until, schedule.name));
-    UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest)
 }
 
 fn not_read(key: &str, error: CallError) -> Error {

@@ -94,6 +94,40 @@ fn what_was_missed_while_no_instance_ran_runs_once_or_not_or_each_time() {
     }
 }
 
+#[test]
+fn one_warning_counts_the_occurrences_that_the_policies_skip() {
+    in_own_process(|| {
+        let (warnings, fixture) = (warnings(), QueueFixture::new("skipped"));
+        let key = format!("{STREAM}:schedules:{}", fixture.group);
+        let interval = distant_interval();
+        let timing = format!("every {}d", interval.as_secs() / (24 * 60 * 60));
+        let done = (UNIX_EPOCH.elapsed().expect("after 1970") - 3 * interval).as_millis().to_string();
+        let (mut builder, dues) = noting_due(&fixture);
+        for missed in [Missed::Once, Missed::Skip, Missed::All] {
+            let name = missed.as_str();
+            fixture.server.command(&[
+                "HSET",
+                &key,
+                &format!("timing:{name}"),
+                &timing,
+                &format!("done:{name}"),
+                &done,
+            ]);
+            builder = builder.periodic("tick", &(), Schedule::every(interval).name(name).missed(missed));
+        }
+
+        let runner = builder.start().expect("it starts");
+        dues.recv_timeout(CAP).expect("a run");
+        runner.stop(CAP).expect("it stops");
+        // Of three occurrences each, `Once` skips two and `Skip` all.
+        let found = warnings.with("missed occurrence");
+        assert!(
+            matches!(&found[..], [only] if only.contains("skipped 5 missed occurrences of 2 schedules")),
+            "{found:?}"
+        );
+    });
+}
+
 fn server_sets_done(fixture: &QueueFixture, ms: &str) {
     let key = format!("{STREAM}:schedules:{}", fixture.group);
     fixture.server.command(&["HSET", &key, "done:tick", ms, "declared:tick", "1000"]);

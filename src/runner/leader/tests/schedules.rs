@@ -135,7 +135,7 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     for _ in 0..2 {
         // The same, with what was read before the first call.
         let run = |term: &mut LeaderTerm<'_>| {
-            PeriodicScheduler::default().run_schedule(term, &schedules[0], 0, done + 20_000)
+            PeriodicScheduler::default().run_schedules(term, &schedules, 0, done + 20_000)
         };
         leader.with(run).expect("an answer");
         assert_eq!(dues(&server).len(), 2);
@@ -293,5 +293,157 @@ fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads(
         let stored = chores.store.session(&mut connection).schedules().read_all().expect("an answer");
         let active = stored.iter().filter(|it| !it.is_retired).map(|it| (&it.name, &it.message));
         assert!(active.eq(declared.iter().map(|it| (&it.name, &it.message))));
+    }
+}
+
+/// Stores a schedule for each message, named by its position from 1000 on. Each has an occurrence every 10 s, and is done
+/// until time 0. Returns their names.
+fn store_schedules(server: &Server, messages: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut words = vec!["HSET".to_owned(), SCHEDULES.to_owned()];
+    let mut names = Vec::new();
+    for (name, message) in (1000..).zip(messages) {
+        for (kind, value) in
+            [("timing", "every 10s"), ("message", &message), ("declared", "1"), ("done", "0")]
+        {
+            words.extend([format!("{kind}:{name}"), value.to_owned()]);
+        }
+        names.push(name.to_string());
+    }
+    server.command(&Vec::from_iter(words.iter().map(String::as_str)));
+    names
+}
+
+fn plain_message(padding: usize) -> String {
+    format!(r#"{{"task_name":"plain","payload":"{}"}}"#, "x".repeat(padding))
+}
+
+fn unique_message(key: usize, seconds: u32) -> String {
+    format!(
+        r#"{{"unique":true,"unique_for":{seconds},"unique_key":"unique:{key}","task_name":"unique","payload":{key}}}"#
+    )
+}
+
+/// Reads these schedules, and runs them at this time.
+fn run_at(leader: &mut Leader, names: &[String], now: u64) {
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    leader.with(|term| {
+        let schedules = term.session.schedules().read_many(&names, 100).expect("an answer");
+        PeriodicScheduler::default().run_schedules(term, &schedules, 0, now).expect("it leads");
+    });
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn schedules_that_are_due_together_share_round_trips_within_a_budget() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    // The connection's handshake is not counted.
+    run_at(&mut leader, &store_schedules(&server, [plain_message(0)]), 10_000);
+
+    // The messages, the occurrences of each, and the scripts for them. A script adds 250 tasks or 256 KiB.
+    let cases = [
+        (vec![plain_message(0); 1000], 1, 4),
+        (Vec::from_iter((0..500).flat_map(|key| [plain_message(0), unique_message(key, 60)])), 1, 4),
+        (vec![plain_message(0); 100], 5, 2),
+        (vec![plain_message(60_000); 12], 1, 3),
+    ];
+    for (messages, occurrences, expected) in cases {
+        server.command(&["DEL", STREAM]);
+        let names = store_schedules(&server, messages);
+        server.command(&["CONFIG", "RESETSTAT"]);
+        run_at(&mut leader, &names, occurrences * 10_000);
+        // One ZADD before each script checks the server's memory.
+        assert_eq!([server.admin().scripts(), server.admin().calls("zadd")], [expected; 2]);
+        assert_eq!(dues(&server).len() as u64, names.len() as u64 * occurrences);
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_broken_or_locked_schedule_affects_no_other_in_its_call() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    // The server refuses a lock of 0 s. The two after that compete for one lock.
+    let unique = [(1, 0), (2, 60), (2, 60), (3, 60)].map(|(key, seconds)| unique_message(key, seconds));
+    let names = store_schedules(&server, ["no JSON".to_owned()].into_iter().chain(unique));
+    run_at(&mut leader, &names, 10_000);
+
+    assert_eq!(payloads(&server), ["2", "3"]);
+    let done = |name| server.command(&["HGET", SCHEDULES, &format!("done:{name}")]).text().to_owned();
+    assert_eq!(Vec::from_iter(names.iter().map(done)), ["0", "0", "10000", "10000", "10000"]);
+    assert_eq!(leader.events.len(), 3);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that_was_stopped() {
+    let server = Server::start();
+    // In seconds: the last term lasted from 1.5 to 3.5, and this one has begun at 5.5.
+    let cases: [(_, _, &[u64]); 4] = [
+        ("stopped", "skip", &[2, 3, 6]),
+        ("stopped", "once", &[1, 2, 3, 4, 6]),
+        ("open", "skip", &[]),
+        ("open", "once", &[1]),
+    ];
+    for (ending, policy, expected) in cases {
+        server.command(&["FLUSHALL"]);
+        let mut leader = Leader::new(&server).holds(&server);
+        let zero = server_ms(&server) / 1000 * 1000 - 6000;
+        let [since, ended, began] = [1500, 3500, 5500].map(|ms| (zero + ms) * 1000);
+        let last = format!("0 {since} {ended} {ending} old");
+        let own = format!("{} {began} - open new", leader.leadership.token());
+        server.command(&["HSET", leader.elector.identity().0.term(), "term:1", &last, "term:2", &own]);
+        declare(&server, "every 1s", "plain", true);
+        server.command(&["HSET", SCHEDULES, "done:name", &zero.to_string(), "missed:name", policy]);
+        // It was no standby when the last term ended.
+        leader.chores.started_at = Instant::NEVER;
+
+        let mut scheduler = PeriodicScheduler::default();
+        // Reconciling could restore the declared policy.
+        scheduler.reconciled_at = Some(Instant::now() + 10 * CAP);
+        for _ in 0..2 {
+            leader.with(|term| scheduler.run(term)).expect("it leads");
+        }
+        let seconds = dues(&server).into_iter().map(|due| (due - zero) / 1000);
+        assert_eq!(Vec::from_iter(seconds.filter(|second| *second <= 6)), expected, "{ending}, {policy}");
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_new_leader_retires_no_schedule_before_its_instance_has_declared() {
+    let server = Server::start();
+    declare(&server, "every 300d", "plain", true);
+    kill(&server, "plain", CAP);
+    let mut leader = Leader::new(&server).holds(&server);
+    leader.chores.scheduled_queues.push(Arc::clone(&leader.chores.store.name));
+    let id = leader.elector.identity().1.as_str().to_owned();
+
+    let mut scheduler = PeriodicScheduler::default();
+    leader.with(|term| scheduler.run(term)).expect("it leads");
+    assert_eq!(server.command(&["HEXISTS", SCHEDULES, "retired:name"]).int(), 0);
+    declare(&server, "every 300d", &id, true);
+    leader.with(|term| scheduler.run(term)).expect("it leads");
+    assert!(scheduler.reconciled_at.is_some());
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_schedule_that_is_retired_while_its_next_instance_starts_misses_nothing() {
+    for was_starting in [true, false] {
+        let server = Server::start();
+        // After or before the record that `declare` writes.
+        let retired_at = if was_starting { server_ms(&server) + millis(CAP) } else { 1000 };
+        server.command(&[
+            "HSET",
+            SCHEDULES,
+            "timing:name",
+            "every 10s",
+            "retired:name",
+            &retired_at.to_string(),
+        ]);
+        declare(&server, "every 10s", "plain", true);
+        let has = |field| server.command(&["HEXISTS", SCHEDULES, field]).int() == 1;
+        assert_eq!([has("retired:name"), has("revived:name")], [false, !was_starting]);
     }
 }

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 
-use redis::cmd;
+use redis::{Value, cmd};
 use serde_json::json;
 
 use super::{ScheduleStore, not_read};
@@ -82,6 +82,14 @@ impl ScheduleStore<'_> {
                 Error::call(format!("withdraw this instance's schedules from {key:?}"), error)
             })?;
         Ok(())
+    }
+
+    /// Whether the leader's own instance has declared its schedules.
+    pub(crate) fn has_declared(&mut self, fence: &ChoreFence<'_>) -> Result<bool, Error> {
+        let key = self.session.keys.declarations();
+        let field = format!("instance:{}", fence.id.as_str());
+        let reply = self.session.send(&key, cmd("HGET").arg(&key).arg(field));
+        Ok(reply.map_err(|error| not_read(&key, error))? != Value::Nil)
     }
 
     /// Makes the schedules match what the live instances declare. The script skips that while the declarations stay the

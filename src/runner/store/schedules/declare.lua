@@ -95,7 +95,8 @@ local function renewed(value)
   return string.format('%.0f %.0f %s', since or (action == 'start' and now or 0), now, set), set
 end
 
--- Returns the ids with a valid record (nil if unknown), and whether any of them may declare anonymously.
+-- Returns the ids with a valid record (nil if unknown), whether any of them may declare anonymously, and the time of the
+-- caller's record.
 local function live_instances()
   local records = instances and redis.pcall('HGETALL', instances) or decode(records_json)
   if not records or records.err then return nil, true end
@@ -110,10 +111,10 @@ local function live_instances()
     end
   end
   live[caller] = action ~= 'withdraw' or nil
-  return live, has_anonymous
+  return live, has_anonymous, reported_at((value_of(records, caller)))
 end
 
-local live, has_anonymous = live_instances()
+local live, has_anonymous, caller_reported_at = live_instances()
 
 -- Whether an instance's declaration 'counts', is 'kept', or is to be forgotten.
 local function standing(id, value)
@@ -183,8 +184,11 @@ local function activate(name, winner)
   end
   put(stored, 'missed', name, missed)
   put(stored, 'message', name, message)
+  local retired_at = tonumber(stored.retired[name]) or 0
   if put(stored, 'retired', name, nil) then
-    put(stored, 'revived', name, now)
+    -- An instance reports just before it first declares. A schedule that was retired in between has missed nothing.
+    local was_starting = action == 'start' and caller_reported_at and caller_reported_at <= retired_at
+    if not was_starting then put(stored, 'revived', name, now) end
     has_changed = true
   end
   -- One ms early, so that an anonymous declaration in this same ms still shows.

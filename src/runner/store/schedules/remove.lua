@@ -1,18 +1,24 @@
--- Removes a retired schedule, unless an instance has declared it again.
+-- Removes retired schedules, except those that an instance has declared again.
 -- KEYS: those of `fence`; then schedules.
--- ARGV: those of `fence`; then name, when it was retired.
--- Returns 1 if it was removed, else 0.
+-- ARGV: those of `fence`; then for each schedule its name, and when it was retired.
+-- Returns the names of those that it has removed.
 --#include "../includes/fence.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local schedules = KEYS[3]
-local name, retired_at = ARGV[4], ARGV[5]
+local KINDS = {'timing', 'missed', 'message', 'done', 'retired', 'revived', 'last', 'paused'}
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
-local declared, retired = unpack(redis.call('HMGET', schedules, 'declared:' .. name, 'retired:' .. name))
-if declared or retired ~= retired_at then return 0 end
-for _, field in ipairs({'timing', 'missed', 'message', 'done', 'retired', 'revived', 'last', 'paused'}) do
-  redis.call('HDEL', schedules, field .. ':' .. name)
+local removed = {}
+for i = 4, #ARGV, 2 do
+  local name, retired_at = ARGV[i], ARGV[i + 1]
+  local declared, retired = unpack(redis.call('HMGET', schedules, 'declared:' .. name, 'retired:' .. name))
+  if not declared and retired == retired_at then
+    local fields = {}
+    for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end
+    redis.call('HDEL', schedules, unpack(fields))
+    removed[#removed + 1] = name
+  end
 end
-return 1
+return removed

@@ -1,14 +1,15 @@
 //! The schedules follow the instances that are alive, through deploys, crashes and rollbacks.
 
-use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::collections::HashSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{io, thread};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use harness::calendar::distant_interval;
 use harness::cluster::join;
 use harness::electors::key_of;
-use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
-use taskrunner::runner::{Builder, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
+use harness::{CAP, Proxy, Reply, Server, command_proxy, eventually, wait_until};
+use taskrunner::runner::{Builder, Client, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
 use super::TICK;
 
@@ -290,4 +291,70 @@ fn a_unique_task_runs_every_missed_occurrence_in_turn_and_still_skips_overlappin
         assert_eq!(errors.recv_timeout(CAP), Ok(ErrorKind::Duplicate));
         drop((finish, frequent, runner));
     }
+}
+
+/// Stops a leader that has added half of the reports that are due together. Its successor starts before or after that.
+fn deploy_while_reports_are_added(group: &Group, is_rolling: bool) {
+    let start = |url: &str| {
+        let mut builder = group.builder_at(url).election(|election| election.ttl(4 * CAP));
+        for name in (0..1000).map(|number| format!("report-{number:03}")) {
+            let schedule = Schedule::every(Duration::from_secs(1)).name(&name).missed(Missed::Skip);
+            builder = builder.periodic("tick", &name, schedule);
+        }
+        builder.start().expect("it starts")
+    };
+    let done = |name: &str| group.get(&format!("done:{name}")).and_then(|done| done.parse::<u64>().ok());
+    // The tasks stay in the stream, where they are counted.
+    let client = Client::builder(&group.url, "shop").queue(Queue::new("tests", "queue")).call_limit(CAP);
+    client.connect().and_then(|client| client.inspector().pause("tests:queue")).expect("it is paused");
+
+    // Given a channel, the proxy holds the next call that runs this schedule, until the channel is closed.
+    let (hold, holds) = unbounded::<Receiver<()>>();
+    let proxy = command_proxy::start(&group.server, move |words| {
+        if words.iter().any(|word| word == b"report-500")
+            && let Ok(released) = holds.try_recv()
+        {
+            released.recv_timeout(CAP).ok();
+        }
+    });
+    let old = start(&group.url.replace(&group.server.address().to_string(), &proxy.address.to_string()));
+    wait_until(|| group.get("last:report-999").is_some());
+    let standby = is_rolling.then(|| start(&group.url));
+
+    let (release, released) = unbounded();
+    hold.send(released).expect("the proxy runs");
+    wait_until(|| hold.is_empty());
+    let due = done("report-000").expect("it has run");
+    assert!(done("report-999") < Some(due));
+    thread::scope(|scope| {
+        scope.spawn(|| old.stop(CAP).expect("it stops"));
+        wait_until(|| !old.elector().is_leader());
+        drop(release);
+    });
+
+    let new = standby.unwrap_or_else(|| start(&group.url));
+    wait_until(|| done("report-999") >= Some(due));
+    new.stop(CAP).expect("it stops");
+    let entries = group.server.command(&["XRANGE", "tests:queue", &due.to_string(), "+"]);
+    let fields = entries.list().iter().map(|entry| entry.list()[1].list());
+    let reports = Vec::from_iter(fields.filter(|it| it[3].text() == due.to_string()).map(|it| it[1].text()));
+    assert_eq!((reports.len(), reports.iter().collect::<HashSet<_>>().len()), (1000, 1000));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rolling_deploy_neither_skips_nor_repeats_an_occurrence() {
+    deploy_while_reports_are_added(&Group::on_server(), true);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rolling_deploy_on_a_cluster_neither_skips_nor_repeats_an_occurrence() {
+    deploy_while_reports_are_added(&Group::on_cluster(), true);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restart_adds_the_occurrences_that_the_stopped_leader_has_left() {
+    deploy_while_reports_are_added(&Group::on_server(), false);
 }

@@ -1,0 +1,198 @@
+//! Adding the tasks of schedules that are due, for many schedules in one call.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+use sha1::{Digest, Sha1};
+
+use super::{SCHEDULES_PER_CALL, ScheduleStore};
+use crate::base::millis;
+use crate::base::text::counted;
+use crate::runner::error::Error;
+use crate::runner::model::{StoredSchedule, TaskMessage, UniqueLock};
+use crate::runner::store::connection::USAGE;
+use crate::runner::store::locks::LockRequest;
+use crate::runner::store::reply::{list, malformed, text};
+use crate::runner::store::script::id_seed;
+use crate::runner::store::{ChoreError, ChoreFence, QueueKeys, Script, script};
+
+const RUN_SCHEDULES: Script = script!("schedules/run");
+
+/// How many bytes one call adds. A single step can have more.
+const MAX_BYTES: usize = 256 << 10;
+
+/// How to advance a schedule. Times are in Unix ms.
+pub(crate) struct ScheduleStep<'a> {
+    pub(crate) schedule: &'a StoredSchedule,
+    /// The occurrences to add a task for.
+    pub(crate) due: Vec<u64>,
+    pub(crate) done_until: u64,
+    /// It adds a unique task.
+    pub(crate) needs_lock: bool,
+    /// If another task holds the unique lock, the occurrence stays due instead of being skipped.
+    pub(crate) waits_for_lock: bool,
+}
+
+/// The result of a [`ScheduleStep`].
+pub(crate) enum ScheduleRun {
+    Done,
+    /// Another task holds the unique lock.
+    Locked,
+    /// The schedule has changed since it was read.
+    Changed,
+    /// The server has refused this step, so it stays due.
+    Refused(Error),
+}
+
+/// What the script has to know about a step's unique lock. Each `message` names the lock.
+enum StepLock {
+    Unneeded,
+    ForScript { message: String, keys: [String; 2], value: String, lasts: Duration },
+    Taken { message: String },
+    HeldByAnother,
+}
+
+impl ScheduleStore<'_> {
+    /// How many of these steps, from the first, fit into one call of [`run`](Self::run). The first one always does.
+    ///
+    /// Steps that need a lock share no call with others, so that an ACL that refuses locks delays only them.
+    pub(crate) fn steps_per_call<'a>(&self, steps: impl Iterator<Item = &'a ScheduleStep<'a>>) -> usize {
+        let mut steps = steps.peekable();
+        let needs_lock = steps.peek().is_some_and(|first| first.needs_lock);
+        // A leader that crashes between the two calls leaves a lock without a task. That must not hit many schedules.
+        if needs_lock && self.session.keys.is_cluster {
+            return 1;
+        }
+
+        let mut entries = 0;
+        let mut bytes = 0;
+        let fitting = steps.take_while(|step| {
+            let tasks = step.due.len().max(1);
+            entries += tasks;
+            bytes += step.schedule.name.len() + tasks * step.schedule.message.len();
+            step.needs_lock == needs_lock && entries <= SCHEDULES_PER_CALL && bytes <= MAX_BYTES
+        });
+        fitting.count().max(1)
+    }
+
+    /// Adds each schedule's task once for each time that is due in its step, and advances the schedule. Returns a result for
+    /// each step. `steps` must not be empty.
+    ///
+    /// A unique task first takes its lock. If another task holds the lock, none is added, and the schedule advances only if
+    /// the step does not wait for the lock.
+    pub(crate) fn run(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        steps: &[&ScheduleStep<'_>],
+    ) -> Result<Vec<ScheduleRun>, ChoreError> {
+        let keys = self.session.keys;
+        let key = keys.schedules();
+        let locks: Vec<_> =
+            steps.iter().map(|step| self.prepare_lock(fence, step)).collect::<Result<_, _>>()?;
+
+        let mut script_keys = vec![key.as_str(), &keys.stream];
+        for lock in &locks {
+            if let StepLock::ForScript { keys, .. } = lock {
+                script_keys.extend(keys.iter().map(String::as_str));
+            }
+        }
+        let mut eval = fence.eval(RUN_SCHEDULES, &script_keys);
+        eval.arg(id_seed());
+        for (step, lock) in steps.iter().zip(&locks) {
+            append_step(&mut eval, step, lock);
+        }
+
+        let reply = fence.send(&mut self.session, &key, &eval, || running(keys, steps))?;
+        let replies = list(reply).filter(|replies| replies.len() == steps.len());
+        let replies = replies.ok_or_else(|| Error::call(running(keys, steps), malformed()))?;
+        let results = steps.iter().zip(&locks).zip(&replies);
+        Ok(results.map(|((step, lock), reply)| parse_run(keys, step, lock, reply)).collect())
+    }
+
+    /// The script takes a unique task's lock, except on a cluster, where this takes it in a call of its own.
+    fn prepare_lock(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        step: &ScheduleStep<'_>,
+    ) -> Result<StepLock, ChoreError> {
+        if !step.needs_lock {
+            return Ok(StepLock::Unneeded);
+        }
+
+        let keys = self.session.keys;
+        let mut task = step.schedule.task()?;
+        let lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
+        let lock = lock_of_next_run(keys, step.schedule, &task);
+        task.unique_lock_value = lock.value.clone().into();
+        let request = LockRequest::for_stored_task(keys, &lock, lasts);
+        if !keys.is_cluster {
+            return Ok(StepLock::ForScript {
+                message: task.to_json(),
+                keys: request.keys,
+                value: lock.value,
+                lasts,
+            });
+        }
+
+        // This call has no fence, so it must end within the term.
+        let limit = fence.unfenced_limit(&self.session)?;
+        match self.session.locks().take(&request, limit) {
+            Ok(Some(taken)) => {
+                // A lock has two possible keys, and the message must name the one that was taken.
+                task.unique_key = taken.lock.name.into();
+                Ok(StepLock::Taken { message: task.to_json() })
+            }
+            Ok(None) => Ok(StepLock::HeldByAnother),
+            Err(error) => Err(Error::call(running(keys, &[step]), error).into()),
+        }
+    }
+}
+
+/// Appends the eight arguments that `run.lua` takes for a schedule.
+fn append_step(eval: &mut Cmd, step: &ScheduleStep<'_>, lock: &StepLock) {
+    let schedule = step.schedule;
+    let due = Vec::from_iter(step.due.iter().map(u64::to_string)).join(" ");
+
+    eval.arg(&schedule.name).arg(schedule.done_until);
+    match lock {
+        StepLock::Unneeded => eval.arg(step.done_until).arg(&schedule.message).arg(due),
+        StepLock::ForScript { message, .. } | StepLock::Taken { message } => {
+            eval.arg(step.done_until).arg(message).arg(due)
+        }
+        StepLock::HeldByAnother if step.waits_for_lock => eval.arg(schedule.done_until).arg("").arg(""),
+        // The schedule advances without a task.
+        StepLock::HeldByAnother => eval.arg(step.done_until).arg("").arg(""),
+    };
+    match lock {
+        StepLock::ForScript { value, lasts, .. } => eval.arg(value).arg(millis(*lasts)),
+        _ => eval.arg("").arg(0),
+    };
+    eval.arg(step.waits_for_lock);
+}
+
+fn parse_run(keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock, reply: &Value) -> ScheduleRun {
+    if let Value::ServerError(error) = reply {
+        return ScheduleRun::Refused(Error::call(running(keys, &[step]), USAGE.refused(error)));
+    }
+    match text(reply) {
+        Some("changed") => ScheduleRun::Changed,
+        Some("done") if !matches!(lock, StepLock::HeldByAnother) => ScheduleRun::Done,
+        // The script has replied "duplicate", or the lock was found to be held before it ran.
+        _ => ScheduleRun::Locked,
+    }
+}
+
+/// The lock of a unique schedule's next task. Its value is made from the schedule, so that every later attempt recognises it.
+fn lock_of_next_run(keys: &QueueKeys, schedule: &StoredSchedule, task: &TaskMessage<'_>) -> UniqueLock {
+    let digest = Sha1::digest(format!("{} {} {}", keys.schedules(), schedule.done_until, schedule.name));
+    UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest)
+}
+
+/// The action for an error about these steps.
+fn running(keys: &QueueKeys, steps: &[&ScheduleStep<'_>]) -> String {
+    let others = match steps.len() - 1 {
+        0 => String::new(),
+        count => format!(" and {}", counted(count, "other")),
+    };
+    format!("run the schedule {:?}{others} in {:?}", steps[0].schedule.name, keys.schedules())
+}
