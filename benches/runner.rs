@@ -1,7 +1,7 @@
 //! The queue's throughput, as a fraction of what plain Redis commands reach.
 //!
 //! `cargo bench --features runner --bench runner` prints the figures. `-- --quick` is shorter,
-//! and `-- --long N` shows whether memory stays flat over N tasks.
+//! and `-- --long N` shows whether memory stays flat over N tasks. `-- --schedules` times schedules that are due together.
 //!
 //! The ceiling is a loop of pipelined XREADGROUP, XACK and XDEL on one connection that ignores the payloads. A rate and
 //! its baseline are measured in turn, and the ratio is taken per pair, because the machine's speed varies.
@@ -15,9 +15,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
+use harness::bench::proxy;
 use harness::bench::report::{self, Goal, median, number};
 use harness::{Reply, Server};
-use taskrunner::runner::{Client, Context, Queue, Task, TaskRunner};
+use taskrunner::runner::{Client, Context, Queue, Schedule, Task, TaskRunner};
 
 const GROUP: &str = "bench";
 const STREAM: &str = "bench:queue";
@@ -32,6 +33,8 @@ const RETRY_GOAL: Goal = Goal::AtLeast(0.2);
 const BULK_GOAL: Goal = Goal::AtLeast(0.5);
 /// For the growth of memory in a long run, in kB.
 const GROWTH_GOAL: Goal = Goal::AtMost(5000.0);
+/// For the time to dispatch due schedules with Redis 1 ms away, as a multiple of that on loopback.
+const SCHEDULES_GOAL: Goal = Goal::AtMost(2.0);
 /// How many tasks are dispatched in bulk.
 const BULK: usize = 500_000;
 /// How many of them are sent together.
@@ -44,9 +47,10 @@ const WORKERS: u32 = 10;
 const RETRIES: u32 = 10;
 
 fn main() -> ExitCode {
-    const USAGE: &str = "[--long [TASKS]]";
+    const USAGE: &str = "[--long [TASKS] | --schedules]";
     match &report::own_arguments()[..] {
         [] => rates(),
+        [flag] if flag == "--schedules" => schedules(),
         [flag] if flag == "--long" => long(10_000_000),
         [flag, tasks] if flag == "--long" => {
             long(tasks.parse().unwrap_or_else(|_| report::exit_with_usage(USAGE)));
@@ -283,6 +287,52 @@ fn lateness(server: &Server) -> Vec<f64> {
     let late = sorted(late);
     runner.stop(Duration::from_secs(10)).expect("it stops");
     late
+}
+
+fn schedules() {
+    let (count, rounds) = if report::is_quick() { (1000, 1) } else { (10_000, 5) };
+    let server = Server::start();
+    let delay = proxy::calibrate(&server, Duration::from_millis(1)).expect("the proxy answers");
+    let proxy = proxy::start(&server, delay);
+    let urls = [server.url(), format!("redis://{}", proxy.address)];
+    report::setup(&server);
+    report::header(&["ms until all are dispatched", "loopback", "1 ms away", "ratio (lowest to highest)"]);
+
+    let pairs =
+        Vec::from_iter((0..rounds).map(|_| urls.each_ref().map(|url| dispatch_due(&server, url, count))));
+    let [near, far] = [0, 1].map(|at| number(median(&Vec::from_iter(pairs.iter().map(|pair| pair[at])))));
+    let ratios = Vec::from_iter(pairs.iter().map(|[near, far]| far / near));
+    let label = format!("{} schedules that are due together", number(count as f64));
+    report::row(&label, [near, far, report::ratio_cell(&ratios, Some(SCHEDULES_GOAL))]);
+}
+
+/// The ms from the due time of this many schedules until the last one's task is in the stream. The queue is paused.
+fn dispatch_due(server: &Server, url: &str, count: usize) -> f64 {
+    server.command(&["FLUSHALL"]);
+    let client = Client::builder(server.url(), GROUP).connect().expect("valid options");
+    client.inspector().pause("queue").expect("it is paused");
+    let mut builder = TaskRunner::builder(url, GROUP).declare("nop");
+    for number in 0..count {
+        let schedule = Schedule::cron("*/5 * * * * *", "Europe/Berlin").name(number.to_string());
+        builder = builder.periodic("nop", &number, schedule);
+    }
+    let runner = builder.start().expect("it starts");
+
+    // The second occurrence counts, since the first may come while the runner is starting.
+    let began = Instant::now();
+    while server.command(&["XLEN", STREAM]).int() < 2 * count as i64 {
+        assert!(began.elapsed() < report::STAGE_LIMIT, "the schedules do not run");
+        thread::sleep(Duration::from_millis(100));
+    }
+    runner.stop(Duration::from_secs(10)).expect("it stops");
+
+    let entries = server.command(&["XRANGE", STREAM, "-", "+"]);
+    let due_of = |entry: &Reply| entry.list()[1].list()[3].text().parse::<u64>().expect("a time");
+    let due = due_of(&entries.list()[0]) + 5000;
+    let second = Vec::from_iter(entries.list().iter().filter(|entry| due_of(entry) == due));
+    assert_eq!(second.len(), count, "each schedule adds one task");
+    let (added, _) = second[count - 1].list()[0].text().split_once('-').expect("an id");
+    (added.parse::<u64>().expect("a time") - due) as f64
 }
 
 /// The bytes of a dispatch in bulk, made once and sent again and again.

@@ -58,6 +58,7 @@ fn main() -> ExitCode {
     report::header(&["slowest command (ms)", &number(counts[0] as f64), &number(counts[1] as f64)]);
     let many = [
         ("schedules", Trial::schedules as fn(Trial, usize) -> Slowest),
+        ("schedules that are due together", Trial::due_schedules),
         ("limit keys", |trial, count| trial.limit_keys(count, 1)),
         ("limit keys with a fast rate", |trial, count| trial.limit_keys(count, 100)),
         ("a tenth as many replaced tasks of 1 MB", |trial, count| trial.replaced(count / 10)),
@@ -385,6 +386,24 @@ impl Trial {
         self.wait(|_| self.client.schedules().expect("a reply").iter().all(|it| it.payload != "0"));
         drop((runners, changed));
         self.note("*declare");
+        self.slowest
+    }
+
+    /// Every other one has a unique task.
+    fn due_schedules(mut self, count: usize) -> Slowest {
+        let tasks = [Task::<Payload>::new("plain"), Task::<Payload>::new("unique").unique_by(HOUR, key)];
+        let succeed = |_: &Context, _: Payload| TaskResult::Ok(());
+        let mut instance = self.instance().task(&tasks[0], succeed).task(&tasks[1], succeed);
+        for number in 0..count {
+            let schedule = Schedule::every(Duration::from_secs(5)).name(number.to_string());
+            instance = instance.periodic(&tasks[number % 2], &(number, String::new()), schedule);
+        }
+        let runner = instance.start().expect("it starts");
+        self.wait(|_| runner.activity().done >= count as u64);
+        // The row `schedules` measures declaring them.
+        self.server.command(&["SLOWLOG", "RESET"]);
+        self.wait(|_| runner.activity().done >= 3 * count as u64);
+        self.note("tick");
         self.slowest
     }
 
