@@ -173,6 +173,10 @@ impl GracePeriod {
         Self::until(Instant::now() + length)
     }
 
+    pub(crate) fn end(&self) -> Instant {
+        *locked(&self.end)
+    }
+
     /// Ends it at `end`, if that is earlier.
     pub(crate) fn shorten(&self, end: Instant) {
         let mut current = locked(&self.end);
@@ -185,8 +189,7 @@ impl GracePeriod {
     /// Waits until the thread has ended. Returns whether it has.
     fn wait_for(&self, thread: &JoinableThread) -> bool {
         loop {
-            let end = *locked(&self.end);
-            let left = end.saturating_duration_since(Instant::now());
+            let left = self.end().saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return thread.has_ended();
             }

@@ -56,9 +56,10 @@ impl TaskRunner {
     /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
     /// attempt. After the return, nothing is sent for this instance.
     ///
-    /// It blocks for the grace, if tasks run that long, or for the elector's [stop](crate::election::Elector::stop), whichever is
-    /// longer; and then for at most five [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be
-    /// reached, there is one last attempt to acknowledge what is done.
+    /// It blocks for the grace, if running tasks and storing their outcomes take that long, or for the elector's
+    /// [stop](crate::election::Elector::stop), whichever is longer; and then for at most five
+    /// [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be reached, there is one
+    /// last attempt to acknowledge what is done.
     ///
     /// If it is called again, the second call shortens the grace of the first one to its own, waits for the first one,
     /// and returns the same result. A call from a task waits for all other tasks but not for its own, which is run
@@ -146,11 +147,7 @@ impl TaskRunner {
                 running = pool.join(&GracePeriod::of(settings.call_limit));
             }
             errors.extend(overrun(running, pool.busy(), is_worker, waited));
-            // One more attempt, whatever is left of the grace period, which is for running tasks only.
-            let deadline = Instant::now() + settings.call_limit + LONGEST_PAUSE;
-            let flush =
-                |queue: &QueueState| (!queue.settler.flush(deadline)).then(|| Self::not_acknowledged(queue));
-            errors.extend(self.instance.call_each(&self.instance.queues, &flush).into_iter().flatten());
+            errors.extend(self.store_outcomes(&periods.grace));
             errors.extend(returned.err());
         };
         let stopped = if elector.is_called_within() {
@@ -182,6 +179,22 @@ impl TaskRunner {
             errors.push(Error::new(ErrorKind::Overrun, what));
         }
         errors.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Waits for the settlers while their calls succeed and the grace period lasts, and then for one more attempt. Returns an
+    /// error for each queue that still has outcomes to store.
+    fn store_outcomes(&self, grace: &GracePeriod) -> Vec<Error> {
+        let Instance { queues, settings, .. } = &*self.instance;
+        let began = Instant::now();
+        // The queues share a deadline, since one may have to wait for the flush of another.
+        let deadline = || {
+            let successes = queues.iter().map(|queue| queue.settler.last_success().min(grace.end()));
+            successes.fold(began, Instant::max) + settings.call_limit + LONGEST_PAUSE
+        };
+
+        let flush =
+            |queue: &QueueState| (!queue.settler.flush(deadline)).then(|| Self::not_acknowledged(queue));
+        self.instance.call_each(queues, &flush).into_iter().flatten().collect()
     }
 
     /// The error for tasks that have ended and could not be acknowledged.

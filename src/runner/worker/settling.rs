@@ -1,7 +1,7 @@
 //! The thread `tr-settle`, which writes the workers' [`Settlement`]s to the server in batches.
 //!
 //! Each kind of settlement is an [`Operation`](operation::Operation) with its own [`OperationQueue`], so that one that fails
-//! delays no other.
+//! or is slow delays no other. The settler takes in all that arrives, and fetching pauses while any of those queues is full.
 //!
 //! | file | what it sends |
 //! |---|---|
@@ -46,7 +46,7 @@ use crossbeam_channel::{Receiver, Sender, select};
 
 use self::acknowledge::report_left_in_stream;
 use self::end::{GrowingTask, is_growing};
-use self::operation::{BATCH, OperationContext, UndeletedId};
+use self::operation::{BATCH, CAPACITY, OperationContext, UndeletedId};
 use self::operation_queue::{AnyOperationQueue, OperationQueue};
 use self::settlement::{
     Acknowledgement, EndedTask, GivenUpTask, Reassignment, ScheduledRetry, Settlement, StartedTask,
@@ -77,9 +77,11 @@ pub(crate) fn run(
     while settler.receive(instance, settlements) {
         settler.send_all(&mut context);
 
-        // Growing tasks pile up while the server is out of memory. Intake stops fetching if there are too many.
+        // Growing tasks pile up while the server is out of memory.
         settler.end_cancelled_growing();
-        queue.intake.memory_backlog_counted(settler.has_too_many_growing());
+        let is_behind =
+            settler.has_too_many_growing() || settler.queues().iter().any(|queue| queue.is_full());
+        queue.intake.unsettled_counted(is_behind, &instance.idle_fetchers);
 
         settler.confirm_flushes(&mut context);
     }
@@ -121,16 +123,13 @@ impl Settler {
         ]
     }
 
-    /// Waits until a settlement arrives or an operation queue is due to send, and takes in as many settlements as there is
-    /// room for. Returns false when the thread should end.
+    /// Waits until a settlement arrives or an operation queue is due to send, and takes in the settlements that have
+    /// arrived. Returns false when the thread should end.
     fn receive(&mut self, instance: &Instance, settlements: &Receiver<Settlement>) -> bool {
         let pause = self.time_until_next_call(Instant::now());
         if !pause.is_zero() {
-            // Without room, new settlements stay in the channel, and the workers wait once that is full.
-            let never = crossbeam_channel::never();
-            let incoming = if self.room() > 0 { settlements } else { &never };
             select! {
-                recv(incoming) -> settlement => match settlement {
+                recv(settlements) -> settlement => match settlement {
                     Ok(settlement) => self.enqueue(settlement),
                     Err(_) => return false,
                 },
@@ -139,7 +138,9 @@ impl Settler {
             }
         }
 
-        for settlement in settlements.try_iter().take(self.room()) {
+        // With the one above, they fit into one call if all are acknowledgements.
+        let room = CAPACITY - usize::from(!pause.is_zero());
+        for settlement in settlements.try_iter().take(room) {
             self.enqueue(settlement);
         }
         !instance.exiting.is_set()
@@ -148,11 +149,6 @@ impl Settler {
     /// How long until any operation queue can send. `Duration::MAX` if all are empty.
     fn time_until_next_call(&mut self, now: Instant) -> Duration {
         self.queues().iter().filter_map(|queue| queue.remaining_pause(now)).min().unwrap_or(Duration::MAX)
-    }
-
-    /// How many more settlements to receive. They may all be of one kind, so the fullest queue decides.
-    fn room(&mut self) -> usize {
-        self.queues().iter().map(|queue| queue.room()).min().unwrap_or(0)
     }
 
     /// Adds a settlement to the operation queue of its kind. A flush is kept for `confirm_flushes` instead.

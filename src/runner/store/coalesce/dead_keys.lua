@@ -51,19 +51,21 @@ local function forget_letter(dead_keys, letter)
   if newest then redis.call('ZREM', dead_keys, newest_prefix(lane) .. newest) end
 end
 
--- The step of `end.lua` for coalescing tasks that have succeeded or were given up. A script that ends a task
--- with a dead letter ends no other, and sets `letter` to its id before the commit.
+-- The step of `end.lua` for coalescing tasks that have succeeded or were given up. Before the commit, a script puts
+-- the id of each dead letter into `letters`, under the id of its task's entry.
 local function open_dead_keys(dead_keys)
-  local self, successes, is_used, given_up = {}, {}, nil, nil
+  local self, successes, is_used, given_up = {letters = {}}, {}, nil, {}
 
   function self.add(task, lane, order)
     if is_used == nil then is_used = redis.pcall('ZRANGE', dead_keys, 0, 0)[1] ~= nil end
-    if task.outcome == 'dead' then given_up = {order, lane} elseif is_used then successes[lane] = order end
+    if task.outcome == 'dead' then given_up[task.entry or task.id] = {order, lane} elseif is_used then successes[lane] = order end
   end
 
   function self.commit()
     -- A key of another type holds up no task. The leader's sweep reports it.
-    if given_up and self.letter then pcall(remember_letter, dead_keys, self.letter, unpack(given_up)) end
+    for entry, key in pairs(given_up) do
+      if self.letters[entry] then pcall(remember_letter, dead_keys, self.letters[entry], unpack(key)) end
+    end
     for lane, order in pairs(successes) do remember_success(dead_keys, lane, order) end
   end
   return self

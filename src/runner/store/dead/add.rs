@@ -1,25 +1,29 @@
-//! Moving a pending entry to the dead letters.
+//! Moving pending entries to the dead letters.
 //!
 //! One script does it if it can. On a cluster, or for an entry with too many fields, it takes two steps: this instance
 //! copies the entry, and then ends it in the queue. The *lock* is the one that a unique task holds until it ends.
 //! To *end* an entry is to acknowledge it and to record its outcome, for its result and its batch. A task's *tag* says for
 //! how long its result is kept, and which batch it belongs to.
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::DeadLetterStore;
+use super::letter::MAX_BYTES;
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{Effects, Ending, Entry, UniqueLock};
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::release_command;
-use crate::runner::store::reply::{list, text, unsigned};
+use crate::runner::store::reply::{list, malformed, text, unsigned};
 use crate::runner::store::script::fits_script;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::settle::end_runs::EndRequest;
-use crate::runner::store::{Script, Session, script};
+use crate::runner::store::{QueueKeys, Script, Session, script};
 
 const MOVE_DEAD_LETTER: Script = script!("dead/add");
+
+/// How many entries one call moves. They also fit into one call of `end_runs`, whatever features their tasks use.
+const MAX_MOVES: usize = 180;
 
 /// A move to the dead letters, and how far it has got.
 pub(crate) struct PendingDeadLetter {
@@ -30,8 +34,24 @@ pub(crate) struct PendingDeadLetter {
     pub(crate) may_be_taken_over: bool,
     /// For how long the task's result is kept. See [`Effects::result_ms`].
     pub(crate) result_ms: u64,
-    /// The id of the dead letter, if the entry was copied and has to be acknowledged.
-    pub(crate) copied_to: Option<String>,
+    pub(crate) progress: LetterProgress,
+}
+
+/// How far a move to the dead letters has got.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum LetterProgress {
+    NotBegun,
+    /// The entry has yet to be ended. This is the id of its letter, or `None` if the task was cancelled.
+    Copied(Option<String>),
+    /// This is the id of the letter, or `None` if the task was cancelled, or another instance has taken it over or handled it.
+    Done(Option<String>),
+}
+
+/// An entry that this consumer holds, and that becomes a dead letter.
+pub(crate) struct LetterRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    pub(crate) consumer: &'a str,
+    pub(crate) letter: &'a mut PendingDeadLetter,
 }
 
 /// Whether the server has moved an entry to the dead letters.
@@ -44,7 +64,26 @@ pub(crate) enum Moved {
     Deleted,
 }
 
-/// One call of `add.lua`.
+/// How many of these entries fit into one call of [`DeadLetterStore::add`]: at least one.
+pub(crate) fn letters_per_call<'a>(moves: impl Iterator<Item = (&'a Entry, &'a PendingDeadLetter)>) -> usize {
+    let mut bytes = 0;
+    let fitting = moves.take(MAX_MOVES).take_while(|(entry, letter)| {
+        bytes += entry.size() + letter.error.len();
+        bytes <= MAX_BYTES && fits_script(entry)
+    });
+    fitting.count().max(1)
+}
+
+/// What the queue says about an entry that is about to be copied.
+enum EntryStatus {
+    Held,
+    /// The task or its batch was cancelled.
+    Cancelled,
+    /// It is no longer pending by the delivery that this instance has got.
+    NotPending,
+}
+
+/// One entry for `add.lua`.
 struct ScriptMove<'a> {
     id: &'a str,
     /// The script moves the entry only while this consumer has it, by this delivery.
@@ -54,55 +93,48 @@ struct ScriptMove<'a> {
     attempts: i64,
     error: &'a str,
     /// The task's [`Tag`](crate::runner::model::Tag), or empty if the entry was not read.
-    tag: &'a str,
+    tag: String,
     /// The script releases it.
     lock: Option<&'a UniqueLock>,
 }
 
 impl DeadLetterStore<'_> {
-    /// Moves an entry to the dead letters, and releases its lock. Returns its id there, or `None` if the task was cancelled
-    /// or another instance has taken it over or handled it. The lock is left in `dead_letter` if it has still to be released.
+    /// Moves one or more entries to the dead letters, and releases their locks. A lock is left in its request if it has still
+    /// to be released. The caller repeats the requests that are not [done](LetterProgress::Done).
     ///
-    /// If one script cannot do it, the entry is first copied and then acknowledged. It can then become two dead
+    /// If one script cannot do it, an entry is first copied and then acknowledged. It can then become two dead
     /// letters: if the reply to the first step is lost, or the process dies in between.
-    pub(crate) fn add(
-        &mut self,
-        entry: &Entry,
-        consumer: &str,
-        dead_letter: &mut PendingDeadLetter,
-    ) -> Result<Option<String>, Error> {
+    pub(crate) fn add(&mut self, requests: &mut [LetterRequest<'_>]) -> Result<(), Error> {
         let keys = self.session.keys;
+        let first = requests[0].entry;
+        let others = requests.len() - 1;
         let failed = |error| {
-            Error::call(format!("move the entry {} to the stream {:?}", entry.id, keys.dead_letters), error)
+            let more = if others > 0 { format!(" and {others} more") } else { String::new() };
+            Error::call(
+                format!("move the entry {}{more} to the stream {:?}", first.id, keys.dead_letters),
+                error,
+            )
         };
 
-        if !keys.is_cluster && fits_script(entry) {
-            let request = ScriptMove {
-                id: &entry.id,
-                consumer,
-                deliveries: entry.deliveries,
-                // The script adds the attempts before this entry, which it reads from the entry's fields.
-                attempts: i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()),
-                error: &dead_letter.error,
-                // Without a batch of another group, and with the worker's own retention of the result if it has one.
-                tag: &entry.tag().of_group(&keys.group).with_result_ms(dead_letter.result_ms).to_string(),
-                lock: dead_letter.lock.as_ref(),
-            };
-            match self.move_by_script(&request).map_err(failed)? {
-                Moved::To(id) => {
-                    dead_letter.lock = None;
-                    return Ok(Some(id));
-                }
-                // The lock is now the next holder's, or was released when the task ended.
-                Moved::NotPending => {
-                    dead_letter.lock = None;
-                    return Ok(None);
-                }
-                // The server has nothing to move, so this instance writes the letter from its own copy.
-                Moved::Deleted => {}
+        if !keys.is_cluster && requests.iter().all(|request| fits_script(request.entry)) {
+            let moves = Vec::from_iter(requests.iter().map(|request| request.script_move(keys)));
+            let outcomes = self.move_by_script(&moves).map_err(failed)?;
+            for (LetterRequest { letter, .. }, outcome) in requests.iter_mut().zip(outcomes) {
+                letter.progress = match outcome {
+                    Moved::To(id) => LetterProgress::Done(Some(id)),
+                    Moved::NotPending => LetterProgress::Done(None),
+                    // The server has nothing to move, so this instance writes the letter from its own copy.
+                    Moved::Deleted => continue,
+                };
+                // The lock was released when the task ended, or is now the next holder's.
+                letter.lock = None;
             }
         }
-        self.copy_and_end(entry, consumer, dead_letter).map_err(failed)
+
+        // Neither step makes a call if nothing is left for it. The entries that were copied end even if others were not.
+        let copied = self.prepare_copies(requests).and_then(|ready| self.copy(ready));
+        let ended = self.end_copied(requests);
+        copied.and(ended).map_err(failed)
     }
 
     /// Moves an entry that is too large to read. Returns `None` on a cluster, where the two streams can be on different
@@ -117,107 +149,211 @@ impl DeadLetterStore<'_> {
         if self.session.keys.is_cluster {
             return Ok(None);
         }
-        let request =
-            ScriptMove { id, consumer, deliveries, attempts: deliveries.into(), error, tag: "", lock: None };
-        Ok(Some(self.move_by_script(&request)?))
+        let request = ScriptMove {
+            id,
+            consumer,
+            deliveries,
+            attempts: deliveries.into(),
+            error,
+            tag: String::new(),
+            lock: None,
+        };
+        Ok(self.move_by_script(&[request])?.pop())
     }
 
-    /// Moves an entry on the server, without sending its content.
-    fn move_by_script(&mut self, request: &ScriptMove<'_>) -> Result<Moved, CallError> {
+    /// Moves entries on the server, without sending their content. Returns an outcome for each.
+    fn move_by_script(&mut self, moves: &[ScriptMove<'_>]) -> Result<Vec<Moved>, CallError> {
         let Session { store, keys, .. } = self.session;
-        // The letters, their index by task id, the set that remembers their coalescing keys, and the lock if there is one.
+        // The letters, their index by task id, the set that remembers their coalescing keys, and any locks.
         let mut extra_keys = vec![keys.dead_letters.clone(), keys.dead_index(), keys.dead_keys()];
-        extra_keys.extend(request.lock.map(|lock| unique_lock(&lock.name)));
+        extra_keys
+            .extend(moves.iter().filter_map(|request| request.lock).map(|lock| unique_lock(&lock.name)));
         let mut eval =
             eval_ending(store, MOVE_DEAD_LETTER, &Vec::from_iter(extra_keys.iter().map(String::as_str)));
-        eval.arg(request.id).arg(request.deliveries).arg(request.consumer);
-        eval.arg(request.error).arg(request.attempts).arg(request.tag);
+        for request in moves {
+            eval.arg(request.id).arg(request.deliveries).arg(request.consumer);
+            eval.arg(request.error).arg(request.attempts).arg(&request.tag);
+        }
 
         let reply = self.session.send(&keys.stream, &eval)?;
-        Ok(match text(&reply) {
+        let outcomes = list(reply).filter(|outcomes| outcomes.len() == moves.len()).ok_or_else(malformed)?;
+        let parse = |outcome: &Value| match text(outcome) {
             None => Moved::NotPending,
             Some("deleted") => Moved::Deleted,
             Some(id) => Moved::To(id.to_owned()),
-        })
+        };
+        Ok(outcomes.iter().map(parse).collect())
     }
 
-    /// Does [`add`](Self::add) in two steps, with the same result: it copies the entry, and then ends it in the queue.
-    /// A repeat after a failure of the second step does not copy the entry again.
-    fn copy_and_end(
+    /// Checks the moves that have not begun, and releases their locks. Returns those whose entries can be copied now.
+    fn prepare_copies<'r, 'a>(
         &mut self,
-        entry: &Entry,
-        consumer: &str,
-        dead_letter: &mut PendingDeadLetter,
-    ) -> Result<Option<String>, CallError> {
-        if dead_letter.copied_to.is_none() {
-            if !self.is_still_pending(entry, consumer)? {
-                // The task's next holder releases the lock. But if a failover has lost the entry and kept the lock, there is
-                // no next holder: the lock is stray, and stays in `dead_letter` for the caller to release.
-                let is_stray = dead_letter.lock.is_some()
-                    && !dead_letter.may_be_taken_over
-                    && self.session.locks().may_be_stray(entry)?;
-                if !is_stray {
-                    dead_letter.lock = None;
-                }
-                return Ok(None);
+        requests: &'r mut [LetterRequest<'a>],
+    ) -> Result<Vec<&'r mut LetterRequest<'a>>, CallError> {
+        let new =
+            Vec::from_iter(requests.iter_mut().filter(|it| it.letter.progress == LetterProgress::NotBegun));
+        let statuses = self.read_statuses(&new)?;
+
+        let mut ready = Vec::new();
+        for (request, status) in new.into_iter().zip(statuses) {
+            if matches!(status, EntryStatus::NotPending) {
+                self.finish_without_entry(request)?;
+                continue;
             }
 
             // Release before copying. Once the letter exists, a requeue can take the lock again under the same value,
             // and a later release would take it from the requeued task.
-            if let Some(lock) = &dead_letter.lock
+            if let Some(lock) = &request.letter.lock
                 && self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok()
             {
-                dead_letter.lock = None;
+                request.letter.lock = None;
             }
-            // A cancelled task ends without a letter.
-            if !self.is_cancelled(entry)? {
-                dead_letter.copied_to = Some(self.copy(entry, &dead_letter.error)?);
+            let has_release_failed = request.letter.lock.is_some();
+
+            if matches!(status, EntryStatus::Cancelled) {
+                request.letter.progress = LetterProgress::Copied(None);
+            } else {
+                ready.push(request);
+            }
+            // Each further release might take a whole call limit, so the rest waits for the next call.
+            if has_release_failed {
+                break;
+            }
+        }
+        Ok(ready)
+    }
+
+    /// Reads the status of each entry, in one round trip.
+    fn read_statuses(&mut self, requests: &[&mut LetterRequest<'_>]) -> Result<Vec<EntryStatus>, CallError> {
+        let keys = self.session.keys;
+        let cancelled = keys.cancelled();
+        let commands = requests.iter().flat_map(|request| {
+            let entry = request.entry;
+            let mut pending = cmd("XPENDING");
+            pending
+                .arg(&keys.stream)
+                .arg(&keys.group)
+                .arg(&*entry.id)
+                .arg(&*entry.id)
+                .arg(1)
+                .arg(request.consumer);
+            let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
+            [pending].into_iter().chain(ids.map(|id| cmd("ZSCORE").arg(&cancelled).arg(id).take()))
+        });
+        let mut replies = self.session.connection.send_all(&keys.stream, commands).into_iter();
+        let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
+
+        let mut statuses = Vec::new();
+        for request in requests {
+            // A row has the id, the consumer, the idle time and the deliveries.
+            let row = list(next_reply()?).and_then(|mut rows| list(rows.pop()?)).unwrap_or_default();
+            let is_cancelled = next_reply()? != Value::Nil;
+            let is_batch_cancelled = request.entry.tag().batch.is_some() && next_reply()? != Value::Nil;
+
+            statuses.push(if row.get(3).and_then(unsigned) != Some(request.entry.deliveries.into()) {
+                EntryStatus::NotPending
+            } else if is_cancelled || is_batch_cancelled {
+                EntryStatus::Cancelled
+            } else {
+                EntryStatus::Held
+            });
+        }
+        Ok(statuses)
+    }
+
+    /// Finishes the move of an entry that this instance no longer holds.
+    fn finish_without_entry(&mut self, request: &mut LetterRequest<'_>) -> Result<(), CallError> {
+        let LetterRequest { entry, letter, .. } = request;
+        // The task's next holder releases the lock. But if a failover has lost the entry and kept the lock, there is
+        // no next holder: the lock is stray, and stays for the caller to release.
+        let is_stray =
+            letter.lock.is_some() && !letter.may_be_taken_over && self.session.locks().may_be_stray(entry)?;
+        if !is_stray {
+            letter.lock = None;
+        }
+        letter.progress = LetterProgress::Done(None);
+        Ok(())
+    }
+
+    /// The first step: copies entries to the dead letters. Returns the first error.
+    fn copy(&mut self, requests: Vec<&mut LetterRequest<'_>>) -> Result<(), CallError> {
+        let keys = self.session.keys;
+        let commands = requests.iter().map(|request| request.copy_command(keys));
+        let replies = self.session.connection.send_all(&keys.dead_letters, commands);
+
+        let mut copied = Vec::new();
+        let mut result = Ok(());
+        for (request, reply) in requests.into_iter().zip(replies) {
+            match reply {
+                Ok(id) => {
+                    let id = text(&id).unwrap_or_default().to_owned();
+                    request.letter.progress = LetterProgress::Copied(Some(id.clone()));
+                    copied.push((request.entry.task_id(), id));
+                }
+                Err(error) => result = result.and(Err(error)),
             }
         }
 
-        // The second step. The lock was dealt with above, and there is no run to record or to count against a rate limit.
-        let request = EndRequest {
-            entry,
-            consumer,
-            ending: if dead_letter.copied_to.is_some() { Ending::Dead } else { Ending::Cancelled },
+        if !copied.is_empty() {
+            self.session.indexes().add_letters(&copied);
+        }
+        result
+    }
+
+    /// The second step: ends the entries that were copied.
+    fn end_copied(&mut self, requests: &mut [LetterRequest<'_>]) -> Result<(), CallError> {
+        let mut copied = Vec::new();
+        for request in requests {
+            if let LetterProgress::Copied(id) = request.letter.progress.clone() {
+                let effects = Effects::of_failure(request.letter.result_ms, request.letter.error.clone());
+                copied.push((request, id, effects));
+            }
+        }
+        if copied.is_empty() {
+            return Ok(());
+        }
+
+        // The locks were dealt with before, and there is no run to record or to count against a rate limit.
+        let endings = copied.iter().map(|(request, id, effects)| EndRequest {
+            entry: request.entry,
+            consumer: request.consumer,
+            ending: if id.is_some() { Ending::Dead } else { Ending::Cancelled },
             lock: None,
-            effects: &Effects::of_failure(dead_letter.result_ms, dead_letter.error.clone()),
+            effects,
             is_uncharged: false,
             run: None,
-            letter: dead_letter.copied_to.as_deref(),
-        };
-        // The task has to end even on a server that is out of memory, so the call must not be refused for that.
+            letter: id.as_deref(),
+        });
+        // The tasks have to end even on a server that is out of memory, so the call must not be refused for that.
         let needs_memory = false;
-        self.session.endings().end_runs(vec![request], needs_memory)?;
-        Ok(dead_letter.copied_to.take())
+        self.session.endings().end_runs(endings.collect(), needs_memory)?;
+
+        for (request, id, _) in copied {
+            request.letter.progress = LetterProgress::Done(id);
+        }
+        Ok(())
+    }
+}
+
+impl LetterRequest<'_> {
+    fn script_move(&self, keys: &QueueKeys) -> ScriptMove<'_> {
+        let Self { entry, consumer, letter } = self;
+        ScriptMove {
+            id: &entry.id,
+            consumer,
+            deliveries: entry.deliveries,
+            // The script adds the attempts before this entry, which it reads from the entry's fields.
+            attempts: i64::from(entry.attempt()) - i64::from(entry.earlier_attempts()),
+            error: &letter.error,
+            // Without a batch of another group, and with the worker's own retention of the result if it has one.
+            tag: entry.tag().of_group(&keys.group).with_result_ms(letter.result_ms).to_string(),
+            lock: letter.lock.as_ref(),
+        }
     }
 
-    /// Whether an entry is still pending by the delivery that this instance has got.
-    fn is_still_pending(&mut self, entry: &Entry, consumer: &str) -> Result<bool, CallError> {
-        let keys = self.session.keys;
-        let mut pending = cmd("XPENDING");
-        pending.arg(&keys.stream).arg(&keys.group).arg(&*entry.id).arg(&*entry.id).arg(1).arg(consumer);
-        let reply = self.session.send(&keys.stream, &pending)?;
-
-        // A row has the id, the consumer, the idle time and the deliveries.
-        let row = list(reply).and_then(|mut rows| list(rows.pop()?)).unwrap_or_default();
-        Ok(row.get(3).and_then(unsigned) == Some(entry.deliveries.into()))
-    }
-
-    /// Whether the task or its batch was cancelled.
-    fn is_cancelled(&mut self, entry: &Entry) -> Result<bool, CallError> {
-        let key = self.session.keys.cancelled();
-        let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
-        let replies =
-            self.session.connection.send_all(&key, ids.map(|id| cmd("ZSCORE").arg(&key).arg(id).take()));
-
-        let scores: Vec<Value> = Result::from_iter(replies)?;
-        Ok(scores.iter().any(|score| *score != Value::Nil))
-    }
-
-    /// Copies an entry to the dead letters. Returns the letter's id.
-    fn copy(&mut self, entry: &Entry, error: &str) -> Result<String, CallError> {
-        let keys = self.session.keys;
+    /// The command that writes the letter from this instance's copy of the entry.
+    fn copy_command(&self, keys: &QueueKeys) -> Cmd {
+        let entry = self.entry;
         let mut add = cmd("XADD");
         add.arg(&keys.dead_letters).arg("*");
 
@@ -230,11 +366,7 @@ impl DeadLetterStore<'_> {
         }
         // These come last, since readers take the last field of a name and the task may have one of its own.
         add.arg("id").arg(entry.task_id()).arg("attempts").arg(entry.attempt());
-        add.arg("group").arg(&keys.group).arg("error").arg(error);
-
-        let reply = self.session.send(&keys.dead_letters, &add)?;
-        let id = text(&reply).unwrap_or_default();
-        self.session.indexes().add_letter(entry.task_id(), id);
-        Ok(id.to_owned())
+        add.arg("group").arg(&keys.group).arg("error").arg(&self.letter.error);
+        add
     }
 }

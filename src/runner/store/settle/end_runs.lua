@@ -4,8 +4,8 @@
 -- as before), its number of deliveries, its task's id, the only lane of its permit (or false), whether its start has to be
 -- charged (1 or 0), its effects (false for a mere success), and its `message` and `run` for `endings.add` (or false). The
 -- effects are its outcome, workflow tag, result or error, and any follow-ups.
--- Then whether a full server has to refuse them (1 or 0), the id of the only task's dead letter (or nothing), and the name and
--- the value of each lock.
+-- Then whether a full server has to refuse them (1 or 0), one text with `<entry> <letter> ` for each task that has a dead
+-- letter, and the name and the value of each lock.
 -- Returns whether the queue needs upkeep, and after a charge the µs until the limits' next timer.
 --#include "../coalesce/dead_keys.lua"
 --#include "../includes/access.lua"
@@ -18,11 +18,11 @@
 
 local queue = new_queue(KEYS, ARGV)
 local dead_keys, lock_keys = open_dead_keys(KEYS[OWN]), slice(KEYS, OWN + 1)
-local values, needs_memory, letter, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', ARGV[8], slice(ARGV, 9)
+local values, needs_memory, letters, locks = cmsgpack.unpack(ARGV[6]), ARGV[7] == '1', ARGV[8], slice(ARGV, 9)
 
 local SUCCESS = {'succeeded'}
 local endings, follow_ups = open_endings(queue, lock_keys, dead_keys), nil
-dead_keys.letter = letter ~= '' and letter
+for entry, letter in string.gmatch(letters, '(%S+) (%S+)') do dead_keys.letters[entry] = letter end
 if needs_memory then check_memory(queue.cancelled) end
 local pending, consumer, has_charged, has_cancelled = {}, nil, false, endings.has_cancelled()
 -- One table for all, which is faster.

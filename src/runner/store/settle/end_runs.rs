@@ -47,7 +47,7 @@ pub(crate) struct EndRequest<'a> {
     pub(crate) is_uncharged: bool,
     /// `None` if this delivery has not started it.
     pub(crate) run: Option<LastRun<'a>>,
-    /// The id of its dead letter. The script takes only one such id, so this task must be alone in its call.
+    /// The id of its dead letter.
     pub(crate) letter: Option<&'a str>,
 }
 
@@ -131,8 +131,7 @@ impl EndingStore<'_> {
             (task.consumer, id)
         });
         let Packer(packed_tasks) = pack_tasks(self.session.store, &tasks);
-        // A task with a dead letter is the only task of its call.
-        let dead_letter_id = tasks.first().and_then(|task| task.letter).unwrap_or_default();
+        let letters = tasks.iter().filter_map(|task| Some(format!("{} {} ", task.entry.id, task.letter?)));
 
         // Tasks with the same coalescing key replace each other. `dead_keys` is a sorted set in which the script notes the
         // dead letters and later successes of such keys, so that a requeue can tell that a dead letter is outdated.
@@ -140,7 +139,7 @@ impl EndingStore<'_> {
         let lock_keys = Vec::from_iter(script_locks.iter().map(|lock| unique_lock(&lock.name)));
         let extra_keys = Vec::from_iter([&dead_keys].into_iter().chain(&lock_keys).map(String::as_str));
         let mut eval = eval_ending(self.session.store, END_RUNS, &extra_keys);
-        eval.arg(packed_tasks).arg(needs_memory).arg(dead_letter_id);
+        eval.arg(packed_tasks).arg(needs_memory).arg(String::from_iter(letters));
         for lock in script_locks {
             eval.arg(&lock.name).arg(&lock.value);
         }

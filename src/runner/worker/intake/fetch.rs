@@ -196,7 +196,7 @@ impl<'a> Fetcher<'a> {
         usable
     }
 
-    /// Whether a queue may be read now: no backoff, full cap, pause or full server prevents it. At the start and after
+    /// Whether a queue may be read now: no backoff, full cap, pause or busy settler prevents it. At the start and after
     /// an error, this asks the server whether acknowledging works, and backs off if not.
     fn is_usable(&mut self, index: usize) -> bool {
         let FetchSource { queue, ref retry, .. } = self.sources[index];

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(super) enum ClosedBy {
     /// An operator has paused the queue.
     Pause,
-    /// Too many tasks cannot end, because the server is out of memory.
-    FullServer,
+    /// Too many outcomes wait to be stored, because the server is slow or out of memory.
+    Unsettled,
     /// The server has not been asked yet whether the queue is paused.
     UnreadPause,
     /// Acknowledging has not been checked since the start or the last error. If it fails, every task would run twice.
@@ -47,10 +47,10 @@ impl Gate {
         has_applied != applies
     }
 
-    /// Whether the queue is paused or the server is full. Intake can only wait for those to end, whereas its own calls
+    /// Whether the queue is paused or the settler is behind. Intake can only wait for those to end, whereas its own calls
     /// clear the other reasons.
     pub(super) fn is_closed_from_outside(&self) -> bool {
-        self.is(ClosedBy::Pause) || self.is(ClosedBy::FullServer)
+        self.is(ClosedBy::Pause) || self.is(ClosedBy::Unsettled)
     }
 
     /// Records whether the server shows a pause. Returns whether the queue has just been paused or resumed.
@@ -77,11 +77,11 @@ mod tests {
     #[test]
     fn a_resume_does_not_open_the_gate_while_the_server_is_full() {
         let gate = Gate::new();
-        gate.set(ClosedBy::FullServer, true);
+        gate.set(ClosedBy::Unsettled, true);
         assert_eq!([true, true, false].map(|is_paused| gate.set_pause(is_paused)), [true, false, true]);
         assert!(gate.is_closed_from_outside());
 
-        gate.set(ClosedBy::FullServer, false);
+        gate.set(ClosedBy::Unsettled, false);
         assert!(!gate.is_closed_from_outside());
     }
 

@@ -124,7 +124,7 @@ impl<'a> Reclaimer<'a> {
         } else if intake.takes_entries() {
             self.supply_workers()
         } else {
-            // The server is out of memory, so further tasks could not end.
+            // Too many outcomes wait to be stored. The settler wakes this thread when it has caught up.
             Ok(LONGEST_LOOK_INTERVAL)
         }
     }

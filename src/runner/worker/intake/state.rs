@@ -87,9 +87,13 @@ impl QueueIntake {
         self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
     }
 
-    /// The settler has counted the tasks that a full server keeps from ending. Intake stops while there are too many.
-    pub(crate) fn memory_backlog_counted(&self, is_too_large: bool) {
-        self.gate.set(ClosedBy::FullServer, is_too_large);
+    /// The settler has counted the outcomes that wait to be stored. Intake stops while there are too many.
+    pub(crate) fn unsettled_counted(&self, are_too_many: bool, fetchers: &IdleFetchers) {
+        let has_changed = self.gate.set(ClosedBy::Unsettled, are_too_many);
+        if has_changed && !are_too_many {
+            fetchers.wakeup.wake();
+            self.wake_reclaimer();
+        }
     }
 
     /// Speeds up the reclaimer's search for refused tasks, because a limit has held one back. Once admitted, that task

@@ -17,7 +17,7 @@ use crate::runner::model::{
     Transition, default_backoff, stored_error,
 };
 use crate::runner::shared::callbacks::CallbackEvent;
-use crate::runner::store::{PendingDeadLetter, fits_script};
+use crate::runner::store::{LetterProgress, PendingDeadLetter, fits_script};
 use crate::runner::worker::settling::settlement::{GivenUpTask, ScheduledRetry, Settlement};
 
 /// How many characters of its error a task keeps while it waits for a retry.
@@ -254,9 +254,9 @@ fn move_to_dead_letters(task: HeldTask<'_>, error: &Error) {
         lock: task.unique_lock(),
         result_ms: task.result_ms(),
         may_be_taken_over: false,
-        copied_to: None,
+        progress: LetterProgress::NotBegun,
     };
-    let given_up = GivenUpTask { entry: task.fetched, letter };
+    let given_up = GivenUpTask { entry: task.fetched, letter, needs_own_call: false };
     task.instance.settle(task.queue, Settlement::DeadLetter(Box::new(given_up)));
 }
 

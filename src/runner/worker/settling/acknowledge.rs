@@ -15,7 +15,7 @@ use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Acknowledged, is_denied, locks_per_call};
 
 impl Operation for Acknowledgement {
-    /// A dropped acknowledgement would make its task run again, so the workers wait instead.
+    /// A dropped acknowledgement would make its task run again, so fetching pauses instead.
     const MAX_WAITING: Option<usize> = None;
 
     fn entry(&self) -> Option<&FetchedEntry> {

@@ -27,6 +27,10 @@ impl Operation for EndedTask {
         self.lock.take()
     }
 
+    fn changes_lock_first(&self) -> bool {
+        self.lock.is_some() && !self.effects.is_empty()
+    }
+
     /// How many of the oldest waiting tasks one script can end.
     fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
         // The script also charges the tasks' starts to their rate limits, so a call takes at most `CHARGES_PER_CALL`
@@ -71,8 +75,7 @@ pub(super) fn is_growing(task: &EndedTask, deletes_entry: bool) -> bool {
 }
 
 impl Operation for GrowingTask {
-    /// No task is dropped, since that would cost it an attempt. `None` would hold up the workers and so all other
-    /// settlements. The settler stops the fetchers instead.
+    /// No task is dropped, since that would cost it an attempt. The settler stops the fetchers instead, by limits of its own.
     const MAX_WAITING: Option<usize> = Some(usize::MAX);
 
     fn entry(&self) -> Option<&FetchedEntry> {
@@ -81,6 +84,10 @@ impl Operation for GrowingTask {
 
     fn take_lock(&mut self) -> Option<UniqueLock> {
         self.0.take_lock()
+    }
+
+    fn changes_lock_first(&self) -> bool {
+        self.0.changes_lock_first()
     }
 
     fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {

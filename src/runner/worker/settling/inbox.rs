@@ -3,13 +3,14 @@
 //! A *settlement* is a write that they ask of it, such as an acknowledgement. To *charge* a task's start is to count it
 //! against its rate limit. A stop sets `stopping` first, later *flushes* (waits for the settler), and then sets `exiting`.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded, select};
 
 use super::settlement::{Settlement, StartedTask};
-use crate::base::Instant;
+use crate::base::{Instant, locked};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::threads::StopSignal;
 
@@ -24,11 +25,17 @@ pub(crate) struct SettlerInbox {
     received: AtomicUsize,
     /// The last call to charge started tasks has failed.
     is_charge_failing: AtomicBool,
+    last_success: Mutex<Instant>,
 }
 
 impl SettlerInbox {
     pub(crate) fn new(sender: Sender<Settlement>) -> Self {
-        Self { sender, received: AtomicUsize::new(0), is_charge_failing: AtomicBool::new(false) }
+        Self {
+            sender,
+            received: AtomicUsize::new(0),
+            is_charge_failing: AtomicBool::new(false),
+            last_success: Mutex::new(Instant::now()),
+        }
     }
 
     /// Passes a settlement to the settler, and waits while the channel is full. That wait ends at `exiting`,
@@ -82,12 +89,34 @@ impl SettlerInbox {
         self.received.load(Ordering::Relaxed) + self.sender.len()
     }
 
-    /// Waits until all settlements up to now are done, or until the deadline. Returns whether they are.
-    pub(crate) fn flush(&self, deadline: Instant) -> bool {
+    /// Waits until all settlements up to now are done, or until the deadline, which may move on meanwhile. Returns whether
+    /// they are.
+    pub(crate) fn flush(&self, deadline: impl Fn() -> Instant) -> bool {
         let (done, is_done) = bounded(1);
-        let left = || deadline.saturating_duration_since(Instant::now());
-        self.sender.send_timeout(Settlement::Flush(done), left()).is_ok()
-            && is_done.recv_timeout(left()).is_ok()
+        let left = || deadline().saturating_duration_since(Instant::now());
+
+        let mut flush = Settlement::Flush(done);
+        while let Err(error) = self.sender.send_timeout(flush, left()) {
+            if error.is_disconnected() || left().is_zero() {
+                return false;
+            }
+            flush = error.into_inner();
+        }
+        while let Err(error) = is_done.recv_timeout(left()) {
+            if error.is_disconnected() || left().is_zero() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// When a call of the settler last succeeded, or else when the runner started.
+    pub(crate) fn last_success(&self) -> Instant {
+        *locked(&self.last_success)
+    }
+
+    pub(super) fn call_succeeded(&self) {
+        *locked(&self.last_success) = Instant::now();
     }
 
     /// Publishes how many settlements the settler has received and not done.

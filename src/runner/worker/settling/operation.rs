@@ -25,8 +25,8 @@ use crate::runner::worker::instance::queue::QueueState;
 
 /// How many operations one call carries, unless their kind has its own limit.
 pub(super) const BATCH: usize = 1000;
-/// How many operations of one kind the settler takes in. One call carries this many acknowledgements, so that they keep up
-/// with full fetches.
+/// Fetching pauses while this many operations of one kind wait. One call carries this many acknowledgements, so that they
+/// keep up with full fetches.
 pub(super) const CAPACITY: usize = FAR_BATCH as usize;
 /// How many starts one script charges. It admits at most as many.
 pub(super) const CHARGES_PER_CALL: usize = 500;
@@ -38,8 +38,8 @@ pub(super) type UndeletedId = Arc<str>;
 
 /// A write that the settler sends in batches. It must be safe to repeat.
 pub(super) trait Operation: Sized {
-    /// How many are kept while the server refuses them; beyond that, the oldest are dropped. With `None`, the
-    /// workers wait instead.
+    /// How many are kept while the server refuses them; beyond that, the oldest are dropped. With `None`,
+    /// fetching pauses instead.
     const MAX_WAITING: Option<usize> = Some(10_000);
     /// Whether [`send`](Self::send) charges its tasks' starts to their rate limits, so that they need no call before it.
     const CHARGES_STARTS: bool = false;
@@ -52,6 +52,11 @@ pub(super) trait Operation: Sized {
     /// Takes the lock of a task that has ended. It is released even if the operation is dropped after a failover.
     fn take_lock(&mut self) -> Option<UniqueLock> {
         None
+    }
+
+    /// Whether [`send`](Self::send) first releases or extends a lock. On a cluster, that takes a round trip of its own.
+    fn changes_lock_first(&self) -> bool {
+        false
     }
 
     /// The most operations that fit into the next call. The iterator has those that wait, the oldest first.

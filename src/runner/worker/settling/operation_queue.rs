@@ -11,6 +11,10 @@ use std::time::Duration;
 use super::operation::{CAPACITY, Operation, OperationContext, TIME_SLICE};
 use crate::base::{Backoff, Instant};
 use crate::runner::backoff::BACKOFF;
+use crate::runner::store::locks_per_call;
+
+/// On a cluster, how many locks the items of one call may change first. More would keep the other kinds waiting.
+const CLUSTER_LOCKS_PER_CALL: usize = 32;
 
 /// Operations of one kind, the oldest first. After a failure they all pause.
 pub(super) struct OperationQueue<T> {
@@ -26,8 +30,8 @@ pub(super) struct OperationQueue<T> {
 pub(super) trait AnyOperationQueue {
     /// How long until the next call can be made. `None` if the queue is empty.
     fn remaining_pause(&self, now: Instant) -> Option<Duration>;
-    /// How many more items it takes before the workers have to wait.
-    fn room(&self) -> usize;
+    /// Whether so many items wait that fetching has to pause.
+    fn is_full(&self) -> bool;
     /// How many stream entries stay pending until these operations are sent.
     fn pending_entries(&self) -> usize;
     /// Whether a stop has nothing to wait for.
@@ -45,11 +49,12 @@ impl<T> Default for OperationQueue<T> {
 }
 
 impl<T: Operation> OperationQueue<T> {
-    /// Adds an item, and drops the oldest one if too many wait.
+    /// Adds an item, and drops the oldest one if too many wait while the calls fail.
     pub(super) fn push(&mut self, item: T) {
         self.items.push_back(item);
 
-        let is_overfull = T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
+        let is_overfull =
+            self.paused_until.is_some() && T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
         if is_overfull && let Some(oldest) = self.items.pop_front() {
             // Its entry stays pending, so an instance reclaims it and the task may run again.
             if let Some(fetched) = oldest.entry() {
@@ -63,7 +68,11 @@ impl<T: Operation> OperationQueue<T> {
     /// that `push` has dropped.
     fn send_next_call(&mut self, context: &mut OperationContext<'_>) {
         // Some kinds return a fixed limit, however few items wait.
-        let count = T::per_call(context, self.items.iter()).min(self.items.len());
+        let mut count = T::per_call(context, self.items.iter()).min(self.items.len());
+        if locks_per_call(&context.queue.store) == 1 {
+            let mut with_lock = (0..count).filter(|&index| self.items[index].changes_lock_first());
+            count = with_lock.nth(CLUSTER_LOCKS_PER_CALL).unwrap_or(count);
+        }
         let mut items = Vec::from_iter(self.items.drain(..count));
         let result = context.send_checked(&mut items);
 
@@ -71,8 +80,9 @@ impl<T: Operation> OperationQueue<T> {
         self.items.extend(items);
         self.record(result.is_ok(), Instant::now());
 
-        if let Err(error) = result {
-            context.report(error);
+        match result {
+            Ok(()) => context.queue.settler.call_succeeded(),
+            Err(error) => context.report(error),
         }
         if self.dropped > 0 {
             T::report_dropped(context, std::mem::take(&mut self.dropped));
@@ -114,10 +124,10 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
         Some(self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
     }
 
-    fn room(&self) -> usize {
-        // A failing queue drops its oldest items instead of filling up, so that it delays no other queue.
+    fn is_full(&self) -> bool {
+        // A failing queue drops its oldest items instead of filling up, so that it delays no other task.
         let drops_oldest = self.paused_until.is_some() && T::MAX_WAITING.is_some();
-        if drops_oldest { CAPACITY } else { CAPACITY.saturating_sub(self.items.len()) }
+        !drops_oldest && self.items.len() >= CAPACITY
     }
 
     fn pending_entries(&self) -> usize {
@@ -178,11 +188,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_holds_up_the_workers_until_it_fails_and_then_drops_the_oldest() {
+    fn a_full_queue_pauses_fetching_until_it_fails_and_then_drops_the_oldest() {
         let mut queue = OperationQueue::<Arc<str>>::default();
         (0..10_002).for_each(|number| queue.push(number.to_string().into()));
-        assert_eq!((&*queue.items[0], queue.dropped, queue.room()), ("2", 2, 0));
+        assert_eq!((queue.dropped, queue.is_full()), (0, true));
         queue.record(false, Instant::now());
-        assert_eq!((queue.room(), queue.clear()), (CAPACITY, 10_002));
+        queue.push("last".into());
+        assert_eq!((&*queue.items[0], queue.dropped, queue.is_full()), ("1", 1, false));
+        assert_eq!(queue.clear(), 10_003);
     }
 }

@@ -11,6 +11,10 @@ impl Operation for ScheduledRetry {
         Some(&self.entry)
     }
 
+    fn changes_lock_first(&self) -> bool {
+        self.lock.is_some()
+    }
+
     fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
         retries_per_call(waiting.map(|retry| retry.entry.entry()))
     }

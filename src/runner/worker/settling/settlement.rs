@@ -44,6 +44,8 @@ pub(crate) struct Acknowledgement {
 pub(crate) struct GivenUpTask {
     pub(crate) entry: FetchedEntry,
     pub(crate) letter: PendingDeadLetter,
+    /// The server has refused a call that it shared with others.
+    pub(crate) needs_own_call: bool,
 }
 
 /// A tracked task that has ended. A task is tracked if its end takes more than an acknowledgement: it has a result,

@@ -74,7 +74,7 @@ impl QueueUpkeep {
             return Ok(());
         }
 
-        // The stop waits only one call's time limit and a second for all settling, so these two steps share half of that
+        // The stop waits only one call's time limit and a second after the last settlement, so these two steps share half of that
         // limit.
         let time_per_step = connection.call_limit() / 4;
         let mut forwarder = self.forwarder();
