@@ -1,7 +1,8 @@
 -- Applies messages from a queue's outbox, except those that it has applied before.
--- KEYS: those of `queue`.
--- ARGV: those of `queue`; then that queue; the channel for cancellations; for a single unique task, the key of the lock
--- that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the messages.
+-- KEYS: those of `queue`; then with 'take', both keys of each unique task's lock.
+-- ARGV: those of `queue`; then that queue; the channel for cancellations; 'take' if the script has to take the locks, or for a
+-- single unique task the key of the lock that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the
+-- messages. With 'take', all of them are tasks.
 -- Returns whether any was new.
 --#include "../coalesce/rules.lua"
 --#include "../includes/append.lua"
@@ -15,10 +16,10 @@
 --#include "tags.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local source, channel, lock, cancelled_at_source = unpack(ARGV, 6, 9)
-local messages = slice(ARGV, 10)
+local source, channel, locking, cancelled_at_source = unpack(ARGV, 6, 9)
+local messages, lock_keys = slice(ARGV, 10), slice(KEYS, OWN)
 
-local endings = open_endings(queue)
+local endings = open_endings(queue, lock_keys)
 local workflow = endings.workflow()
 local records, batches = workflow.records, workflow.batches
 endings.check()
@@ -27,7 +28,31 @@ local coalescing
 for _, message in ipairs(messages) do coalescing = coalescing or may_coalesce(message) and open_coalescing(queue, endings, true) end
 local received = 'received:' .. source
 local before, last = tonumber(records.get(received)) or 0, nil
-for _, message in ipairs(messages) do
+
+local function is_cancelled(fields)
+  local tag = tag_of(fields)
+  -- This queue may have been unknown when the batch was cancelled.
+  local batch = cancelled_at_source ~= '' and batch_of(tag)
+  return endings.cancelled_batch(tag) or batch and string.find(cancelled_at_source, batch, 1, true)
+end
+
+-- Returns the key of each lock, or 'duplicate', by the position of its message. It is safe to repeat, and so comes first.
+local function take_locks()
+  local taken, at = {}, 1
+  for i, message in ipairs(messages) do
+    local head, body = cmsgpack.unpack(message)
+    local _, value, lasts = unpack(head[4])
+    if value and tonumber(head[1]) > before and not is_cancelled(body) then
+      local lock, is_own = choose_lock(lock_keys[at], lock_keys[at + 1], value)
+      taken[i] = lock and redis.call('SET', lock, value, is_own and 'XX' or 'NX', 'PX', lasts) and lock or 'duplicate'
+    end
+    if value then at = at + 2 end
+  end
+  return taken
+end
+
+local locks = locking == 'take' and take_locks() or {locking}
+for i, message in ipairs(messages) do
   local head, body, extra = cmsgpack.unpack(message)
   local number, kind, target = tonumber(head[1]), head[2], head[3]
   if number > before then
@@ -39,11 +64,9 @@ for _, message in ipairs(messages) do
     elseif kind == 'unmark' then
       if extra then endings.add(extra) else redis.call('ZREM', queue.cancelled, body) end
     else
+      local lock = locks[i] or ''
       if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end
-      local tag = tag_of(body)
-      -- This queue may have been unknown when the batch was cancelled.
-      local batch = cancelled_at_source ~= '' and batch_of(tag)
-      if lock == 'duplicate' or endings.cancelled_batch(tag) or batch and string.find(cancelled_at_source, batch, 1, true) then
+      if lock == 'duplicate' or is_cancelled(body) then
         -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
         endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
       else

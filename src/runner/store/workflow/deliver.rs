@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
-use super::message::{Delivery, OutboxMessage};
+use super::message::{Delivery, Locking, OutboxMessage};
 use super::outbox::OutboxStore;
 use crate::base::{log, millis};
 use crate::redis::CallError;
@@ -28,11 +28,36 @@ const DELIVER: Script = script!("workflow/deliver");
 const WAIT_FOR_LOCK: Duration = Duration::from_secs(10);
 
 impl OutboxStore<'_> {
+    /// Chooses how these messages get their locks. The script cannot take them on a cluster, where they are in other slots. Nor
+    /// can it let a batch's member wait for a lock that is about to be released.
+    pub(super) fn prepare_locking(&mut self, messages: &[OutboxMessage]) -> Locking {
+        let source = self.session.store;
+        if source.keys.is_cluster {
+            return Locking::OneByOne;
+        }
+
+        let unique_members = messages.iter().filter(|it| it.lock.is_some() && !it.batch.is_empty());
+        let last_by_target = HashMap::<_, _>::from_iter(unique_members.map(|it| (&it.queue, it)));
+        for (name, last) in last_by_target {
+            let Ok(target) = source.sibling(&Queue::named(name)) else { continue };
+            let mut recipient = Recipient { session: self.session.for_queue(&target), source };
+            let limit = recipient.session.call_limit();
+            // If a call fails here, the deliveries meet that error again wherever it matters.
+            let are_holders_live = recipient.cancelled_just_before(last).is_ok_and(|ids| ids.is_empty())
+                && recipient.session.locks().release_ended(limit).is_ok_and(|has_more| !has_more);
+            if !are_holders_live {
+                return Locking::OneByOne;
+            }
+        }
+        Locking::InScript
+    }
+
     /// Delivers one or more messages with the same target queue. `targets` caches each target with the options that its
     /// runners have registered. Messages for an invalid queue name are dropped.
     pub(super) fn deliver(
         &mut self,
         messages: &[OutboxMessage],
+        locking: Locking,
         targets: &mut HashMap<String, QueueStore>,
     ) -> Result<Delivery, Error> {
         let source = self.session.store;
@@ -60,7 +85,9 @@ impl OutboxStore<'_> {
 
         let target = self.session.for_queue(targets.get(to).unwrap_or(&with_defaults));
         let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
-        Recipient { session: target, source }.receive(messages).map_err(|error| Error::call(action(), error))
+        Recipient { session: target, source }
+            .receive(messages, locking)
+            .map_err(|error| Error::call(action(), error))
     }
 }
 
@@ -74,6 +101,8 @@ struct Recipient<'a> {
 enum LockOutcome {
     /// No message is a unique task.
     NotNeeded,
+    /// The script takes the locks, and gets both keys of each.
+    LeftToScript(Vec<String>),
     /// The task holds the lock with this key.
     Taken(String),
     /// The task is a duplicate, so the script ends it instead of enqueueing it.
@@ -85,6 +114,7 @@ impl LockOutcome {
     fn as_arg(&self) -> &str {
         match self {
             Self::NotNeeded => "",
+            Self::LeftToScript(_) => "take",
             Self::Taken(key) => key.as_str(),
             Self::HeldByOther => "duplicate",
         }
@@ -92,9 +122,17 @@ impl LockOutcome {
 }
 
 impl Recipient<'_> {
-    /// Applies messages to this queue. A unique task comes alone, and takes its lock first. If another task holds that, it
+    /// Applies messages to this queue. A unique task takes its lock first. If another task holds that, it
     /// is dropped, except that a batch's member waits while the holder may be a task that was just cancelled.
-    fn receive(&mut self, messages: &[OutboxMessage]) -> Result<Delivery, CallError> {
+    fn receive(&mut self, messages: &[OutboxMessage], locking: Locking) -> Result<Delivery, CallError> {
+        if locking == Locking::InScript && messages.iter().any(|message| message.lock.is_some()) {
+            let locks = messages.iter().filter_map(|message| message.lock.as_ref());
+            let keys =
+                locks.flat_map(|(lock, _)| self.session.keys.lock_keys(&lock.name, lock.scope())).collect();
+            self.apply(messages, &LockOutcome::LeftToScript(keys))?;
+            return Ok(Delivery::Done);
+        }
+
         let first = &messages[0];
         let Some((lock, lasts)) = &first.lock else {
             self.apply(messages, &LockOutcome::NotNeeded)?;
@@ -107,7 +145,7 @@ impl Recipient<'_> {
         let is_batch_member = !first.batch.is_empty();
         if taken.is_none() && is_batch_member {
             // Its batch may replace a cancelled one, whose tasks are still being ended and will soon release their locks.
-            if self.has_cancelled_just_before(first)? {
+            if self.cancelled_just_before(first)?.iter().any(|id| *id != first.batch) {
                 return Ok(Delivery::WaitsForLock);
             }
             // The holder may have ended already, with the release of its lock still to come. Do those releases and retry.
@@ -128,9 +166,9 @@ impl Recipient<'_> {
         Ok(Delivery::Done)
     }
 
-    /// Whether this queue has an unfinished task or batch, other than the message's own, that was cancelled before the
-    /// message was written and less than [`WAIT_FOR_LOCK`] ago.
-    fn has_cancelled_just_before(&mut self, message: &OutboxMessage) -> Result<bool, CallError> {
+    /// This queue's unfinished tasks and batches that were cancelled before the message was written, and less than
+    /// [`WAIT_FOR_LOCK`] ago.
+    fn cancelled_just_before(&mut self, message: &OutboxMessage) -> Result<Vec<String>, CallError> {
         let key = self.session.keys.cancelled();
         let earliest_ms = self.session.server_millis()?.saturating_sub(millis(WAIT_FOR_LOCK));
         // A message's number is about the Unix µs at which it was written. The set's scores are cancellation times in ms.
@@ -138,8 +176,7 @@ impl Recipient<'_> {
 
         let mut range = cmd("ZRANGE");
         range.arg(&key).arg(earliest_ms).arg(written_ms).arg("BYSCORE");
-        let ids: Vec<String> = self.session.query(&key, &range)?;
-        Ok(ids.iter().any(|id| *id != message.batch))
+        self.session.query(&key, &range)
     }
 
     /// Runs the script, and returns whether any message was new to this queue.
@@ -147,7 +184,11 @@ impl Recipient<'_> {
         let Session { store, keys, .. } = self.session;
         let cancelled = self.cancelled_at_source(messages)?;
 
-        let mut eval = eval_ending(store, DELIVER, &[]);
+        let lock_keys = match lock {
+            LockOutcome::LeftToScript(keys) => Vec::from_iter(keys.iter().map(String::as_str)),
+            _ => Vec::new(),
+        };
+        let mut eval = eval_ending(store, DELIVER, &lock_keys);
         eval.arg(&*self.source.name).arg(keys.cancel_channel()).arg(lock.as_arg()).arg(cancelled.join(" "));
         for message in messages {
             eval.arg(&message.packed);

@@ -7,6 +7,9 @@ use redis::Value;
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::store::reply::decode;
 
+/// How many tasks are delivered together if they need locks or have several targets.
+const MAX_MIXED_TASKS: usize = 200;
+
 pub(super) struct OutboxMessage {
     /// It counts up from the Unix µs at which the message was written.
     pub(super) number: u64,
@@ -30,6 +33,25 @@ pub(super) enum Delivery {
     WaitsForLock,
 }
 
+/// How unique tasks get their locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Locking {
+    /// The script that delivers them takes the locks.
+    InScript,
+    /// Each task is delivered alone, after a call that takes its lock.
+    OneByOne,
+}
+
+/// How many of the first messages can be delivered with one call for each target: at least one.
+///
+/// Only tasks may overtake the messages for other targets, and only other tasks. A batch could otherwise finish early.
+pub(super) fn deliverable_together(messages: &[OutboxMessage], locking: Locking) -> usize {
+    let same_target = messages.iter().take_while(|it| it.queue == messages[0].queue && it.lock.is_none());
+    let tasks =
+        messages.iter().take_while(|it| it.is_task() && (it.lock.is_none() || locking == Locking::InScript));
+    same_target.count().max(tasks.take(MAX_MIXED_TASKS).count()).max(1)
+}
+
 impl OutboxMessage {
     /// Reads a row of `read_outbox.lua`. `None` if it is malformed.
     pub(super) fn parse(row: Value) -> Option<Self> {
@@ -51,10 +73,5 @@ impl OutboxMessage {
     /// Whether it counts ended members in their batch.
     pub(super) fn is_count(&self) -> bool {
         self.kind == "count"
-    }
-
-    /// Whether one call can deliver both. A task with a lock needs calls of its own.
-    pub(super) fn can_share_call(&self, next: &Self) -> bool {
-        self.queue == next.queue && self.lock.is_none() && next.lock.is_none()
     }
 }

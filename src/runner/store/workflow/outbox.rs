@@ -18,12 +18,11 @@
 
 use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
-use std::mem;
 use std::time::Duration;
 
 use redis::cmd;
 
-use super::message::{Delivery, OutboxMessage};
+use super::message::{Delivery, Locking, OutboxMessage, deliverable_together};
 use crate::base::Instant;
 use crate::redis::Generation;
 use crate::runner::error::{Error, ErrorKind};
@@ -217,7 +216,7 @@ impl OutboxStore<'_> {
         let mut is_late = false;
         loop {
             // This comes even after the time is up, since it deletes the messages that were delivered.
-            let messages = self.read_next(forwarder, &mem::take(&mut delivered))?;
+            let mut messages = self.read_next(forwarder, &delivered)?;
             if messages.is_empty() {
                 // The outbox ends here, or somebody else has the lease. This pass can get no further, so `start_over_if_due`
                 // must not wait for it to reach `previous_end`.
@@ -228,20 +227,47 @@ impl OutboxStore<'_> {
                 return Ok(true);
             }
 
-            // A chunk is a series of messages with the same target, or a single task that needs a lock.
-            for chunk in messages.chunk_by(OutboxMessage::can_share_call) {
-                let was_delivered = self.deliver_or_skip(chunk, &mut forwarder.pass, &report)?;
-                if was_delivered {
-                    delivered.extend(chunk.iter().map(|message| message.number));
-                }
-                forwarder.pass.position = chunk[chunk.len() - 1].number;
-
-                is_late = Instant::now() >= end;
-                if is_late {
-                    break;
-                }
-            }
+            delivered = self.deliver_until(&mut messages, &mut forwarder.pass, end, &report)?;
+            is_late = Instant::now() >= end;
         }
+    }
+
+    /// Delivers or skips messages until a delivery ends after `end`. Returns the numbers of those that were delivered.
+    fn deliver_until(
+        &mut self,
+        mut messages: &mut [OutboxMessage],
+        pass: &mut OutboxPass,
+        end: Instant,
+        report: impl Fn(Error),
+    ) -> Result<Vec<u64>, Error> {
+        let locking = self.prepare_locking(messages);
+        let mut delivered = Vec::new();
+        let mut is_late = false;
+
+        while !messages.is_empty() {
+            let (part, rest) = messages.split_at_mut(deliverable_together(messages, locking));
+            let last_number = part[part.len() - 1].number;
+            // The sort is stable, so each target's messages keep their order.
+            part.sort_by(|one, other| one.queue.cmp(&other.queue));
+
+            for run in part.chunk_by(|one, other| one.queue == other.queue) {
+                if is_late {
+                    // The position stays before this part, so that the rest of it is read again.
+                    return Ok(delivered);
+                }
+                if run.iter().any(|message| pass.must_skip(message)) {
+                    pass.skip(run);
+                    continue;
+                }
+                if self.deliver_or_skip(run, locking, pass, &report)? {
+                    delivered.extend(run.iter().map(|message| message.number));
+                }
+                is_late = Instant::now() >= end;
+            }
+            pass.position = last_number;
+            messages = rest;
+        }
+        Ok(delivered)
     }
 
     /// Delivers a run of messages with the same target, or notes in `pass` that they are skipped. Returns whether they were
@@ -249,15 +275,11 @@ impl OutboxStore<'_> {
     fn deliver_or_skip(
         &mut self,
         run: &[OutboxMessage],
+        locking: Locking,
         pass: &mut OutboxPass,
         report: impl Fn(Error),
     ) -> Result<bool, Error> {
-        if run.iter().any(|message| pass.must_skip(message)) {
-            pass.skip(run);
-            return Ok(false);
-        }
-
-        match self.deliver(run, &mut pass.targets) {
+        match self.deliver(run, locking, &mut pass.targets) {
             Ok(Delivery::Done) => return Ok(true),
             Ok(Delivery::WaitsForLock) => pass.skip_for(run, TRY_LOCK_EVERY),
             Err(error) if self.session.connection.is_outdated() => return Err(error),

@@ -42,7 +42,9 @@ fn they_are_reported_counted_and_purged() -> TaskResult {
 #[test]
 #[ignore = "slow"]
 fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited() -> TaskResult {
-    let (shop, unique) = (Shop::new(), Task::<u32>::new("next").unique_by(HOUR, u32::to_string).queue("b"));
+    // On a cluster, each unique follow-up takes round trips of its own.
+    let (shop, unique) =
+        (Shop::on_cluster(), Task::<u32>::new("next").unique_by(HOUR, u32::to_string).queue("b"));
     let fan_out = move |context: &Context, ()| (0..600).try_for_each(|number| context.then(&unique, &number));
     let (proxy, limit) = (Proxy::to(&shop.server), Duration::from_secs(2));
     // So that forwarding takes longer than a call limit, and with the wait longer than the 4 s for which a purge waits.
@@ -52,13 +54,19 @@ fn a_stop_gives_up_the_lease_and_a_purge_goes_on_for_longer_than_it_has_waited()
     Task::<()>::new("first").dispatch(&shop.client, &())?;
     shop.wait_for_count("EXISTS", "shop:b", 1);
     runner.stop(CAP)?;
-    assert_eq!(shop.count("EXISTS", "shop:queue:outbox:shop"), 1);
-    assert_eq!(shop.server.command(&["HEXISTS", RECORDS, "forwarder"]).int(), 0);
+    let records = "{shop:queue}:records:shop";
+    assert_eq!(shop.count("EXISTS", "{shop:queue}:outbox:shop"), 1);
+    assert_eq!(shop.server.command(&["HEXISTS", records, "forwarder"]).int(), 0);
 
     // As if its holder had died.
     let now: u64 = shop.server.command(&["TIME"]).list()[0].text().parse()?;
-    shop.server.command(&["HSET", RECORDS, "forwarder", "1"]);
-    shop.server.command(&["ZADD", EXPIRIES, &((now + 2) * 1000).to_string(), "forwarder"]);
+    shop.server.command(&["HSET", records, "forwarder", "1"]);
+    shop.server.command(&[
+        "ZADD",
+        "{shop:queue}:expiries:shop",
+        &((now + 2) * 1000).to_string(),
+        "forwarder",
+    ]);
     let client = Client::builder(shop.url_by(&proxy), "shop").call_limit(limit).connect()?;
     assert_eq!(client.inspector().purge("b", TaskState::QUEUED, drop)?, 600);
     Ok(())
