@@ -20,6 +20,10 @@ const SHORTEST_HEARTBEAT: Duration = Duration::from_millis(10);
 /// The most bytes in a batch of several entries. One long task keeps its whole batch in memory.
 const BATCH_BYTES: usize = 128 << 10;
 
+/// The most entries and bytes in a preview. One script can hold back that many.
+const PREVIEW_ENTRIES: usize = 200;
+const PREVIEW_BYTES: usize = 1 << 20;
+
 /// Entries that were delivered together, to one consumer.
 #[derive(Debug)]
 pub(crate) struct EntryBatch {
@@ -50,6 +54,8 @@ struct TrackedEntry {
     is_foreign: AtomicBool,
     /// Its task has started, and the server has not charged that to its rate yet.
     is_uncharged: AtomicBool,
+    /// It has been in a [preview](FetchedBatches::preview).
+    is_previewed: AtomicBool,
     /// When this instance learned that somebody has cancelled the task.
     cancelled_at: OnceLock<Instant>,
     /// Set when its task begins.
@@ -141,6 +147,7 @@ impl EntryBatch {
             is_deleted: AtomicBool::new(false),
             is_foreign: AtomicBool::new(false),
             is_uncharged: AtomicBool::new(false),
+            is_previewed: AtomicBool::new(false),
             cancelled_at: OnceLock::new(),
             run: OnceLock::new(),
         });
@@ -385,6 +392,7 @@ pub(crate) struct FetchedBatches {
     batches: Mutex<Vec<FetchedBatch>>,
     /// By consumer.
     returned: Mutex<BTreeMap<Arc<str>, Vec<ReturnedEntry>>>,
+    is_previewing: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -459,6 +467,38 @@ impl FetchedBatches {
             running.into_iter().map(move |index| FetchedEntry { batch: Arc::clone(&batch), index })
         };
         self.all().into_iter().flat_map(of_batch).collect()
+    }
+
+    /// Shows `visit` the next entries that wait for a worker, the oldest first. Workers can still take them meanwhile.
+    ///
+    /// Each entry is shown only once. To keep their order, this does nothing while another thread is in it.
+    pub(crate) fn preview(&self, visit: impl FnOnce(&[FetchedEntry])) {
+        if self.is_previewing.swap(true, Ordering::Acquire) {
+            return;
+        }
+        visit(&self.next_preview());
+        self.is_previewing.store(false, Ordering::Release);
+    }
+
+    fn next_preview(&self) -> Vec<FetchedEntry> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for batch in self.all() {
+            for (index, tracked) in batch.entries.iter().enumerate() {
+                if tracked.state.load(Ordering::Acquire) != WAITING
+                    || tracked.is_previewed.load(Ordering::Relaxed)
+                {
+                    continue;
+                }
+                bytes += tracked.entry.size();
+                if entries.len() == PREVIEW_ENTRIES || bytes > PREVIEW_BYTES {
+                    return entries;
+                }
+                tracked.is_previewed.store(true, Ordering::Relaxed);
+                entries.push(FetchedEntry { batch: Arc::clone(&batch), index });
+            }
+        }
+        entries
     }
 
     /// Wakes all tasks that wait.

@@ -17,6 +17,7 @@ pub(super) mod expiry;
 mod failure;
 pub(crate) mod handler;
 mod held_task;
+mod hold_back;
 pub(crate) mod metrics;
 mod owed_lock;
 mod settle;

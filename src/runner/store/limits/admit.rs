@@ -12,6 +12,7 @@ use super::LimitStore;
 use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::{COUNTS_FIELD, Counts, Entry, LaneList, RETRY_FIELD, Retried};
+use crate::runner::store::pack::Packer;
 use crate::runner::store::reply::bytes;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{Script, Session, script};
@@ -36,6 +37,21 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) may_be_replaced: bool,
     /// False for a payload that this instance will refuse. The task then takes its turn, but uses up no rate.
     pub(crate) is_charged: bool,
+}
+
+/// A fetched task without a permit, at its first delivery. It neither coalesces nor expires.
+pub(crate) struct HoldRequest<'a> {
+    pub(crate) entry: &'a Entry,
+    pub(crate) consumer: &'a str,
+    pub(crate) lanes: &'a LaneList,
+}
+
+/// The answer to some [`HoldRequest`]s.
+pub(crate) struct HoldReply {
+    /// The positions of the requests whose tasks have left the stream.
+    pub(crate) held_back: Vec<usize>,
+    /// The time until the limits' next timer.
+    pub(crate) timer: Option<Duration>,
 }
 
 /// Whether a fetched task may start.
@@ -94,19 +110,10 @@ impl LimitStore<'_> {
         eval.arg(arrival.has_come_back).arg(request.may_be_uncharged).arg(request.may_be_replaced);
         eval.arg(request.is_charged).arg(entry.tag().batch.unwrap_or_default()).arg(request.lanes.as_str());
 
-        // If the task is held back, the script stores the entry's own fields, followed by two new ones: `counts` (attempts
-        // and crashes), and `retry`, which preserves the task's id.
-        // This delivery uses no attempt, and `is_unstarted` lets a task that has never run still expire.
-        let is_unstarted = request.expires && !entry.has_run();
-        let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
-        let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group: &keys.group };
         // A name and a value for each field.
         let values_to_copy = 2 * entry.task_fields().len();
-        eval.arg(values_to_copy).arg(arrival.entry);
-        if let Some(counts) = counts.to_field() {
-            eval.arg(COUNTS_FIELD).arg(counts);
-        }
-        eval.arg(RETRY_FIELD).arg(retried.to_field());
+        let is_unstarted = request.expires && !entry.has_run();
+        eval.arg(values_to_copy).arg(arrival.entry).arg(added_fields(entry, &keys.group, is_unstarted));
 
         let (outcome, timer_micros): (String, Option<u64>) = self.call(&eval, "check a task against")?;
         let admission = match &*outcome {
@@ -117,6 +124,26 @@ impl LimitStore<'_> {
             _ => Admission::Gone,
         };
         Ok(StartReply { admission, timer: timer_micros.map(Duration::from_micros) })
+    }
+
+    /// Holds back those of these tasks that have to wait, as [`admit`](Self::admit) would. It admits none, so it is safe while
+    /// workers ask for the same tasks.
+    pub(crate) fn hold_back(&mut self, requests: &[HoldRequest<'_>]) -> Result<HoldReply, Error> {
+        let Session { store, keys, .. } = self.session;
+        let mut values = Packer::default();
+        values.list(requests.len());
+        for HoldRequest { entry, consumer, lanes } in requests {
+            let values_to_copy = 2 * entry.task_fields().len() as u32;
+            let is_unstarted = false;
+            values.list(7).text(&*entry.id).text(consumer).text(entry.task_id());
+            values.text(entry.tag().batch.unwrap_or_default()).text(lanes.as_str());
+            values.number(values_to_copy).texts(&added_fields(entry, &keys.group, is_unstarted));
+        }
+
+        let mut eval = eval_ending(store, START, &[]);
+        eval.arg("").arg(values.0);
+        let (held_back, timer_micros): (_, Option<u64>) = self.call(&eval, "check tasks against")?;
+        Ok(HoldReply { held_back, timer: timer_micros.map(Duration::from_micros) })
     }
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
@@ -209,4 +236,19 @@ impl LimitStore<'_> {
             Error::call(format!("{action} the limits of queue {:?}", self.session.store.name), error)
         })
     }
+}
+
+/// The names and values that follow a held-back task's own: `counts` (attempts and crashes), and `retry`, which preserves its id.
+///
+/// This delivery uses no attempt, and `is_unstarted` lets a task that has never run still expire.
+fn added_fields(entry: &Entry, group: &str, is_unstarted: bool) -> Vec<String> {
+    let counts = Counts { is_unstarted, ..entry.counts().without_attempt() };
+    let retried = Retried { first_id: entry.task_id(), attempts: counts.attempts, group };
+
+    let mut fields = Vec::new();
+    if let Some(counts) = counts.to_field() {
+        fields.extend([COUNTS_FIELD.to_owned(), counts]);
+    }
+    fields.extend([RETRY_FIELD.to_owned(), retried.to_field()]);
+    fields
 }

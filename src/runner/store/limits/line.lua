@@ -13,6 +13,11 @@ local function has_earlier_entry(task, other) return is_before(task.first_entry,
 local function find_place(limits, lane, task)
   local front, back, behind = lane.first, lane.last, nil
   local is_older = lane.is_older or has_earlier_entry
+  -- Tasks that are held back together are usually neighbours, however many later ones another instance has added.
+  local previous = lane.just_joined
+  local following = previous and previous.after and limits.peek(previous.after)
+  if following and is_older(previous, task) and is_older(task, following) then return previous.id, following.id end
+
   for _ = 1, REACH do
     local late = back and limits.peek(back)
     if not late or not is_older(task, late) then break end

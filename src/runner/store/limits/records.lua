@@ -34,7 +34,7 @@ local function limit_records(keys)
   -- `checks` has the new time of each check that changes, or false to remove it.
   local checks, first_check = {}, to_score(now + FIRST_CHECK)
   local self = {keys = keys, now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks, checks = checks,
-    first_check = first_check}
+    first_check = first_check, peeks = 0}
 
   function self.limit(name)
     if limits[name] then return limits[name] end
@@ -98,6 +98,7 @@ local function limit_records(keys)
 
   -- Reads a task that is in a line, and does not save it.
   function self.peek(id)
+    self.peeks = self.peeks + 1
     if tasks[id] ~= nil then return tasks[id] end
     return read_task(id)
   end

@@ -125,6 +125,7 @@ local function open_limits(queue)
 
   -- A task that is first in the line of `turn` need not wait behind the others there.
   local function is_free(lane, turn) return room(lane) >= 1 and (lane == turn or not lane.first) end
+  self.is_free = is_free
 
   -- Takes the permits of both keyed limits, or neither; see ../limits.rs. Returns whether the task has passed them.
   local function pass_pair(task, turn)

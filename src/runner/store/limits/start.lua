@@ -5,6 +5,7 @@
 -- whether a start is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life,
 -- the id of its first entry, then the fields and values that follow the kept ones. Its first entry is this one, unless it is keyless.
 -- Returns the name of an `Admission`, and the µs until the next timer.
+-- If the entry's id is empty, only a MessagePack list for `hold_back_all` follows, whose result replaces the `Admission`.
 --#include "../coalesce/key.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
@@ -12,21 +13,28 @@
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../settle/end.lua"
+--#include "hold_back.lua"
 --#include "opened.lua"
 --#include "records.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8])
+local packed_requests = ARGV[6] == '' and ARGV[7]
+local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8] or 0)
 local id, has_come_back, may_be_uncharged, keeps_crashing = ARGV[9], ARGV[10] == '1', ARGV[11] == '1', ARGV[12] == '1'
-local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16])
+local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16] or 0)
 -- The first entry comes from the task's stored counts, so it may be malformed. This entry then takes its place.
-local first_entry, last_fields = string.match(ARGV[17], '^%d+%-%d+$') or entry, slice(ARGV, 18)
+local first_entry, last_fields = string.match(ARGV[17] or '', '^%d+%-%d+$') or entry, slice(ARGV, 18)
 
-local stream, cancelled, group, deletes = queue.stream, queue.cancelled, queue.group, queue.deletes
+local stream, group, deletes = queue.stream, queue.group, queue.deletes
 check_access(stream, 'XACK')
+if packed_requests then
+  local held = hold_back_all(queue, cmsgpack.unpack(packed_requests))
+  return {held, limits_of(queue).next_timer()}
+end
+
 local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
 if not pending or pending[4] ~= deliveries then return {'gone', false} end
-if redis.call('ZSCORE', cancelled, id) or batch ~= '' and redis.call('ZSCORE', cancelled, batch) then return {'cancelled', false} end
+if is_cancelled(queue, id, batch) then return {'cancelled', false} end
 
 local limits = limits_of(queue)
 local rule = not limits.task(id) and coalescing_rule(lane_list)
@@ -81,11 +89,7 @@ end
 local stored = redis.call('XRANGE', stream, entry, entry)[1]
 -- Whoever reclaims a deleted entry reports it.
 if not stored then return {'gone', false} end
-task.fields = {}
-for i = 1, kept_values, 2 do
-  if stored[2][i] ~= 'permit' then push_pair(task.fields, stored[2][i], stored[2][i + 1]) end
-end
-for i = 1, #last_fields, 2 do push_pair(task.fields, last_fields[i], last_fields[i + 1]) end
+task.fields = held_fields(stored[2], kept_values, last_fields)
 limits.checks[id] = false
 commit()
 redis.call('XACK', stream, group, entry)

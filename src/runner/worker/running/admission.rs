@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::handler::Handler;
 use super::held_task::{HeldTask, TaskFailure};
+use super::hold_back::hold_back_waiting;
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
@@ -194,6 +195,7 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
                 queue.intake.refused_task_held_back();
             }
             fetched.end_heartbeats();
+            hold_back_waiting(instance, queue);
             LimitCheck::Done
         }
         // A copy of the task, with the same id, has not ended. This entry tries again after the reclaim delay.
