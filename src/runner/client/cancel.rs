@@ -1,5 +1,7 @@
 //! Cancelling tasks.
 
+#[cfg(feature = "cli")]
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::dispatch::DelayedTask;
@@ -24,7 +26,7 @@ impl Client {
     /// or within 5 s if the message is lost. One that does not end is reported, see
     /// [`Task::timeout`](crate::runner::Task::timeout). Go instances let the task run on.
     ///
-    /// A task that is delayed or was tried again has to be searched for, as does one that has ended: the more tasks wait, the
+    /// A task that has ended has to be searched for, and so do some that were delayed or tried again: the more tasks wait, the
     /// longer that takes. [`cancel_delayed`](Self::cancel_delayed) is always fast.
     ///
     /// If several groups share a queue, a task that this group has not fetched is removed for all of them. On a cluster, a
@@ -59,6 +61,13 @@ impl Client {
             }
         }
         outcome
+    }
+
+    /// Cancels those of about 100 tasks that wait in this client's queue and need no search, with a few round trips for all.
+    /// Returns their ids.
+    #[cfg(feature = "cli")]
+    pub(crate) fn remove_waiting(&self, ids: &[String]) -> Result<BTreeSet<String>, Error> {
+        self.with_session(|session| session.cancellations().remove_waiting(ids))
     }
 
     /// Looks without a scan. A lookup needs more permissions than a cancellation, so its failure is no error.

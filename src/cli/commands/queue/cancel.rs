@@ -1,5 +1,7 @@
 //! `taskrunner queue cancel`.
 
+use std::collections::BTreeSet;
+
 use super::console::Console;
 use super::target::{Target, write_error};
 use crate::base::escape_controls;
@@ -10,13 +12,28 @@ use crate::runner::Cancellation;
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
     the final task then runs if the batch is sealed";
 
+/// How many tasks share their calls.
+const IDS_PER_STEP: usize = 100;
+
 pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let (queue, mut missing) = (target.queue(), Vec::new());
     console.begin("cancelling tasks");
-    for (done, id) in (1..).zip(&options.ids) {
+    let mut removed = BTreeSet::new();
+    for (done, (index, id)) in (1..).zip(options.ids.iter().enumerate()) {
+        let ahead = &options.ids[index..options.ids.len().min(index + IDS_PER_STEP)];
+        if index % IDS_PER_STEP == 0 && ahead.len() > 1 {
+            removed = target.client.remove_waiting(ahead).map_err(write_error)?;
+        }
+
         let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
-        let cancellation = if is_batch { Ok(Cancellation::Requested) } else { target.client.cancel(id) };
+        let cancellation = if is_batch {
+            Ok(Cancellation::Requested)
+        } else if removed.remove(id) {
+            Ok(Cancellation::Removed)
+        } else {
+            target.client.cancel(id)
+        };
         let (outcome, text) = match cancellation.map_err(write_error)? {
             _ if is_batch => ("requested", BATCH_CANCELLED.to_owned()),
             Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),

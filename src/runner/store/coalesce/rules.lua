@@ -1,7 +1,6 @@
 -- How a task replaces the one that waits with the same key. ../coalesce.rs has the design.
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
---#include "../includes/sets.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/line.lua"
 --#include "../limits/opened.lua"
@@ -11,17 +10,6 @@
 --#include "debounce.lua"
 --#include "key.lua"
 --#include "order.lua"
-
--- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
-local function find_retry(queue, id)
-  local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), cmsgpack.pack(id), 0, 4096
-  while score and low < high do
-    local middle = math.floor((low + high) / 2)
-    local member = redis.call('ZRANGE', queue.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
-    if member and string.sub(member, 1, #prefix) == prefix then return member end
-    if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
-  end
-end
 
 -- What `endings.add` needs to end an admitted task, and the place that its successor keeps. Nothing if its turn has come.
 local function find_admitted(queue, task, place)

@@ -109,10 +109,15 @@ fn due_micros_of(id: &str) -> Option<u64> {
     Some((high >> 16) * 1000 + (high & 0xfff))
 }
 
-/// The score (its due time in Unix seconds) that a delayed task with this id has, or `any` if the id does not say.
+/// The score (its due time in Unix seconds) that a delayed task with this id has, if the id says.
+pub(in crate::runner::store) fn score_in_id(id: &str) -> Option<String> {
+    due_micros_of(id).map(|micros| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000))
+}
+
+/// The score at which `find.lua` looks for a delayed task, or `any`.
 fn delayed_score(id: &str) -> String {
-    match due_micros_of(id) {
-        Some(micros) => format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000),
+    match score_in_id(id) {
+        Some(score) => score,
         // A stream id means that the task was dispatched without a delay. Any fixed score spares the scan of the whole set.
         None if parse_id(id).is_some() => "0".to_owned(),
         None => "any".to_owned(),

@@ -4,19 +4,24 @@
 -- ARGV: those of `queue`; then the task's id, the channel that announces cancelled tasks, and the cursor (empty at first).
 -- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
 -- such task; or a cursor.
+-- With the cursor 'listed', any number of ids follow instead of the first one. It then removes the tasks that wait and need no
+-- search, until it has read 256 kB, and returns their ids.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
+--#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/opened.lua"
+--#include "../limits/records.lua"
 --#include "../workflow/lifetimes.lua"
 --#include "end.lua"
 --#include "places.lua"
 
 local queue = new_queue(KEYS, ARGV)
 local id, channel, cursor = unpack(ARGV, 6, 8)
+local listed_ids = slice(ARGV, 9)
 
 local endings, retries, retries_index = open_endings(queue), queue.retries, queue.retries_index
 local cancelled, stream = queue.cancelled, queue_stream(queue.stream, queue.group)
@@ -35,30 +40,69 @@ local function request()
   return 'requested'
 end
 
-local function remove(task)
+local function cancel(task)
+  if task.is_running then return request() end
   endings.add(task)
   endings.commit()
   return 'removed'
 end
 
--- Returns nothing unless this is the task's entry, and it has not ended.
-local function cancel_entry(entry, fields)
+-- What `endings.add` needs. Nothing unless this is the task's entry, and it has not ended.
+local function task_in_entry(wanted, entry, fields)
   local task_id, is_ours = stream.task(entry, fields)
-  local pending = task_id == id and is_ours and stream.open(entry)
+  local pending = task_id == wanted and is_ours and stream.open(entry)
   if not pending then return nil end
-  return stream.state(pending[2]) == 'running' and request() or remove(entry_task(queue, id, entry, fields, pending))
+  local task = entry_task(queue, wanted, entry, fields, pending)
+  task.is_running = stream.state(pending[2]) == 'running'
+  return task
 end
 
--- At every step, since a task can move there during the search.
-local record = used_limits(queue) and queue.opened_limits.task(id)
-if record and record.fields then return remove({id = id, record = record}) end
+local bytes_read = 0
+local function task_at(wanted, entry_id)
+  local entry = entry_id and redis.call('XRANGE', stream.key, entry_id, entry_id)[1]
+  if not entry then return nil end
+  bytes_read = bytes_read + size_of(entry[2])
+  return task_in_entry(wanted, entry[1], entry[2])
+end
+
+-- Finds a task without a search. An index that cannot be read counts as empty.
+local function look_up(wanted)
+  local record = used_limits(queue) and queue.opened_limits.task(wanted)
+  if record and record.fields then
+    bytes_read = bytes_read + size_of_fields(record.fields)
+    return {id = wanted, record = record}
+  end
+  local task = task_at(wanted, record and record.entry or string.match(wanted, '^%d+%-%d+$'))
+  if task then return task end
+
+  local is_read, member = pcall(find_retry, queue, wanted)
+  if is_read and member then
+    bytes_read = bytes_read + #member
+    return failing_task(retries, retries_index, member)
+  end
+  local indexed = redis.pcall('ZRANGE', queue.index, '[' .. wanted .. ' ', '(' .. wanted .. '!', 'BYLEX', 'LIMIT', 0, 1)[1]
+  return indexed and task_at(wanted, string.match(indexed, ' (%d+%-%d+)$'))
+end
+
+if cursor == 'listed' then
+  local removed = {}
+  for _, wanted in ipairs(listed_ids) do
+    local task = bytes_read < 262144 and look_up(wanted)
+    if task and not task.is_running then
+      endings.add(task)
+      removed[#removed + 1] = wanted
+    end
+  end
+  if removed[1] then endings.commit() end
+  return removed
+end
+
+-- At every step, since a task can be held back during the search.
+local known = look_up(id)
+if known then return cancel(known) end
 
 local place, from = string.match(cursor, '^(%S+) (.*)$')
 if not place then
-  local entry_id = record and record.entry or string.match(id, '^%d+%-%d+$')
-  local entry = entry_id and redis.call('XRANGE', stream.key, entry_id, entry_id)[1]
-  local outcome = entry and cancel_entry(entry[1], entry[2])
-  if outcome then return outcome end
   -- It can be among the retries, or back in the stream as another entry. From now on it does not go from there to the retries.
   request()
   place, from = 'retries', '0'
@@ -70,7 +114,7 @@ if place == 'retries' then
     local found
     from, found = unpack(redis.call('ZSCAN', retries, from, 'COUNT', 8))
     for i = 1, #found, 2 do
-      if string.sub(found[i], 1, #prefix) == prefix then return remove(failing_task(retries, retries_index, found[i])) end
+      if string.sub(found[i], 1, #prefix) == prefix then return cancel(failing_task(retries, retries_index, found[i])) end
     end
     members_left, bytes_left = members_left - math.max(#found / 2, 1), bytes_left - size_of(found)
   until from == '0' or members_left <= 0 or bytes_left <= 0
@@ -79,10 +123,21 @@ if place == 'retries' then
   from = stream.start()
   if string.match(id, '^%d+%-%d+$') and is_before(from, id) then from = '(' .. id end
 end
-local outcome
+local task, following = nil, {}
 local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 1000, function(entry, fields)
-  outcome = outcome or cancel_entry(entry, fields)
+  if not task then
+    task = task_in_entry(id, entry, fields)
+    return
+  end
+  local task_id, is_ours = stream.task(entry, fields)
+  if task_id ~= entry and is_ours and stream.open(entry) then push_pair(following, task_id, entry) end
 end)
-if outcome or has_more then return outcome or 'stream (' .. last end
+if task then
+  local outcome = cancel(task)
+  -- Whoever cancels a list of tasks asks for these next.
+  index_entries(queue.index, stream.key, following)
+  return outcome
+end
+if has_more then return 'stream (' .. last end
 -- If the id is gone, an instance has ended the task meanwhile.
 return redis.call('ZREM', cancelled, id) == 1 and 'none' or 'requested'

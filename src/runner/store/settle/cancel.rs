@@ -9,14 +9,16 @@ use redis::{Value, cmd};
 
 use super::command::{eval_ending, is_awaited};
 use crate::base::log;
-use crate::redis::CallError;
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
 use crate::runner::store::delayed::sets::is_for_other_queue;
-use crate::runner::store::reply::{bytes, malformed, parse_id};
+use crate::runner::store::inspect::find::score_in_id;
+use crate::runner::store::reply::{bytes, decode, malformed, parse_id};
 use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const CANCEL: Script = script!("settle/cancel");
+const LOOK_UP_DELAYED: Script = script!("delayed/look_up");
 
 /// How many members and about how many bytes one call of ZSCAN looks at.
 const SCANNED_AT_ONCE: usize = 5000;
@@ -49,12 +51,94 @@ impl CancellationStore<'_> {
         Ok(outcome)
     }
 
+    /// Removes those of these tasks that wait and need no search, and returns their ids. They
+    /// share their calls, so pass no more than about 100.
+    #[cfg(feature = "cli")]
+    pub(crate) fn remove_waiting(&mut self, ids: &[String]) -> Result<BTreeSet<String>, Error> {
+        let ids = BTreeSet::from_iter(ids.iter().map(String::as_str).filter(|id| is_id(id)));
+        let served = self.session.registry().with_registered_options()?;
+        let mut session = self.session.for_queue(&served);
+        let mut removed = BTreeSet::new();
+        let result = unless_refused(session.cancellations().remove_without_search(&ids, &mut removed));
+
+        if !removed.is_empty()
+            && let Err(error) = session.endings().clean_up_for_client()
+        {
+            log::warn!("{error}");
+        }
+        result.map_err(|error| Error::call("cancel tasks", error))?;
+        Ok(removed)
+    }
+
+    /// Removes the waiting tasks to which their id or an index leads, and adds their ids to `removed`.
+    fn remove_without_search(
+        &mut self,
+        ids: &BTreeSet<&str>,
+        removed: &mut BTreeSet<String>,
+    ) -> Result<(), CallError> {
+        let Session { store, keys, .. } = self.session;
+        for set in DelayedSet::ALL {
+            let left = ids.iter().filter(|id| !removed.contains(**id));
+            let scores = Vec::from_iter(left.filter_map(|id| Some((*id, score_in_id(id)?))));
+            if !scores.is_empty() {
+                self.remove_delayed(&keys.delayed_set(set), &scores, removed)?;
+            }
+        }
+
+        let left = Vec::from_iter(ids.iter().filter(|id| !removed.contains(**id)));
+        if !left.is_empty() {
+            let mut eval = eval_ending(store, CANCEL, &[]);
+            eval.arg("").arg(keys.cancel_channel()).arg("listed").arg(left);
+            removed.extend(self.session.query::<Vec<String>>(&keys.stream, &eval)?);
+        }
+        Ok(())
+    }
+
+    /// Removes the delayed tasks with these ids and scores from a set, and adds their ids to `removed`.
+    fn remove_delayed(
+        &mut self,
+        set: &str,
+        scores: &[(&str, String)],
+        removed: &mut BTreeSet<String>,
+    ) -> Result<(), CallError> {
+        let store = self.session.store;
+        let found: Vec<Value> = self.session.query(set, &LOOK_UP_DELAYED.eval_with(&[set], scores))?;
+
+        let mut plain = Vec::new();
+        for row in found {
+            let (id, member): (String, Vec<u8>) = decode(row)?;
+            if is_for_other_queue(store, &member) {
+                continue;
+            }
+            if !is_awaited(store, &member) {
+                plain.push((id, member));
+            } else if self.session.endings().cancel_member(set, &member)? {
+                removed.insert(id);
+            }
+        }
+
+        let removals = plain.iter().map(|(_, member)| cmd("ZREM").arg(set).arg(member).take());
+        let replies = self.session.connection.send_all(set, removals);
+        for ((id, _), reply) in plain.into_iter().zip(replies) {
+            if reply? == Value::Int(1) {
+                removed.insert(id);
+            }
+        }
+        Ok(())
+    }
+
     /// Cancels a task in the first place that has it: a set of delayed tasks, or the queue.
     fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
         // The delayed sets come first, so that a task which moves from there to the queue meanwhile is not missed.
         // A delayed task's id never has the form of a stream id.
         let may_be_delayed = parse_id(id).is_none();
         if may_be_delayed {
+            let mut removed = BTreeSet::new();
+            unless_refused(self.remove_without_search(&[id].into(), &mut removed))?;
+            if !removed.is_empty() {
+                return Ok(Cancellation::Removed);
+            }
+
             for set in DelayedSet::ALL {
                 if self.cancel_delayed(set, id)? {
                     return Ok(Cancellation::Removed);
@@ -137,6 +221,11 @@ impl CancellationStore<'_> {
             _ => Ok(false),
         }
     }
+}
+
+/// Ignores that the server has refused a shortcut. The search that follows may need fewer permissions, and reports its own errors.
+fn unless_refused(result: Result<(), CallError>) -> Result<(), CallError> {
+    result.or_else(|error| if error.outcome() == Outcome::Refused { Ok(()) } else { Err(error) })
 }
 
 /// Whether a task can have this id, which rules out that of a batch. It then has no character that is special in a pattern.

@@ -10,6 +10,17 @@ local function delayed_task(set, member)
     queue = type(head.target) == 'string' and head.target or nil, set = set, member = member}
 end
 
+-- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
+local function find_retry(queue, id)
+  local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), cmsgpack.pack(id), 0, 4096
+  while score and low < high do
+    local middle = math.floor((low + high) / 2)
+    local member = redis.call('ZRANGE', queue.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
+    if member and string.sub(member, 1, #prefix) == prefix then return member end
+    if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
+  end
+end
+
 local function failing_task(set, index, member)
   local id, fields = unpack_failing(member)
   return {id = id, fields = fields, set = set, index = index, member = member}
