@@ -38,7 +38,9 @@ mod queue_options;
 mod queues;
 mod refusals;
 mod retries;
+mod round_trips;
 mod routing;
+mod settling;
 mod silence;
 mod stats;
 mod timeouts;
@@ -261,6 +263,11 @@ fn on_server_and_cluster(test: impl Fn(&Server, &str) -> TaskResult) {
     let (server, [node]) = (Server::start(), hosted::nodes());
     test(&server, &server.url()).expect("it passes on a server");
     test(&node, &format!("redis+cluster://127.0.0.1:{}", node.port())).expect("it passes on a cluster");
+}
+
+/// The same kind of URL, for a proxy at this port.
+fn url_at(url: &str, port: u16) -> String {
+    format!("{}:{port}", url.rsplit_once(':').expect("a port").0)
 }
 
 fn client_at(url: &str) -> Client {

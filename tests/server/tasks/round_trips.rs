@@ -1,0 +1,259 @@
+//! Work that comes in thousands shares its round trips, and needs no search for each task.
+
+use std::fs;
+use std::process::Command;
+use std::sync::RwLock;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use harness::{BULK_CAP, Relay, command_proxy, run};
+use taskrunner::runner::{Cancellation, DeadLetterFilter, Retry, Stats, Task};
+
+use super::*;
+use crate::ASSEMBLED;
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// A shorter stream has no index.
+const TASKS: u32 = 600;
+/// The most calls for that many tasks. A call usually has 100 or more.
+const FEW: u32 = TASKS / 20;
+
+/// A proxy that counts the calls of some scripts.
+struct CallCounter {
+    relay: Relay,
+    calls: Arc<AtomicU32>,
+    /// Those calls wait while the test holds this for writing.
+    barrier: Arc<RwLock<()>>,
+}
+
+impl CallCounter {
+    fn new(server: &Server, names: &[&str]) -> Self {
+        let read = |name| fs::read(format!("{ASSEMBLED}/runner/store/{name}.lua")).expect("a script");
+        let scripts = Vec::from_iter(names.iter().map(read));
+        let calls = Arc::new(AtomicU32::new(0));
+        let barrier = Arc::new(RwLock::new(()));
+
+        let (counted, passed) = (Arc::clone(&calls), Arc::clone(&barrier));
+        let relay = command_proxy::with_script_texts(server, move |command| {
+            if command.get(1).is_some_and(|text| scripts.contains(text)) {
+                drop(passed.read());
+                counted.fetch_add(1, Ordering::SeqCst);
+            }
+        });
+        Self { relay, calls, barrier }
+    }
+
+    /// The number of calls since this was last asked.
+    fn take(&self) -> u32 {
+        self.calls.swap(0, Ordering::SeqCst)
+    }
+
+    #[track_caller]
+    fn assert_few(&self) {
+        let calls = self.take();
+        assert!((1..=FEW).contains(&calls), "{calls} calls");
+    }
+}
+
+fn job() -> Task<u32> {
+    Task::new("job")
+}
+
+fn fail_for_good(_: &Context, _: u32) -> Result<(), Retry> {
+    Err(Retry::never("down"))
+}
+
+/// Returns their ids.
+fn dispatch_all(client: &Client, task: &Task<u32>) -> Result<Vec<String>, Error> {
+    task.dispatch_many(client, 0..TASKS).into_iter().collect()
+}
+
+#[track_caller]
+fn wait_for_stats(client: &Client, is_reached: impl Fn(&Stats) -> bool) {
+    eventually(BULK_CAP, || {
+        let stats = client.stats().expect("the server answers");
+        is_reached(&stats).then_some(()).ok_or_else(|| format!("{stats:?}"))
+    });
+}
+
+/// Lets all tasks fail before the first dead letter is stored.
+fn fail_together(counter: &CallCounter, url: &str, task: &Task<u32>) -> TaskResult {
+    let barrier = counter.barrier.write();
+    let builder = runner_at(&url_at(url, counter.relay.address.port())).call_limit(BULK_CAP);
+    let runner = builder.task(task, fail_for_good).start()?;
+    wait_until(|| runner.activity().failed == u64::from(TASKS));
+    drop(barrier);
+    Ok(runner.stop(BULK_CAP)?)
+}
+
+#[test]
+fn dead_letters_are_stored_and_requeued_together() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        let mut ids = dispatch_all(&client, &job())?;
+        let counter = CallCounter::new(server, &["dead/add", "settle/end_runs"]);
+        fail_together(&counter, url, &job())?;
+        counter.assert_few();
+
+        let letters = client.dead_letters(&DeadLetterFilter::all(), 2 * TASKS)?;
+        let mut dead = Vec::from_iter(letters.into_iter().filter_map(|letter| letter.task_id));
+        dead.sort();
+        ids.sort();
+        assert_eq!(dead, ids);
+
+        // On a server and on a cluster, each step removes its letters from their index with one command.
+        let before = server.admin().calls("zrem");
+        assert_eq!(client.requeue(&DeadLetterFilter::all())?.tasks, u64::from(TASKS));
+        assert!(server.admin().calls("zrem") - before <= u64::from(FEW));
+        let stats = client.stats()?;
+        assert_eq!((stats.length, stats.dead_letters), (TASKS.into(), 0));
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn dead_letters_that_share_a_call_each_free_their_lock_and_remember_their_key() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        let counter = CallCounter::new(server, &["dead/add", "settle/end_runs"]);
+        let unique = job().unique_by(HOUR, u32::to_string);
+        let coalescing = job().coalesce_by(u32::to_string);
+        for task in [&unique, &coalescing] {
+            client.delete_dead_letters(&DeadLetterFilter::all())?;
+            dispatch_all(&client, task)?;
+            fail_together(&counter, url, task)?;
+            counter.assert_few();
+        }
+        assert!(server.command(&["KEYS", "taskrunner:unique:*"]).list().is_empty());
+
+        // Ten keys have a newer success.
+        assert!(coalescing.dispatch_many(&client, 300..310).iter().all(Result::is_ok));
+        let runner = runner_at(url).task(&coalescing, noting().0).start()?;
+        wait_for_stats(&client, |stats| stats.length == 0);
+        runner.stop(CAP)?;
+        let requeued = client.requeue(&DeadLetterFilter::all())?;
+        assert_eq!((requeued.tasks, requeued.superseded.len()), (u64::from(TASKS) - 10, 10));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_dead_letter_that_the_server_refuses_keeps_no_other_pending() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    for number in 0..TASKS {
+        let task = if number == TASKS / 2 { job().unique(HOUR) } else { job() };
+        task.dispatch(&client, &number)?;
+    }
+    // Only the end of a unique task needs this key.
+    server.command(&["SET", "g:queue:ended-locks:g", "of another type"]);
+
+    fail_together(&CallCounter::new(&server, &["dead/add"]), &server.url(), &job())?;
+    assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(TASKS) - 1);
+    Ok(())
+}
+
+#[test]
+fn unique_follow_ups_for_alternating_queues_are_forwarded_together_and_in_order() -> TaskResult {
+    let server = Server::start();
+    let counter = CallCounter::new(&server, &["workflow/deliver", "locks/take"]);
+    // Each odd number is a duplicate of the one before it.
+    let unique = job().unique_by(HOUR, |number| (number / 2).to_string()).queue("b");
+    let fan_out = move |context: &Context, (): ()| {
+        (0..TASKS / 2).try_for_each(|it| context.then(&unique, &it).and(context.then(job().queue("a"), &it)))
+    };
+    let runner = runner_at(&counter.relay.url()).task("first", fan_out).start()?;
+    runner.dispatch("first", &())?;
+    wait_until(|| server.command(&["XLEN", "g:queue"]).int() == 0);
+    wait_until(|| server.command(&["EXISTS", "g:queue:outbox:g"]).int() == 0);
+
+    counter.assert_few();
+    for (stream, step) in [("g:a", 1), ("g:b", 2)] {
+        let entries = server.command(&["XRANGE", stream, "-", "+"]);
+        let messages = entries.list().iter().map(|entry| entry.list()[1].list()[1].text());
+        let numbers = messages.filter_map(|message| message.rsplit([':', '}']).nth(1)?.parse().ok());
+        assert_eq!(Vec::<u32>::from_iter(numbers), Vec::from_iter((0..TASKS / 2).step_by(step)));
+    }
+    assert_eq!(server.command(&["KEYS", "taskrunner:unique:*"]).list().len() as u32, TASKS / 4);
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        let limited = job().concurrency(10);
+        let (note, runs) = noting::<u32>();
+        let barrier = Arc::new(RwLock::new(()));
+        let passed = Arc::clone(&barrier);
+        let work = move |context: &Context, number| {
+            drop(passed.read());
+            note(context, number)
+        };
+        let runner = runner_at(url).workers(20).task(&limited, work).start()?;
+
+        // Only tasks that were fetched ahead can share a call, and a stalled machine fetches few. So this may take several rounds.
+        eventually(BULK_CAP, || {
+            // Ten tasks fill the limit. Like a requeue, this producer knows nothing of it.
+            let barrier = barrier.write();
+            let before = server.admin().calls("xack");
+            dispatch_all(&client, &job()).expect("they are dispatched");
+            wait_for_stats(&client, |stats| stats.limited == u64::from(TASKS) - 10);
+            // A call that holds back tasks sends XACK twice, the first time as a check.
+            let calls = (server.admin().calls("xack") - before) / 2;
+
+            drop(barrier);
+            wait_for_stats(&client, |stats| {
+                stats.limited + stats.length == 0 && runs.len() >= TASKS as usize
+            });
+            let mut ran = Vec::from_iter(runs.try_iter());
+            ran.sort_unstable();
+            assert_eq!(ran, Vec::from_iter((0..TASKS).map(|number| (number, 1))));
+            (calls < u64::from(TASKS) * 9 / 10).then_some(()).ok_or(calls)
+        });
+        runner.stop(CAP)?;
+        assert_eq!(server.command(&["KEYS", "*:limit*"]).list(), []);
+        Ok(())
+    });
+}
+
+#[test]
+fn tasks_in_any_state_are_cancelled_together_and_without_a_search() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(url);
+        let failing = dispatch_all(&client, &Task::new("fails"))?;
+        let requeued = dispatch_all(&client, &job())?;
+        let fail = |_: &Context, _: u32| Err(Retry::after(HOUR, "down"));
+        let runner = runner_at(url).task("fails", fail).task(job(), fail_for_good).start()?;
+        wait_for_stats(&client, |stats| stats.length == 0);
+        runner.stop(CAP)?;
+
+        let waiting = dispatch_all(&client, &job())?;
+        client.requeue(&DeadLetterFilter::all())?;
+        let limited = dispatch_all(&client, &job().concurrency(1))?;
+        let sent = job().prepare(&client).delay(HOUR).send_many(0..TASKS);
+        let delayed = Vec::from_iter(sent.iter().flatten().map(|sent| sent.id().to_owned()));
+
+        let counter = CallCounter::new(server, &["settle/cancel", "delayed/look_up"]);
+        let proxy_url = url_at(url, counter.relay.address.port());
+        for mut ids in [failing, requeued, waiting, limited, delayed] {
+            assert_eq!(client.cancel(&ids.pop().expect("an id"))?, Cancellation::Removed);
+            let mut cancel = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+            let output =
+                run(cancel.args(["queue", "cancel", "--group", "g", "--redis", &proxy_url]).args(&ids));
+            assert_eq!(
+                String::from_utf8_lossy(&output.stdout).matches("removed").count(),
+                ids.len(),
+                "{output:?}"
+            );
+            counter.assert_few();
+        }
+
+        assert_eq!(server.admin().calls("zscan"), 0);
+        let stats = client.stats()?;
+        assert_eq!([stats.length, stats.failing, stats.limited, stats.delayed], [0; 4]);
+        assert_eq!(server.command(&["KEYS", "*:limit*"]).list(), []);
+        Ok(())
+    });
+}

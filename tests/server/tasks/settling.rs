@@ -1,0 +1,135 @@
+//! Outcomes that pile up in an instance are all stored, and hold up no others.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::{fs, thread};
+
+use harness::{BULK_CAP, Proxy, Relay, command_proxy};
+use taskrunner::runner::{Retry, Task};
+
+use super::*;
+use crate::ASSEMBLED;
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_while_most_tasks_fail_for_good_repeats_none() {
+    const TASKS: u32 = 6000;
+
+    on_server_and_cluster(|server, url| {
+        let proxy = Proxy::to(server);
+        proxy.delay(Duration::from_micros(500));
+        assert!(
+            Task::<u32>::new("job").prepare(&client_at(url)).send_many(0..TASKS).iter().all(Result::is_ok)
+        );
+        let (ran, runs) = unbounded();
+        let work = move |_: &Context, number: u32| -> TaskResult {
+            thread::sleep(Duration::from_millis(20));
+            ran.send(number)?;
+            if number % 10 < 7 { Err(Retry::never("down").into()) } else { Ok(()) }
+        };
+
+        // The first instance stops in the middle of the backlog, and the second one at its end.
+        for count in [TASKS * 2 / 3, TASKS] {
+            let builder =
+                runner_at(&url_at(url, proxy.port())).queue(Queue::default().reclaim_delay(NO_RECLAIM));
+            let runner = builder.workers(50).task("job", work.clone()).start()?;
+            eventually(BULK_CAP, || (runs.len() >= count as usize).then_some(()).ok_or(runs.len()));
+            runner.stop(BULK_CAP)?;
+            assert_eq!(server.command(&["XLEN", "g:queue"]).int(), i64::from(TASKS) - runs.len() as i64);
+        }
+
+        let mut numbers = Vec::from_iter(runs.try_iter());
+        numbers.sort_unstable();
+        assert!(numbers.into_iter().eq(0..TASKS));
+        assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(TASKS / 10 * 7));
+        Ok(())
+    });
+}
+
+/// A proxy that calls `wait` before it forwards a call that stores dead letters.
+fn slow_dead_letters(server: &Server, wait: impl Fn() + Send + Sync + 'static) -> Relay {
+    let script = fs::read(format!("{ASSEMBLED}/runner/store/dead/add.lua")).expect("a script");
+    command_proxy::with_script_texts(server, move |command| {
+        if command.get(1) == Some(&script) {
+            wait();
+        }
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_goes_on_storing_outcomes_for_longer_than_a_call_limit() -> TaskResult {
+    // They take 13 calls of a second each, and a stop waits 11 s for a server that stores nothing.
+    const TASKS: u32 = 2300;
+    let call_limit = Duration::from_secs(10);
+
+    let server = Server::start();
+    let proxy = slow_dead_letters(&server, || thread::sleep(Duration::from_secs(1)));
+    assert!(
+        Task::<u32>::new("job")
+            .prepare(&client_at(&server.url()))
+            .send_many(0..TASKS)
+            .iter()
+            .all(Result::is_ok)
+    );
+    let builder =
+        runner_at(&proxy.url()).queue(Queue::default().reclaim_delay(NO_RECLAIM)).call_limit(call_limit);
+    let runner = builder.task("job", |_: &Context, _: u32| Err(Retry::never("down"))).start()?;
+    eventually(BULK_CAP, || {
+        (runner.activity().failed == u64::from(TASKS)).then_some(()).ok_or("tasks are left")
+    });
+
+    runner.stop(BULK_CAP)?;
+    assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(TASKS));
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backlog_of_dead_letters_pauses_fetching_and_delays_no_acknowledgement() -> TaskResult {
+    const TASKS: u32 = 20_000;
+    // Fetching pauses at 2,500. By then 4,000 more can be on their way to the settler, and others wait for a worker.
+    const MOST_HELD: i64 = 12_000;
+
+    let fixture = QueueFixture::new("backlog");
+    let is_slow = Arc::new(AtomicBool::new(true));
+    let calls = Arc::new(AtomicI64::new(0));
+    let proxy = slow_dead_letters(&fixture.server, {
+        let (is_slow, calls) = (Arc::clone(&is_slow), Arc::clone(&calls));
+        move || {
+            calls.fetch_add(1, Ordering::SeqCst);
+            if is_slow.load(Ordering::SeqCst) {
+                thread::sleep(Duration::from_millis(200));
+            }
+        }
+    });
+    let good = fixture.add_entry("payload", r#"{"task_name":"good","payload":0}"#);
+    fixture.fill(TASKS);
+    let (finish, may_finish) = unbounded::<()>();
+    let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
+        .queue(fixture.queue())
+        .call_limit(CAP)
+        .task("note", |_: &Context, _: u32| Err(Retry::never("down")))
+        .task("good", move |_: &Context, _: u32| may_finish.recv_timeout(BULK_CAP))
+        .start()?;
+
+    let calls = || calls.load(Ordering::SeqCst);
+    eventually(BULK_CAP, || (calls() >= 10).then_some(()).ok_or(calls()));
+    assert!(fixture.remaining().pending < MOST_HELD, "{:?}", fixture.remaining());
+
+    finish.send(())?;
+    wait_until(|| runner.activity().done == 1);
+    // Behind 4,000 dead letters, it would wait for 22 calls.
+    let latest = calls() + 15;
+    wait_until(|| {
+        let is_late = calls() > latest;
+        let is_acknowledged = fixture.server.command(&["XRANGE", STREAM, &good, &good]).list().is_empty();
+        assert!(is_acknowledged || !is_late);
+        is_acknowledged
+    });
+
+    // Fetching goes on once the backlog has shrunk.
+    let failed = runner.activity().failed;
+    is_slow.store(false, Ordering::SeqCst);
+    wait_until(|| runner.activity().failed >= (failed + 1).min(TASKS.into()));
+    Ok(runner.stop(BULK_CAP)?)
+}
