@@ -3,8 +3,8 @@
 //! `cargo bench --features runner --bench inspect` prints the figures. The goal for each median
 //! is 20 ms. `-- --quick` uses 20,000 tasks.
 //!
-//! Clients and runners write the tasks, except for the dead letters: a runner writes those one at a time, so a script
-//! adds them, with the same fields and index entries.
+//! Clients and runners write the tasks, except for the dead letters: a script adds those faster,
+//! with the same fields and index entries.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 

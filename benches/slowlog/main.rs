@@ -5,8 +5,13 @@
 //! has a tenth of each backlog, and any other argument selects the states that contain it.
 //!
 //! `SLOWLOG` counts elapsed time, so give the server a high priority, and run the state `dead` by itself.
+//!
+//! `-- distance` and `-- bulk` run the benchmarks in [`distance`] and [`bulk`] instead.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
+
+mod bulk;
+mod distance;
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
@@ -38,10 +43,15 @@ fn main() -> ExitCode {
     let scale = if is_quick() { 10 } else { 1 };
     let filters = report::own_arguments();
     if filters.iter().any(|filter| filter.starts_with('-')) {
-        report::exit_with_usage("[PART OF A ROW'S NAME]");
+        report::exit_with_usage("[distance | bulk] [PART OF A ROW'S NAME]");
     }
     let wanted = |name: &str| filters.iter().all(|filter| name.contains(filter));
     report::setup(&Server::start());
+    match filters.split_first() {
+        Some((first, rows)) if first == "distance" => return distance::run(scale, &rows.join(" ")),
+        Some((first, rows)) if first == "bulk" => return bulk::run(scale, &rows.join(" ")),
+        _ => {}
+    }
     let columns =
         [(100_000, 0), (1_000_000, 0), (1000, 1_000_000)].map(|(count, size)| (count / scale, size));
     report::header(&[
@@ -192,7 +202,6 @@ impl Trial {
     fn wait(&self, is_done: impl Fn(&Stats) -> bool) {
         let began = Instant::now();
         while !is_done(&self.client.stats().expect("the server answers")) {
-            // A million dead letters take a round trip each.
             assert!(began.elapsed() < 3 * STAGE_LIMIT, "stuck at {:?}", self.client.stats());
             thread::sleep(Duration::from_millis(100));
         }
