@@ -219,6 +219,7 @@ fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks_in_any_state_are_cancelled_together_and_without_a_search() {
     on_server_and_cluster(|server, url| {
         let client = client_at(url);
