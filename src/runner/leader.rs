@@ -154,7 +154,7 @@ impl Chores {
         }
 
         // These two report in batches, so the last batch may still be unreported.
-        state.main.report_pruned();
+        state.main.report_remaining();
         state.migrator.log_progress(self);
     }
 }

@@ -37,6 +37,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
 /// How often a leader that has just started checks whether its instance has declared its schedules.
 const DECLARATION_PAUSE: Duration = Duration::from_millis(20);
+/// For how long, in ms, the schedules wait if a new leader cannot read the earlier terms.
+pub(super) const AWAITS_TERMS_FOR: u64 = 5000;
 /// How many schedules a look reads besides those that are due, since release 4f39bc6 changes them without notice.
 const SPOT_CHECKS: usize = 20;
 /// How many tasks a look adds for one schedule.
@@ -53,6 +55,8 @@ const AT_ONCE: u64 = 0;
 pub(super) struct PeriodicScheduler {
     /// The server's time in Unix ms at the leader's first look, or when the server was last full.
     pub(super) leads_since: Option<u64>,
+    /// The server's time in Unix ms at the first look that could add tasks.
+    ready_at: Option<u64>,
     /// What was due before `leads_since` was missed, except within these periods. `None` until they are read.
     led_periods: Option<Vec<LedPeriod>>,
     /// When the declarations were last checked.
@@ -74,7 +78,7 @@ pub(super) struct PeriodicScheduler {
 
     /// The unique schedules that are running their missed occurrences one by one, by name.
     pub(super) catching_up: HashMap<String, CatchUp>,
-    skipped: SkippedOccurrences,
+    pub(super) skipped: SkippedOccurrences,
 }
 
 /// While this stays the same, so do the definitions of the schedules.
@@ -128,10 +132,19 @@ impl PeriodicScheduler {
 
         let leads_since = *self.leads_since.get_or_insert(now);
         if self.led_periods.is_none() && !schedules.is_empty() {
-            self.led_periods = Some(term.fence.led_periods(&mut term.session, started_at)?);
+            self.led_periods = match term.fence.led_periods(&mut term.session, started_at) {
+                Ok(periods) => Some(periods),
+                Err(error) if now < leads_since + AWAITS_TERMS_FOR => return Err(error.into()),
+                // On a cluster the terms can be on another node, which must not stop the schedules.
+                Err(error) => {
+                    term.chores.callbacks.report(error);
+                    Some(Vec::new())
+                }
+            };
         }
+        self.ready_at.get_or_insert(now);
         let result = self.run_schedules(term, &schedules, leads_since, now);
-        std::mem::take(&mut self.skipped).log(term.store());
+        self.skipped.log_if_due(term.store(), began);
         result?;
         self.remove_expired(term, &schedules, leads_since, now)?;
 
@@ -260,12 +273,7 @@ impl PeriodicScheduler {
         while !rest.is_empty() {
             let count = term.session.schedules().steps_per_call(rest.iter().map(|planned| &planned.step));
             let (part, later) = rest.split_at(count);
-            match self.run_steps(term, part, now) {
-                Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => {
-                    self.retry_later(term, part.iter().map(|planned| planned.step.schedule), error, now);
-                }
-                result => result?,
-            }
+            self.run_or_retry_later(term, part, now)?;
             rest = later;
         }
         Ok(())
@@ -283,19 +291,27 @@ impl PeriodicScheduler {
 
         // What was due while the schedule was retired, or is very late, was missed under any leader.
         let always_missed_until = Missed::until(schedule.revived_at, now);
-        let period = self.next_period(schedule, &timing, always_missed_until);
+        let period = self.next_period(schedule, &timing, now);
         let since = period.map_or(leads_since, |period| period.since.min(leads_since));
         let until = period.map_or(now, |period| period.until.min(now));
-        let missed_until = match self.catching_up.get(&schedule.name) {
+        let ready_at = self.ready_at.unwrap_or(leads_since).min(now);
+        let mut missed_until = match self.catching_up.get(&schedule.name) {
             Some(catch_up) => catch_up.missed_until,
+            None if schedule.missed == Missed::All => since.max(always_missed_until).max(ready_at),
             None => since.max(always_missed_until),
         };
 
         // A unique task holds a lock until it ends, so a step adds only one.
         let max_tasks = if is_unique { 1 } else { MAX_TASKS };
         // `due` has the occurrences that get a task. `done_until` also passes the missed ones that the policy skips.
-        let (due, done_until) =
+        let (due, mut done_until) =
             timing.plan(schedule.missed, schedule.done_until, missed_until, until, max_tasks);
+
+        // Of the occurrences that a new leader finds, all but the first would fail on the first one's lock.
+        if is_unique && schedule.missed != Missed::All && due.first().is_some_and(|due| *due <= ready_at) {
+            done_until = done_until.max(ready_at);
+            missed_until = missed_until.max(ready_at);
+        }
 
         // If every missed occurrence has to run, a unique one waits for the one before it.
         let was_missed = due.first().is_some_and(|due| *due <= missed_until);
@@ -305,19 +321,42 @@ impl PeriodicScheduler {
         Ok(PlannedStep { step, timing, missed_until })
     }
 
-    /// The first period with a leader that lasts until the schedule's next occurrence, and beyond `after`.
-    fn next_period(
-        &self,
-        schedule: &StoredSchedule,
-        timing: &ScheduleTiming,
-        after: u64,
-    ) -> Option<LedPeriod> {
+    /// The first period with a leader that lasts until the schedule's next occurrence, and beyond its last revival.
+    fn next_period(&self, schedule: &StoredSchedule, timing: &ScheduleTiming, now: u64) -> Option<LedPeriod> {
         // This policy loses nothing. A unique task would, if the occurrences that it has inherited did not wait for its lock.
         if schedule.missed == Missed::All {
             return None;
         }
         let next = timing.next_after(schedule.done_until)?;
-        self.led_periods.iter().flatten().copied().find(|period| period.until >= next && period.until > after)
+        // A leader that has left a schedule so far behind was not working, even if its term has ended cleanly.
+        if next <= Missed::until(0, now) {
+            return None;
+        }
+        self.led_periods
+            .iter()
+            .flatten()
+            .copied()
+            .find(|period| period.until >= next && period.until > schedule.revived_at)
+    }
+
+    /// Runs steps that fit into one call. If the server refuses the call, they stay due.
+    fn run_or_retry_later(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        part: &[PlannedStep<'_>],
+        now: u64,
+    ) -> Result<(), ChoreError> {
+        let error = match self.run_steps(term, part, now) {
+            Err(ChoreError::Failed(error)) if error.kind() == ErrorKind::Permanent => error,
+            result => return result,
+        };
+
+        // An ACL that denies one lock's key refuses the whole call.
+        if part.len() > 1 && part[0].step.needs_lock {
+            return part.chunks(1).try_for_each(|single| self.run_or_retry_later(term, single, now));
+        }
+        self.retry_later(term, part.iter().map(|planned| planned.step.schedule), error, now);
+        Ok(())
     }
 
     /// Sends steps that fit into one call, and acts on their results.

@@ -118,9 +118,10 @@ impl<'a> QueueChores<'a> {
         Ok(())
     }
 
-    /// Reports the dead letters that an unfinished pruning has deleted.
-    pub(super) fn report_pruned(&mut self) {
+    /// Reports the dead letters that an unfinished pruning has deleted, and the last skipped occurrences.
+    pub(super) fn report_remaining(&mut self) {
         self.pruner.report(&self.term);
+        self.periodic.skipped.log(self.term.store());
     }
 
     fn move_own_delayed(&mut self) -> Result<Instant, ChoreError> {

@@ -169,6 +169,6 @@ impl QueueThread<'_> {
             chores.run_most_overdue(&mut state);
             self.chores.make_way_if_locked_out(self.leadership, &mut lockout, chores.errors());
         }
-        state.report_pruned();
+        state.report_remaining();
     }
 }

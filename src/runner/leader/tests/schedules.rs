@@ -376,17 +376,27 @@ fn a_broken_or_locked_schedule_affects_no_other_in_its_call() {
 
 #[test]
 #[ignore = "needs a server"]
-fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that_was_stopped() {
+fn a_denied_lock_key_delays_no_other_unique_schedule() {
     let server = Server::start();
-    // In seconds: the last term lasted from 1.5 to 3.5, and this one has begun at 5.5.
-    let cases: [(_, _, &[u64]); 4] = [
-        ("stopped", "skip", &[2, 3, 6]),
-        ("stopped", "once", &[1, 2, 3, 4, 6]),
-        ("open", "skip", &[]),
-        ("open", "once", &[1]),
-    ];
-    for (ending, policy, expected) in cases {
-        server.command(&["FLUSHALL"]);
+    let mut leader = Leader::new(&server).holds(&server);
+    leader.is_user_with(&server, &["+@all", "~tests:*", "~*leader*", "~*group*", "~*unique:2*"]);
+    run_at(&mut leader, &store_schedules(&server, [1, 2].map(|key| unique_message(key, 60))), 10_000);
+    assert_eq!(payloads(&server), ["2"]);
+    assert_eq!(leader.events.len(), 1);
+}
+
+/// A new leader, and a schedule that is due every second and done until `zero`. In seconds from then, the last term lasted
+/// from 1.5 to 3.5, this one has begun at 5.5, and now is 6 or later.
+struct Succession {
+    leader: Leader,
+    scheduler: PeriodicScheduler,
+    server: Server,
+    zero: u64,
+}
+
+impl Succession {
+    fn new(ending: &str, policy: &str) -> Self {
+        let server = Server::start();
         let mut leader = Leader::new(&server).holds(&server);
         let zero = server_ms(&server) / 1000 * 1000 - 6000;
         let [since, ended, began] = [1500, 3500, 5500].map(|ms| (zero + ms) * 1000);
@@ -401,11 +411,117 @@ fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that
         let mut scheduler = PeriodicScheduler::default();
         // Reconciling could restore the declared policy.
         scheduler.reconciled_at = Some(Instant::now() + 10 * CAP);
+        Self { leader, scheduler, server, zero }
+    }
+
+    fn set(&self, field: &str, value: &str) {
+        self.server.command(&["HSET", SCHEDULES, &format!("{field}:name"), value]);
+    }
+
+    fn look(&mut self) -> Result<Instant, ChoreError> {
+        self.leader.with(|term| self.scheduler.run(term))
+    }
+
+    /// Looks twice, and returns the seconds up to 6 that have a task. Earlier times count as 0.
+    fn dispatched(&mut self) -> Vec<u64> {
         for _ in 0..2 {
-            leader.with(|term| scheduler.run(term)).expect("it leads");
+            self.look().expect("it leads");
         }
-        let seconds = dues(&server).into_iter().map(|due| (due - zero) / 1000);
-        assert_eq!(Vec::from_iter(seconds.filter(|second| *second <= 6)), expected, "{ending}, {policy}");
+        let seconds = dues(&self.server).into_iter().map(|due| due.saturating_sub(self.zero) / 1000);
+        seconds.filter(|second| *second <= 6).collect()
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that_was_stopped() {
+    let cases: [(_, _, &[u64]); 4] = [
+        ("stopped", "skip", &[2, 3, 6]),
+        ("stopped", "once", &[1, 2, 3, 4, 6]),
+        ("open", "skip", &[]),
+        ("open", "once", &[1]),
+    ];
+    for (ending, policy, expected) in cases {
+        assert_eq!(Succession::new(ending, policy).dispatched(), expected, "{ending}, {policy}");
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_standby_dispatches_what_was_due_in_the_handover() {
+    let mut succession = Succession::new("stopped", "skip");
+    succession.leader.chores.started_at = Instant::now().saturating_sub(CAP);
+    assert_eq!(succession.dispatched(), [2, 3, 4, 5, 6]);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_schedule_that_a_stopped_leader_has_left_far_behind_runs_once() {
+    let mut succession = Succession::new("stopped", "once");
+    succession.set("done", &(succession.zero - 120_000).to_string());
+    assert_eq!(succession.dispatched(), [0]);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_leader_that_finds_the_server_full_inherits_no_occurrences() {
+    let mut succession = Succession::new("stopped", "once");
+    succession.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    succession.look().ok();
+    succession.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    assert_eq!(succession.dispatched(), [1]);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_unique_schedule_runs_only_its_first_inherited_occurrence() {
+    for (policy, first) in [("once", 1000), ("skip", 2000)] {
+        let mut succession = Succession::new("stopped", policy);
+        succession.set("message", &unique_message(1, 60));
+        succession.look().expect("it leads");
+        assert_eq!(dues(&succession.server), [succession.zero + first]);
+        let done: u64 = field_of_schedule(&succession.server, "done").parse().expect("a number");
+        assert!(done >= succession.zero + 6000, "{policy}");
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_unique_schedule_catches_up_on_what_was_due_before_its_leader_was_ready() {
+    let mut succession = Succession::new("stopped", "all");
+    succession.set("message", &unique_message(1, 600));
+    succession.scheduler.leads_since = Some(succession.zero);
+    assert_eq!(succession.dispatched(), [1]);
+    assert_eq!(field_of_schedule(&succession.server, "done"), (succession.zero + 1000).to_string());
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn unreadable_terms_delay_the_schedules_only_for_a_while() {
+    let server = Server::start();
+    let mut leader = Leader::new(&server).holds(&server);
+    declare_in(&server, true, "every 10s", "plain", true);
+    let now = server_ms(&server);
+    server.command(&["HSET", "{tests:queue}:schedules:group", "done:name", &(now - 20_000).to_string()]);
+    server.command(&["SET", leader.elector.identity().0.term(), "of the wrong type"]);
+
+    let mut scheduler = PeriodicScheduler::default();
+    scheduler.leads_since = Some(now + millis(CAP));
+    assert!(leader.with_term(true, |term| scheduler.run(term)).is_err());
+    scheduler.leads_since = Some(now - periodic::AWAITS_TERMS_FOR);
+    leader.with_term(true, |term| scheduler.run(term)).expect("it leads");
+    assert!(!dues(&server).is_empty());
+    assert_eq!(leader.events.len(), 1);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn occurrences_that_are_skipped_soon_after_a_warning_wait_for_the_next() {
+    let mut succession = Succession::new("open", "skip");
+    for is_logged in [true, false] {
+        succession.set("done", &succession.zero.to_string());
+        succession.look().expect("it leads");
+        assert_eq!(succession.scheduler.skipped.count == 0, is_logged);
     }
 }
 

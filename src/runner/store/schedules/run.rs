@@ -89,6 +89,9 @@ impl ScheduleStore<'_> {
         let key = keys.schedules();
         let locks: Vec<_> =
             steps.iter().map(|step| self.prepare_lock(fence, step)).collect::<Result<_, _>>()?;
+        if matches!((steps, &locks[..]), ([step], [StepLock::HeldByAnother]) if step.waits_for_lock) {
+            return Ok(vec![ScheduleRun::Locked]);
+        }
 
         let mut script_keys = vec![key.as_str(), &keys.stream];
         for lock in &locks {
@@ -159,7 +162,6 @@ fn append_step(eval: &mut Cmd, step: &ScheduleStep<'_>, lock: &StepLock) {
         StepLock::ForScript { message, .. } | StepLock::Taken { message } => {
             eval.arg(step.done_until).arg(message).arg(due)
         }
-        StepLock::HeldByAnother if step.waits_for_lock => eval.arg(schedule.done_until).arg("").arg(""),
         // The schedule advances without a task.
         StepLock::HeldByAnother => eval.arg(step.done_until).arg("").arg(""),
     };

@@ -320,6 +320,11 @@ fn deploy_while_reports_are_added(group: &Group, is_rolling: bool) {
     let old = start(&group.url.replace(&group.server.address().to_string(), &proxy.address.to_string()));
     wait_until(|| group.get("last:report-999").is_some());
     let standby = is_rolling.then(|| start(&group.url));
+    if let Some(standby) = &standby {
+        let declarations = group.schedules.replace("schedules", "declarations");
+        let field = format!("instance:{}", standby.elector().id());
+        wait_until(|| group.server.command(&["HEXISTS", &declarations, &field]).int() == 1);
+    }
 
     let (release, released) = unbounded();
     hold.send(released).expect("the proxy runs");
