@@ -12,13 +12,13 @@ use crate::ASSEMBLED;
 #[test]
 #[ignore = "slow"]
 fn a_stop_while_most_tasks_fail_for_good_repeats_none() {
-    const TASKS: u32 = 6000;
-
     on_server_and_cluster(|server, url| {
+        // On a cluster, each dead letter takes five round trips.
+        let tasks: u32 = if url.contains("cluster") { 900 } else { 6000 };
         let proxy = Proxy::to(server);
         proxy.delay(Duration::from_micros(500));
         assert!(
-            Task::<u32>::new("job").prepare(&client_at(url)).send_many(0..TASKS).iter().all(Result::is_ok)
+            Task::<u32>::new("job").prepare(&client_at(url)).send_many(0..tasks).iter().all(Result::is_ok)
         );
         let (ran, runs) = unbounded();
         let work = move |_: &Context, number: u32| -> TaskResult {
@@ -28,19 +28,19 @@ fn a_stop_while_most_tasks_fail_for_good_repeats_none() {
         };
 
         // The first instance stops in the middle of the backlog, and the second one at its end.
-        for count in [TASKS * 2 / 3, TASKS] {
+        for count in [tasks * 2 / 3, tasks] {
             let builder =
                 runner_at(&url_at(url, proxy.port())).queue(Queue::default().reclaim_delay(NO_RECLAIM));
             let runner = builder.workers(50).task("job", work.clone()).start()?;
             eventually(BULK_CAP, || (runs.len() >= count as usize).then_some(()).ok_or(runs.len()));
             runner.stop(BULK_CAP)?;
-            assert_eq!(server.command(&["XLEN", "g:queue"]).int(), i64::from(TASKS) - runs.len() as i64);
+            assert_eq!(server.command(&["XLEN", "g:queue"]).int(), i64::from(tasks) - runs.len() as i64);
         }
 
         let mut numbers = Vec::from_iter(runs.try_iter());
         numbers.sort_unstable();
-        assert!(numbers.into_iter().eq(0..TASKS));
-        assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(TASKS / 10 * 7));
+        assert!(numbers.into_iter().eq(0..tasks));
+        assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(tasks / 10 * 7));
         Ok(())
     });
 }

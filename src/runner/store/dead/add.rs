@@ -22,7 +22,7 @@ use crate::runner::store::{QueueKeys, Script, Session, script};
 
 const MOVE_DEAD_LETTER: Script = script!("dead/add");
 
-/// How many entries one call moves. They also fit into one call of `end_runs`, whatever features their tasks use.
+/// How many entries one call moves.
 const MAX_MOVES: usize = 180;
 
 /// A move to the dead letters, and how far it has got.
@@ -65,22 +65,20 @@ pub(crate) enum Moved {
 }
 
 /// How many of these entries fit into one call of [`DeadLetterStore::add`]: at least one.
-pub(crate) fn letters_per_call<'a>(moves: impl Iterator<Item = (&'a Entry, &'a PendingDeadLetter)>) -> usize {
+pub(crate) fn letters_per_call<'a>(
+    keys: &QueueKeys,
+    moves: impl Iterator<Item = (&'a Entry, &'a PendingDeadLetter)>,
+) -> usize {
+    if keys.is_cluster {
+        return 1;
+    }
+
     let mut bytes = 0;
     let fitting = moves.take(MAX_MOVES).take_while(|(entry, letter)| {
         bytes += entry.size() + letter.error.len();
         bytes <= MAX_BYTES && fits_script(entry)
     });
     fitting.count().max(1)
-}
-
-/// What the queue says about an entry that is about to be copied.
-enum EntryStatus {
-    Held,
-    /// The task or its batch was cancelled.
-    Cancelled,
-    /// It is no longer pending by the delivery that this instance has got.
-    NotPending,
 }
 
 /// One entry for `add.lua`.
@@ -131,10 +129,14 @@ impl DeadLetterStore<'_> {
             }
         }
 
-        // Neither step makes a call if nothing is left for it. The entries that were copied end even if others were not.
-        let copied = self.prepare_copies(requests).and_then(|ready| self.copy(ready));
-        let ended = self.end_copied(requests);
-        copied.and(ended).map_err(failed)
+        // One at a time, so that a lost reply or a crash duplicates at most one letter.
+        for request in requests {
+            if request.letter.progress == LetterProgress::NotBegun {
+                self.copy(request).map_err(failed)?;
+            }
+            self.end_copied(request).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Moves an entry that is too large to read. Returns `None` on a cluster, where the two streams can be on different
@@ -185,80 +187,27 @@ impl DeadLetterStore<'_> {
         Ok(outcomes.iter().map(parse).collect())
     }
 
-    /// Checks the moves that have not begun, and releases their locks. Returns those whose entries can be copied now.
-    fn prepare_copies<'r, 'a>(
-        &mut self,
-        requests: &'r mut [LetterRequest<'a>],
-    ) -> Result<Vec<&'r mut LetterRequest<'a>>, CallError> {
-        let new =
-            Vec::from_iter(requests.iter_mut().filter(|it| it.letter.progress == LetterProgress::NotBegun));
-        let statuses = self.read_statuses(&new)?;
+    /// Whether an entry is still pending by the delivery that this instance has got.
+    fn is_still_pending(&mut self, entry: &Entry, consumer: &str) -> Result<bool, CallError> {
+        let keys = self.session.keys;
+        let mut pending = cmd("XPENDING");
+        pending.arg(&keys.stream).arg(&keys.group).arg(&*entry.id).arg(&*entry.id).arg(1).arg(consumer);
+        let reply = self.session.send(&keys.stream, &pending)?;
 
-        let mut ready = Vec::new();
-        for (request, status) in new.into_iter().zip(statuses) {
-            if matches!(status, EntryStatus::NotPending) {
-                self.finish_without_entry(request)?;
-                continue;
-            }
-
-            // Release before copying. Once the letter exists, a requeue can take the lock again under the same value,
-            // and a later release would take it from the requeued task.
-            if let Some(lock) = &request.letter.lock
-                && self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok()
-            {
-                request.letter.lock = None;
-            }
-            let has_release_failed = request.letter.lock.is_some();
-
-            if matches!(status, EntryStatus::Cancelled) {
-                request.letter.progress = LetterProgress::Copied(None);
-            } else {
-                ready.push(request);
-            }
-            // Each further release might take a whole call limit, so the rest waits for the next call.
-            if has_release_failed {
-                break;
-            }
-        }
-        Ok(ready)
+        // A row has the id, the consumer, the idle time and the deliveries.
+        let row = list(reply).and_then(|mut rows| list(rows.pop()?)).unwrap_or_default();
+        Ok(row.get(3).and_then(unsigned) == Some(entry.deliveries.into()))
     }
 
-    /// Reads the status of each entry, in one round trip.
-    fn read_statuses(&mut self, requests: &[&mut LetterRequest<'_>]) -> Result<Vec<EntryStatus>, CallError> {
-        let keys = self.session.keys;
-        let cancelled = keys.cancelled();
-        let commands = requests.iter().flat_map(|request| {
-            let entry = request.entry;
-            let mut pending = cmd("XPENDING");
-            pending
-                .arg(&keys.stream)
-                .arg(&keys.group)
-                .arg(&*entry.id)
-                .arg(&*entry.id)
-                .arg(1)
-                .arg(request.consumer);
-            let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
-            [pending].into_iter().chain(ids.map(|id| cmd("ZSCORE").arg(&cancelled).arg(id).take()))
-        });
-        let mut replies = self.session.connection.send_all(&keys.stream, commands).into_iter();
-        let mut next_reply = || replies.next().unwrap_or_else(|| Err(malformed()));
+    /// Whether the task or its batch was cancelled.
+    fn is_cancelled(&mut self, entry: &Entry) -> Result<bool, CallError> {
+        let key = self.session.keys.cancelled();
+        let ids = [entry.task_id()].into_iter().chain(entry.tag().batch);
+        let replies =
+            self.session.connection.send_all(&key, ids.map(|id| cmd("ZSCORE").arg(&key).arg(id).take()));
 
-        let mut statuses = Vec::new();
-        for request in requests {
-            // A row has the id, the consumer, the idle time and the deliveries.
-            let row = list(next_reply()?).and_then(|mut rows| list(rows.pop()?)).unwrap_or_default();
-            let is_cancelled = next_reply()? != Value::Nil;
-            let is_batch_cancelled = request.entry.tag().batch.is_some() && next_reply()? != Value::Nil;
-
-            statuses.push(if row.get(3).and_then(unsigned) != Some(request.entry.deliveries.into()) {
-                EntryStatus::NotPending
-            } else if is_cancelled || is_batch_cancelled {
-                EntryStatus::Cancelled
-            } else {
-                EntryStatus::Held
-            });
-        }
-        Ok(statuses)
+        let scores: Vec<Value> = Result::from_iter(replies)?;
+        Ok(scores.iter().any(|score| *score != Value::Nil))
     }
 
     /// Finishes the move of an entry that this instance no longer holds.
@@ -275,62 +224,52 @@ impl DeadLetterStore<'_> {
         Ok(())
     }
 
-    /// The first step: copies entries to the dead letters. Returns the first error.
-    fn copy(&mut self, requests: Vec<&mut LetterRequest<'_>>) -> Result<(), CallError> {
+    /// The first step: releases the lock, and copies the entry to the dead letters unless its task was cancelled.
+    fn copy(&mut self, request: &mut LetterRequest<'_>) -> Result<(), CallError> {
         let keys = self.session.keys;
-        let commands = requests.iter().map(|request| request.copy_command(keys));
-        let replies = self.session.connection.send_all(&keys.dead_letters, commands);
-
-        let mut copied = Vec::new();
-        let mut result = Ok(());
-        for (request, reply) in requests.into_iter().zip(replies) {
-            match reply {
-                Ok(id) => {
-                    let id = text(&id).unwrap_or_default().to_owned();
-                    request.letter.progress = LetterProgress::Copied(Some(id.clone()));
-                    copied.push((request.entry.task_id(), id));
-                }
-                Err(error) => result = result.and(Err(error)),
-            }
+        if !self.is_still_pending(request.entry, request.consumer)? {
+            return self.finish_without_entry(request);
         }
 
-        if !copied.is_empty() {
-            self.session.indexes().add_letters(&copied);
+        // Release before copying. Once the letter exists, a requeue can take the lock again under the same value,
+        // and a later release would take it from the requeued task.
+        if let Some(lock) = &request.letter.lock
+            && self.session.send(&unique_lock(&lock.name), &release_command(lock)).is_ok()
+        {
+            request.letter.lock = None;
         }
-        result
-    }
-
-    /// The second step: ends the entries that were copied.
-    fn end_copied(&mut self, requests: &mut [LetterRequest<'_>]) -> Result<(), CallError> {
-        let mut copied = Vec::new();
-        for request in requests {
-            if let LetterProgress::Copied(id) = request.letter.progress.clone() {
-                let effects = Effects::of_failure(request.letter.result_ms, request.letter.error.clone());
-                copied.push((request, id, effects));
-            }
-        }
-        if copied.is_empty() {
+        if self.is_cancelled(request.entry)? {
+            request.letter.progress = LetterProgress::Copied(None);
             return Ok(());
         }
 
-        // The locks were dealt with before, and there is no run to record or to count against a rate limit.
-        let endings = copied.iter().map(|(request, id, effects)| EndRequest {
+        let reply = self.session.send(&keys.dead_letters, &request.copy_command(keys))?;
+        let id = text(&reply).unwrap_or_default().to_owned();
+        self.session.indexes().add_letter(request.entry.task_id(), &id);
+        request.letter.progress = LetterProgress::Copied(Some(id));
+        Ok(())
+    }
+
+    /// The second step: ends the entry, if it was copied.
+    fn end_copied(&mut self, request: &mut LetterRequest<'_>) -> Result<(), CallError> {
+        let LetterProgress::Copied(id) = request.letter.progress.clone() else { return Ok(()) };
+
+        // The lock was dealt with before, and there is no run to record or to count against a rate limit.
+        let ending = EndRequest {
             entry: request.entry,
             consumer: request.consumer,
             ending: if id.is_some() { Ending::Dead } else { Ending::Cancelled },
             lock: None,
-            effects,
+            effects: &Effects::of_failure(request.letter.result_ms, request.letter.error.clone()),
             is_uncharged: false,
             run: None,
             letter: id.as_deref(),
-        });
-        // The tasks have to end even on a server that is out of memory, so the call must not be refused for that.
+        };
+        // The task has to end even on a server that is out of memory, so the call must not be refused for that.
         let needs_memory = false;
-        self.session.endings().end_runs(endings.collect(), needs_memory)?;
+        self.session.endings().end_runs(vec![ending], needs_memory)?;
 
-        for (request, id, _) in copied {
-            request.letter.progress = LetterProgress::Done(id);
-        }
+        request.letter.progress = LetterProgress::Done(id);
         Ok(())
     }
 }

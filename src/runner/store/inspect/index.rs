@@ -49,11 +49,10 @@ pub(crate) struct IndexStore<'a> {
 }
 
 impl IndexStore<'_> {
-    /// Indexes dead letters that were not added by a script, each given as its task's id and its own. A failure only makes a
-    /// search slower, and is ignored.
-    pub(crate) fn add_letters(&mut self, ids: &[(&str, String)]) {
+    /// Indexes a dead letter that was not added by a script. A failure only makes a search slower, and is ignored.
+    pub(crate) fn add_letter(&mut self, task_id: &str, letter_id: &str) {
         let keys = self.session.keys;
-        let eval = INDEX_ENTRY.eval_with(&[&keys.dead_letters, &keys.dead_index()], ids);
+        let eval = INDEX_ENTRY.eval_with(&[&keys.dead_letters, &keys.dead_index()], &[task_id, letter_id]);
         self.session.send(&keys.dead_letters, &eval).ok();
     }
 

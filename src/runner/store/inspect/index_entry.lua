@@ -1,14 +1,9 @@
--- Indexes entries, except those that are gone.
+-- Indexes an entry, unless it is gone.
 -- KEYS: stream, its index.
--- ARGV: for each entry, its task's id and its own.
+-- ARGV: the task's id, the entry's id.
 --#include "../includes/index.lua"
---#include "../includes/lists.lua"
 
 local stream, index = KEYS[1], KEYS[2]
+local task_id, entry_id = ARGV[1], ARGV[2]
 
-local found = {}
-for i = 1, #ARGV, 2 do
-  local task_id, entry_id = ARGV[i], ARGV[i + 1]
-  if redis.call('XRANGE', stream, entry_id, entry_id)[1] then push_pair(found, task_id, entry_id) end
-end
-index_entries(index, stream, found)
+if redis.call('XRANGE', stream, entry_id, entry_id)[1] then index_entries(index, stream, {task_id, entry_id}) end

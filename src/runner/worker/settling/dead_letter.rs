@@ -18,13 +18,9 @@ impl Operation for GivenUpTask {
         self.letter.lock.take()
     }
 
-    fn changes_lock_first(&self) -> bool {
-        self.letter.lock.is_some()
-    }
-
-    fn per_call<'a>(_: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
+    fn per_call<'a>(context: &OperationContext<'_>, waiting: impl Iterator<Item = &'a Self>) -> usize {
         let sharing = waiting.take_while(|task| !task.needs_own_call);
-        letters_per_call(sharing.map(|task| (task.entry.entry(), &task.letter)))
+        letters_per_call(&context.queue.store.keys, sharing.map(|task| (task.entry.entry(), &task.letter)))
     }
 
     /// Moves tasks to the dead letters, and reports that. After an error they are tried again or left to be reclaimed.
