@@ -4,6 +4,7 @@
 
 pub(crate) mod health;
 pub(crate) mod queue;
+pub(super) mod settler_load;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

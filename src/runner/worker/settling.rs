@@ -53,6 +53,7 @@ use self::settlement::{
 };
 use super::instance::Instance;
 use super::instance::queue::QueueState;
+use super::instance::settler_load::SettlerLoad;
 use crate::base::Instant;
 use crate::runner::model::{Effects, Ending, UniqueLock};
 use crate::runner::store::BoundedConnection;
@@ -79,9 +80,7 @@ pub(crate) fn run(
 
         // Growing tasks pile up while the server is out of memory.
         settler.end_cancelled_growing();
-        let is_behind =
-            settler.has_too_many_growing() || settler.queues().iter().any(|queue| queue.is_full());
-        queue.intake.unsettled_counted(is_behind, &instance.idle_fetchers);
+        queue.intake.unsettled_counted(settler.load(), &instance.idle_fetchers);
 
         settler.confirm_flushes(&mut context);
     }
@@ -214,6 +213,14 @@ impl Settler {
                 refused.push_back(GrowingTask(task));
             }
         }
+    }
+
+    /// The load of the operation queue that is worst off.
+    fn load(&mut self) -> SettlerLoad {
+        if self.has_too_many_growing() {
+            return SettlerLoad::Stuck;
+        }
+        self.queues().iter().map(|queue| queue.load()).max().unwrap_or(SettlerLoad::Normal)
     }
 
     /// Whether fetching must pause, because too many refused [`GrowingTask`]s wait for memory.

@@ -133,3 +133,31 @@ fn a_backlog_of_dead_letters_pauses_fetching_and_delays_no_acknowledgement() -> 
     wait_until(|| runner.activity().failed >= (failed + 1).min(TASKS.into()));
     Ok(runner.stop(BULK_CAP)?)
 }
+
+#[test]
+#[ignore = "slow"]
+fn in_strict_priority_a_lower_queue_waits_while_a_higher_one_stores_its_outcomes() -> TaskResult {
+    // More than an instance holds when its fetching pauses.
+    const TASKS: u32 = 12_000;
+
+    let fixture = QueueFixture::new("strict");
+    let proxy = slow_dead_letters(&fixture.server, || thread::sleep(Duration::from_millis(100)));
+    fixture.fill(TASKS);
+    let last = fixture.add_entry("payload", r#"{"task_name":"note","payload":0}"#);
+    fixture.server.command(&["XADD", "tests:bulk", "*", "payload", r#"{"task_name":"low","payload":0}"#]);
+    let (note, runs) = noting::<u32>();
+    let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
+        .queue(fixture.queue().weight(2))
+        .add_queue(Queue::new("tests", "bulk"))
+        .strict_priority()
+        .call_limit(CAP)
+        .task("note", |_: &Context, _: u32| Err(Retry::never("down")))
+        .task("low", note)
+        .start()?;
+
+    runs.recv_timeout(BULK_CAP)?;
+    let groups = fixture.server.command(&["XINFO", "GROUPS", STREAM]);
+    let last_delivered = groups.list()[0].list()[7].text();
+    assert_eq!(last_delivered, last);
+    Ok(runner.stop(BULK_CAP)?)
+}

@@ -80,7 +80,7 @@ pub(crate) fn watch(
 
     while !instance.stopping.is_set() {
         // The watcher's only queue has the index 0.
-        if queue.intake.is_empty() && watcher.is_usable(0) {
+        if queue.intake.is_empty() && !queue.intake.is_settler_busy() && watcher.is_usable(0) {
             watcher.read(&[0], 1, Some(instance.settings.block));
             instance.idle_fetchers.wakeup.wake();
         } else {
@@ -161,7 +161,10 @@ impl<'a> Fetcher<'a> {
     /// Takes up to `count` entries from one queue. Those that were handed back are older than the new ones, and so go first.
     fn take_turn(&mut self, index: usize, count: u32) {
         let intake = &self.sources[index].queue.intake;
-        if !intake.has_returned() {
+        if intake.is_settler_busy() {
+            // Tasks of lower queues would still occupy the workers when the settler has caught up.
+            self.sleep();
+        } else if !intake.has_returned() {
             self.read(&[index], count, None);
         } else if intake.is_returning() {
             // The reclaimer is still handing entries back, and a read of new ones would overtake them.
@@ -181,7 +184,8 @@ impl<'a> Fetcher<'a> {
         let mut usable = UsableQueues::default();
         for index in 0..self.sources.len() {
             let intake = &self.sources[index].queue.intake;
-            let is_ready = !intake.is_empty() || intake.has_returned();
+            // A queue is not read while its settler is busy, so it may have entries by now.
+            let is_ready = !intake.is_empty() || intake.has_returned() || intake.is_settler_busy();
             let is_watched = !is_ready && self.instance.has_watchers();
             if is_watched || !self.is_usable(index) {
                 continue;
@@ -198,6 +202,8 @@ impl<'a> Fetcher<'a> {
 
     /// Whether a queue may be read now: no backoff, full cap, pause or busy settler prevents it. At the start and after
     /// an error, this asks the server whether acknowledging works, and backs off if not.
+    ///
+    /// Under strict priority, a queue stays usable while its settler catches up, and the caller has to wait for that.
     fn is_usable(&mut self, index: usize) -> bool {
         let FetchSource { queue, ref retry, .. } = self.sources[index];
         if retry.next() > Instant::now() || queue.room_for(1) == 0 {
@@ -208,7 +214,11 @@ impl<'a> Fetcher<'a> {
             self.back_off(index, error);
             return false;
         }
-        queue.intake.takes_entries()
+        if self.instance.settings.is_strict {
+            queue.intake.keeps_priority()
+        } else {
+            queue.intake.takes_entries()
+        }
     }
 
     /// Blocks on these empty queues for a limited time, and gives what arrives to the workers.
@@ -259,7 +269,8 @@ impl<'a> Fetcher<'a> {
             }
 
             // Lower queues wait too, since they are read only once this one has proved empty.
-            if !may_overtake(read_at.elapsed(), queue.intake.has_returned()) {
+            if queue.intake.is_settler_busy() || !may_overtake(read_at.elapsed(), queue.intake.has_returned())
+            {
                 break;
             }
             // Together, the fetchers ask for one entry for each worker.

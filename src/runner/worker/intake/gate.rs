@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub(super) enum ClosedBy {
     /// An operator has paused the queue.
     Pause,
-    /// Too many outcomes wait to be stored, because the server is slow or out of memory.
-    Unsettled,
+    /// Too many outcomes wait to be stored, because the server is out of memory or the calls keep failing.
+    StuckSettler,
+    /// Too many outcomes wait to be stored, for any reason.
+    BusySettler,
     /// The server has not been asked yet whether the queue is paused.
     UnreadPause,
     /// Acknowledging has not been checked since the start or the last error. If it fails, every task would run twice.
@@ -47,10 +49,10 @@ impl Gate {
         has_applied != applies
     }
 
-    /// Whether the queue is paused or the settler is behind. Intake can only wait for those to end, whereas its own calls
+    /// Whether the queue is paused or the settler is stuck. Those can last, whereas this instance's own calls
     /// clear the other reasons.
     pub(super) fn is_closed_from_outside(&self) -> bool {
-        self.is(ClosedBy::Pause) || self.is(ClosedBy::Unsettled)
+        self.is(ClosedBy::Pause) || self.is(ClosedBy::StuckSettler)
     }
 
     /// Records whether the server shows a pause. Returns whether the queue has just been paused or resumed.
@@ -77,11 +79,11 @@ mod tests {
     #[test]
     fn a_resume_does_not_open_the_gate_while_the_server_is_full() {
         let gate = Gate::new();
-        gate.set(ClosedBy::Unsettled, true);
+        gate.set(ClosedBy::StuckSettler, true);
         assert_eq!([true, true, false].map(|is_paused| gate.set_pause(is_paused)), [true, false, true]);
         assert!(gate.is_closed_from_outside());
 
-        gate.set(ClosedBy::Unsettled, false);
+        gate.set(ClosedBy::StuckSettler, false);
         assert!(!gate.is_closed_from_outside());
     }
 

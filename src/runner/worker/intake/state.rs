@@ -15,6 +15,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
+use crate::runner::worker::instance::settler_load::SettlerLoad;
 
 /// Wakes a fetcher that sleeps because it has no queue to read.
 #[derive(Default)]
@@ -88,9 +89,10 @@ impl QueueIntake {
     }
 
     /// The settler has counted the outcomes that wait to be stored. Intake stops while there are too many.
-    pub(crate) fn unsettled_counted(&self, are_too_many: bool, fetchers: &IdleFetchers) {
-        let has_changed = self.gate.set(ClosedBy::Unsettled, are_too_many);
-        if has_changed && !are_too_many {
+    pub(crate) fn unsettled_counted(&self, load: SettlerLoad, fetchers: &IdleFetchers) {
+        let has_changed = self.gate.set(ClosedBy::BusySettler, load != SettlerLoad::Normal);
+        self.gate.set(ClosedBy::StuckSettler, load == SettlerLoad::Stuck);
+        if has_changed && load == SettlerLoad::Normal {
             fetchers.wakeup.wake();
             self.wake_reclaimer();
         }
@@ -119,7 +121,17 @@ impl QueueIntake {
 impl QueueIntake {
     /// Whether entries may be fetched and claimed, once [`prepare`](Self::prepare) has succeeded.
     pub(super) fn takes_entries(&self) -> bool {
+        self.keeps_priority() && !self.is_settler_busy()
+    }
+
+    /// Whether lower queues wait for this one under strict priority.
+    pub(super) fn keeps_priority(&self) -> bool {
         !self.gate.is_closed_from_outside()
+    }
+
+    /// Whether too many outcomes wait to be stored.
+    pub(super) fn is_settler_busy(&self) -> bool {
+        self.gate.is(ClosedBy::BusySettler)
     }
 
     /// Whether a read would probably find no new entries.

@@ -1,15 +1,13 @@
 //! Moving tasks that were *given up*, having failed for good, to the dead letters.
 
-use super::operation::{CAPACITY, Operation, OperationContext};
+use super::operation::{Operation, OperationContext};
 use super::settlement::GivenUpTask;
-use crate::runner::error::{Error, ErrorKind};
+use crate::runner::error::Error;
 use crate::runner::model::UniqueLock;
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{LetterProgress, LetterRequest, letters_per_call};
+use crate::runner::store::{LetterProgress, LetterRequest, is_denied, letters_per_call};
 
 impl Operation for GivenUpTask {
-    const MAX_WAITING: Option<usize> = Some(CAPACITY);
-
     fn entry(&self) -> Option<&FetchedEntry> {
         Some(&self.entry)
     }
@@ -45,11 +43,12 @@ impl Operation for GivenUpTask {
         match result {
             Ok(()) => Ok(()),
             // A single task may be the cause, and the others must not run again for that. Its own call reports the error.
-            Err(error) if is_shared && error.kind() == ErrorKind::Permanent => {
+            Err(error) if is_shared && !error.may_pass() => {
                 for task in items {
                     task.needs_own_call = true;
                 }
-                Ok(())
+                // A permission may be back soon. The backoff keeps the rest of the backlog from being split meanwhile.
+                if is_denied(&error) && !context.is_flushing { Err(error) } else { Ok(()) }
             }
             Err(error) => context.leave_pending_if_permanent(items, error),
         }

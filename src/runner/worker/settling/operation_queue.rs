@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use super::operation::{CAPACITY, Operation, OperationContext, TIME_SLICE};
 use crate::base::{Backoff, Instant};
-use crate::runner::backoff::BACKOFF;
+use crate::runner::backoff::{BACKOFF, LONGEST_PAUSE};
 use crate::runner::store::locks_per_call;
+use crate::runner::worker::instance::settler_load::SettlerLoad;
 
 /// On a cluster, how many locks the items of one call may change first. More would keep the other kinds waiting.
 const CLUSTER_LOCKS_PER_CALL: usize = 32;
@@ -22,6 +23,10 @@ pub(super) struct OperationQueue<T> {
     backoff: Backoff,
     /// Until when the queue pauses, if the last call failed.
     paused_until: Option<Instant>,
+    /// When the first call failed, if none has succeeded since.
+    failing_since: Option<Instant>,
+    /// The calls have failed for longer than [`LONGEST_PAUSE`], so this is more than one timeout.
+    keeps_failing: bool,
     /// How many items were dropped since the last report.
     dropped: usize,
 }
@@ -31,7 +36,7 @@ pub(super) trait AnyOperationQueue {
     /// How long until the next call can be made. `None` if the queue is empty.
     fn remaining_pause(&self, now: Instant) -> Option<Duration>;
     /// Whether so many items wait that fetching has to pause.
-    fn is_full(&self) -> bool;
+    fn load(&self) -> SettlerLoad;
     /// How many stream entries stay pending until these operations are sent.
     fn pending_entries(&self) -> usize;
     /// Whether a stop has nothing to wait for.
@@ -44,17 +49,23 @@ pub(super) trait AnyOperationQueue {
 
 impl<T> Default for OperationQueue<T> {
     fn default() -> Self {
-        Self { items: VecDeque::new(), backoff: BACKOFF, paused_until: None, dropped: 0 }
+        Self {
+            items: VecDeque::new(),
+            backoff: BACKOFF,
+            paused_until: None,
+            failing_since: None,
+            keeps_failing: false,
+            dropped: 0,
+        }
     }
 }
 
 impl<T: Operation> OperationQueue<T> {
-    /// Adds an item, and drops the oldest one if too many wait while the calls fail.
+    /// Adds an item, and drops the oldest one if too many wait while the calls keep failing.
     pub(super) fn push(&mut self, item: T) {
         self.items.push_back(item);
 
-        let is_overfull =
-            self.paused_until.is_some() && T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
+        let is_overfull = self.keeps_failing && T::MAX_WAITING.is_some_and(|max| self.items.len() > max);
         if is_overfull && let Some(oldest) = self.items.pop_front() {
             // Its entry stays pending, so an instance reclaims it and the task may run again.
             if let Some(fetched) = oldest.entry() {
@@ -91,6 +102,8 @@ impl<T: Operation> OperationQueue<T> {
 
     /// Begins a pause after a failed call, longer each time, and ends it after a successful one.
     fn record(&mut self, has_succeeded: bool, now: Instant) {
+        self.failing_since = if has_succeeded { None } else { self.failing_since.or(Some(now)) };
+        self.keeps_failing = self.failing_since.is_some_and(|since| now > since + LONGEST_PAUSE);
         if !has_succeeded {
             self.paused_until = Some(now + self.backoff.next());
             return;
@@ -124,10 +137,16 @@ impl<T: Operation> AnyOperationQueue for OperationQueue<T> {
         Some(self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now)))
     }
 
-    fn is_full(&self) -> bool {
+    fn load(&self) -> SettlerLoad {
         // A failing queue drops its oldest items instead of filling up, so that it delays no other task.
-        let drops_oldest = self.paused_until.is_some() && T::MAX_WAITING.is_some();
-        !drops_oldest && self.items.len() >= CAPACITY
+        let drops_oldest = self.keeps_failing && T::MAX_WAITING.is_some();
+        if drops_oldest || self.items.len() < CAPACITY {
+            SettlerLoad::Normal
+        } else if self.keeps_failing {
+            SettlerLoad::Stuck
+        } else {
+            SettlerLoad::CatchingUp
+        }
     }
 
     fn pending_entries(&self) -> usize {
@@ -188,13 +207,18 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_pauses_fetching_until_it_fails_and_then_drops_the_oldest() {
+    fn a_full_queue_pauses_fetching_until_it_keeps_failing_and_then_drops_the_oldest() {
         let mut queue = OperationQueue::<Arc<str>>::default();
+        let now = Instant::now();
+        queue.record(false, now);
         (0..10_002).for_each(|number| queue.push(number.to_string().into()));
-        assert_eq!((queue.dropped, queue.is_full()), (0, true));
-        queue.record(false, Instant::now());
+        assert_eq!((queue.dropped, queue.load()), (0, SettlerLoad::CatchingUp));
+
+        queue.record(false, now + 2 * LONGEST_PAUSE);
         queue.push("last".into());
-        assert_eq!((&*queue.items[0], queue.dropped, queue.is_full()), ("1", 1, false));
-        assert_eq!(queue.clear(), 10_003);
+        assert_eq!((&*queue.items[0], queue.dropped, queue.load()), ("1", 1, SettlerLoad::Normal));
+
+        queue.record(true, now + 3 * LONGEST_PAUSE);
+        assert_eq!((queue.load(), queue.clear()), (SettlerLoad::CatchingUp, 10_003));
     }
 }
