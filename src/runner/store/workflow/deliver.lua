@@ -3,7 +3,7 @@
 -- ARGV: those of `queue`; then that queue; the channel for cancellations; 'take' if the script has to take the locks, or for a
 -- single unique task the key of the lock that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the
 -- messages. With 'take', all of them are tasks.
--- Returns whether any was new.
+-- Returns whether any was new; with 'take', the names of the locks whose tasks were dropped as duplicates.
 --#include "../coalesce/rules.lua"
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
@@ -52,6 +52,7 @@ local function take_locks()
 end
 
 local locks = locking == 'take' and take_locks() or {locking}
+local duplicates = {}
 for i, message in ipairs(messages) do
   local head, body, extra = cmsgpack.unpack(message)
   local number, kind, target = tonumber(head[1]), head[2], head[3]
@@ -66,6 +67,7 @@ for i, message in ipairs(messages) do
     else
       local lock = locks[i] or ''
       if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end
+      if lock == 'duplicate' then duplicates[#duplicates + 1] = head[4][1] end
       if lock == 'duplicate' or is_cancelled(body) then
         -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
         endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
@@ -81,4 +83,5 @@ endings.commit()
 -- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
 records.put(received, 7 * DAY, last)
 records.commit()
+if locking == 'take' then return duplicates end
 return last and 1 or 0

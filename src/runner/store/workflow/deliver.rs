@@ -19,6 +19,7 @@ use crate::runner::error::Error;
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
+use crate::runner::store::reply::{list, text};
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{QueueStore, Script, Session, script};
 
@@ -129,7 +130,10 @@ impl Recipient<'_> {
             let locks = messages.iter().filter_map(|message| message.lock.as_ref());
             let keys =
                 locks.flat_map(|(lock, _)| self.session.keys.lock_keys(&lock.name, lock.scope())).collect();
-            self.apply(messages, &LockOutcome::LeftToScript(keys))?;
+            let duplicates = self.apply(messages, &LockOutcome::LeftToScript(keys))?;
+            for name in list(duplicates).unwrap_or_default() {
+                log_duplicate(text(&name).unwrap_or_default());
+            }
             return Ok(Delivery::Done);
         }
 
@@ -154,11 +158,12 @@ impl Recipient<'_> {
         }
 
         let Some(taken) = taken else {
-            log::debug!("a follow-up is dropped: another task with the lock {:?} has not ended", lock.name);
+            log_duplicate(&lock.name);
             self.apply(messages, &LockOutcome::HeldByOther)?;
             return Ok(Delivery::Done);
         };
-        let is_new = self.apply(messages, &LockOutcome::Taken(unique_lock(&taken.lock.name)))?;
+        let is_new =
+            self.apply(messages, &LockOutcome::Taken(unique_lock(&taken.lock.name)))? == Value::Int(1);
         if !is_new && taken.was_free {
             // The task was delivered before, and has ended since. Nobody else would release the lock that this repeat took.
             self.session.locks().undo_take(&request, limit)?;
@@ -179,8 +184,8 @@ impl Recipient<'_> {
         self.session.query(&key, &range)
     }
 
-    /// Runs the script, and returns whether any message was new to this queue.
-    fn apply(&mut self, messages: &[OutboxMessage], lock: &LockOutcome) -> Result<bool, CallError> {
+    /// Runs the script, and returns its reply.
+    fn apply(&mut self, messages: &[OutboxMessage], lock: &LockOutcome) -> Result<Value, CallError> {
         let Session { store, keys, .. } = self.session;
         let cancelled = self.cancelled_at_source(messages)?;
 
@@ -193,7 +198,7 @@ impl Recipient<'_> {
         for message in messages {
             eval.arg(&message.packed);
         }
-        Ok(self.session.send(&keys.stream, &eval)? == Value::Int(1))
+        self.session.send(&keys.stream, &eval)
     }
 
     /// The batches of these messages that the source knows to be cancelled. This queue may not have heard of that yet.
@@ -209,4 +214,8 @@ impl Recipient<'_> {
         cancelled.retain(|id| batches.contains(id));
         Ok(cancelled)
     }
+}
+
+fn log_duplicate(lock: &str) {
+    log::debug!("a follow-up is dropped: another task with the lock {lock:?} has not ended");
 }

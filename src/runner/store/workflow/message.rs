@@ -1,5 +1,6 @@
 //! A message in an outbox.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use redis::Value;
@@ -50,6 +51,16 @@ pub(super) fn deliverable_together(messages: &[OutboxMessage], locking: Locking)
     let tasks =
         messages.iter().take_while(|it| it.is_task() && (it.lock.is_none() || locking == Locking::InScript));
     same_target.count().max(tasks.take(MAX_MIXED_TASKS).count()).max(1)
+}
+
+/// Puts each target's messages together, in their order. The target with the oldest message comes first, since there may be
+/// time for only one.
+pub(super) fn group_by_target(messages: &mut [OutboxMessage]) {
+    let mut oldest: HashMap<String, u64> = HashMap::new();
+    for message in messages.iter() {
+        oldest.entry(message.queue.clone()).or_insert(message.number);
+    }
+    messages.sort_by_key(|message| oldest[&message.queue]);
 }
 
 impl OutboxMessage {

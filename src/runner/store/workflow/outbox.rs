@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use redis::cmd;
 
-use super::message::{Delivery, Locking, OutboxMessage, deliverable_together};
+use super::message::{Delivery, Locking, OutboxMessage, deliverable_together, group_by_target};
 use crate::base::Instant;
 use crate::redis::Generation;
 use crate::runner::error::{Error, ErrorKind};
@@ -94,6 +94,11 @@ impl Forwarder {
 impl OutboxPass {
     fn must_skip(&self, message: &OutboxMessage) -> bool {
         self.skipped_queues.contains(&message.queue) || self.skipped_batches.contains(&message.batch)
+    }
+
+    /// Splits messages with the same target before the first that must be skipped.
+    fn split_at_blocked<'a>(&self, run: &'a [OutboxMessage]) -> (&'a [OutboxMessage], &'a [OutboxMessage]) {
+        run.split_at(run.iter().take_while(|message| !self.must_skip(message)).count())
     }
 
     /// Like [`skip`](Self::skip), and keeps the next pass from beginning before the `pause` is over.
@@ -247,22 +252,23 @@ impl OutboxStore<'_> {
         while !messages.is_empty() {
             let (part, rest) = messages.split_at_mut(deliverable_together(messages, locking));
             let last_number = part[part.len() - 1].number;
-            // The sort is stable, so each target's messages keep their order.
-            part.sort_by(|one, other| one.queue.cmp(&other.queue));
+            group_by_target(part);
 
             for run in part.chunk_by(|one, other| one.queue == other.queue) {
                 if is_late {
                     // The position stays before this part, so that the rest of it is read again.
                     return Ok(delivered);
                 }
-                if run.iter().any(|message| pass.must_skip(message)) {
-                    pass.skip(run);
-                    continue;
+                let (free, blocked) = pass.split_at_blocked(run);
+                if !free.is_empty() {
+                    if self.deliver_or_skip(free, locking, pass, &report)? {
+                        delivered.extend(free.iter().map(|message| message.number));
+                    }
+                    is_late = Instant::now() >= end;
                 }
-                if self.deliver_or_skip(run, locking, pass, &report)? {
-                    delivered.extend(run.iter().map(|message| message.number));
+                if !blocked.is_empty() {
+                    pass.skip(blocked);
                 }
-                is_late = Instant::now() >= end;
             }
             pass.position = last_number;
             messages = rest;
@@ -303,5 +309,36 @@ impl OutboxStore<'_> {
         let reply = self.session.send(&keys.stream, &eval).map_err(failed)?;
         let messages = list(reply).and_then(|values| values.into_iter().map(OutboxMessage::parse).collect());
         messages.ok_or_else(|| failed(malformed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redis::Value;
+
+    use super::*;
+
+    fn task(number: i64, queue: &str, batch: &str) -> OutboxMessage {
+        let text = |text: &str| Value::BulkString(text.as_bytes().to_vec());
+        let no_lock = Value::Array(Vec::new());
+        let row = vec![Value::Int(number), text("task"), text(queue), no_lock, text(batch), text("packed")];
+        OutboxMessage::parse(Value::Array(row)).expect("a valid row")
+    }
+
+    #[test]
+    fn the_target_of_the_oldest_message_goes_first() {
+        let mut messages =
+            [task(1, "urgent", ""), task(2, "bulk", ""), task(3, "bulk", ""), task(4, "urgent", "")];
+        group_by_target(&mut messages);
+        assert_eq!(messages.map(|message| message.number), [1, 4, 2, 3]);
+    }
+
+    #[test]
+    fn a_blocked_follow_up_holds_up_only_later_ones() {
+        let mut pass = OutboxPass::default();
+        pass.skipped_batches.insert("refused".to_owned());
+        let run = [task(1, "a", ""), task(2, "a", "refused"), task(3, "a", "")];
+        let (free, blocked) = pass.split_at_blocked(&run);
+        assert_eq!((free.len(), blocked.len()), (1, 2));
     }
 }
