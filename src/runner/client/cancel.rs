@@ -64,10 +64,10 @@ impl Client {
     }
 
     /// Cancels those of about 100 tasks that wait in this client's queue and need no search, with a few round trips for all.
-    /// Returns their ids.
+    /// Adds their ids to `removed`, even if it then fails.
     #[cfg(feature = "cli")]
-    pub(crate) fn remove_waiting(&self, ids: &[String]) -> Result<BTreeSet<String>, Error> {
-        self.with_session(|session| session.cancellations().remove_waiting(ids))
+    pub(crate) fn remove_waiting(&self, ids: &[String], removed: &mut BTreeSet<String>) -> Result<(), Error> {
+        self.with_session(|session| session.cancellations().remove_waiting(ids, removed))
     }
 
     /// Looks without a scan. A lookup needs more permissions than a cancellation, so its failure is no error.

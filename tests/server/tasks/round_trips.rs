@@ -269,3 +269,22 @@ fn tasks_in_any_state_are_cancelled_together_and_without_a_search() {
         Ok(())
     });
 }
+
+#[test]
+fn a_cancellation_that_fails_halfway_prints_what_it_has_removed() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    let delayed = job().prepare(&client).delay(HOUR).send(&1)?;
+    // The first id needs the stream, and the delayed task does not.
+    server.command(&["SET", "g:queue", "of another type"]);
+
+    let mut cancel = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+    let output =
+        run(cancel.args(["queue", "cancel", "--group", "g", "--redis", &server.url(), "1-1", delayed.id()]));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        !output.status.success() && printed.contains(&format!("{}  removed", delayed.id())),
+        "{output:?}"
+    );
+    Ok(())
+}

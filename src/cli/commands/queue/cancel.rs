@@ -17,13 +17,30 @@ const IDS_PER_STEP: usize = 100;
 
 pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
+    let mut removed = BTreeSet::new();
+    let result = cancel_all(options, &target, console, &mut removed);
+
+    // After an error, these are gone too, and another run would not find them.
+    let queue = target.queue();
+    let printed = removed
+        .iter()
+        .try_for_each(|id| console.print([line(options, queue, id, "removed", &removed_from(queue))]));
+    result.and(printed)
+}
+
+/// Cancels the tasks and prints their outcomes. `removed` holds the ids that are removed and not printed yet.
+fn cancel_all(
+    options: &CancelOptions,
+    target: &Target<'_>,
+    console: &Console,
+    removed: &mut BTreeSet<String>,
+) -> Result<(), CliError> {
     let (queue, mut missing) = (target.queue(), Vec::new());
     console.begin("cancelling tasks");
-    let mut removed = BTreeSet::new();
     for (done, (index, id)) in (1..).zip(options.ids.iter().enumerate()) {
         let ahead = &options.ids[index..options.ids.len().min(index + IDS_PER_STEP)];
         if index % IDS_PER_STEP == 0 && ahead.len() > 1 {
-            removed = target.client.remove_waiting(ahead).map_err(write_error)?;
+            target.client.remove_waiting(ahead, removed).map_err(write_error)?;
         }
 
         let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
@@ -36,7 +53,7 @@ pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliE
         };
         let (outcome, text) = match cancellation.map_err(write_error)? {
             _ if is_batch => ("requested", BATCH_CANCELLED.to_owned()),
-            Cancellation::Removed => ("removed", format!("removed from queue {queue:?}")),
+            Cancellation::Removed => ("removed", removed_from(queue)),
             Cancellation::Requested => {
                 ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))
             }
@@ -49,12 +66,7 @@ pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliE
             }
         };
         console.advance(done);
-        console.print([match options.target.format {
-            Format::Text => escape_controls(&format!("{id}  {text}")),
-            Format::Json => {
-                JsonObject::new("id", id.as_str()).field("outcome", outcome).field("queue", queue).end()
-            }
-        }])?;
+        console.print([line(options, queue, id, outcome, &text)])?;
     }
     if missing.is_empty() {
         return Ok(());
@@ -67,4 +79,15 @@ pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliE
         "these tasks have ended, are dead letters, or were never in this queue: {}",
         missing.join(", ")
     )))
+}
+
+fn removed_from(queue: &str) -> String {
+    format!("removed from queue {queue:?}")
+}
+
+fn line(options: &CancelOptions, queue: &str, id: &str, outcome: &str, text: &str) -> String {
+    match options.target.format {
+        Format::Text => escape_controls(&format!("{id}  {text}")),
+        Format::Json => JsonObject::new("id", id).field("outcome", outcome).field("queue", queue).end(),
+    }
 }

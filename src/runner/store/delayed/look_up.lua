@@ -1,22 +1,22 @@
--- Finds delayed tasks by the scores that their ids imply, up to 64 kB of them. Each takes a binary search.
+-- Finds delayed tasks by the scores that their ids imply, until it has read 512 kB. Each takes a binary search.
 -- KEYS: their set.
 -- ARGV: the id and the score of each.
--- Returns the id and the member of each that it has found.
+-- Returns how many ids it has dealt with, and the id and the member of each that it has found.
 --#include "../includes/sets.lua"
 
 local set = KEYS[1]
 
 -- The documented ACL for cancelling does not have ZCOUNT.
-if redis.acl_check_cmd and not redis.acl_check_cmd('ZCOUNT', set, '0', '0') then return {} end
+if redis.acl_check_cmd and not redis.acl_check_cmd('ZCOUNT', set, '0', '0') then return {#ARGV / 2, {}} end
 
-local found, bytes_left = {}, 65536
+local found, bytes_left = {}, 524288
 for i = 1, #ARGV, 2 do
   local id, score = ARGV[i], ARGV[i + 1]
   local prefix = '{"id":"' .. id .. '"'
-  local rank = seek(set, score, prefix)
+  local rank, probed = seek(set, score, prefix)
   local member = redis.call('ZRANGE', set, rank, rank)[1] or ''
   if string.sub(member, 1, #prefix) == prefix then found[#found + 1] = {id, member} end
-  bytes_left = bytes_left - #member
-  if bytes_left <= 0 then break end
+  bytes_left = bytes_left - probed - #member
+  if bytes_left <= 0 then return {(i + 1) / 2, found} end
 end
-return found
+return {#ARGV / 2, found}

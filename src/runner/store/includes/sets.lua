@@ -10,13 +10,17 @@ local function sorts_before(member, prefix)
 end
 
 -- The rank of the first member that is not before this score and prefix. Any number of members can share a score.
+-- Also returns how many bytes it has read.
 local function seek(key, score, prefix)
   local low, high = redis.call('ZCOUNT', key, '-inf', '(' .. score), redis.call('ZCOUNT', key, '-inf', score)
+  local bytes = 0
   while low < high do
     local middle = math.floor((low + high) / 2)
-    if sorts_before(redis.call('ZRANGE', key, middle, middle)[1], prefix) then low = middle + 1 else high = middle end
+    local member = redis.call('ZRANGE', key, middle, middle)[1]
+    bytes = bytes + #member
+    if sorts_before(member, prefix) then low = middle + 1 else high = middle end
   end
-  return low
+  return low, bytes
 end
 
 -- Visits at most `limit` members or 1 MiB. Returns the next cursor and its score, or nil at the end. Ranks shift

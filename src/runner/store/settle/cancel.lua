@@ -5,7 +5,7 @@
 -- Returns 'removed'; 'requested' if an instance has to end the task, or has done so during the search; 'none' if there is no
 -- such task; or a cursor.
 -- With the cursor 'listed', any number of ids follow instead of the first one. It then removes the tasks that wait and need no
--- search, until it has read 256 kB, and returns their ids.
+-- search, until it has read 256 kB. It returns how many ids it has dealt with, and those that it has removed.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
@@ -75,26 +75,26 @@ local function look_up(wanted)
   local task = task_at(wanted, record and record.entry or string.match(wanted, '^%d+%-%d+$'))
   if task then return task end
 
-  local is_read, member = pcall(find_retry, queue, wanted)
-  if is_read and member then
-    bytes_read = bytes_read + #member
-    return failing_task(retries, retries_index, member)
-  end
+  local is_read, member, probed = pcall(find_retry, queue, wanted)
+  bytes_read = bytes_read + (probed or 0)
+  if is_read and member then return failing_task(retries, retries_index, member) end
   local indexed = redis.pcall('ZRANGE', queue.index, '[' .. wanted .. ' ', '(' .. wanted .. '!', 'BYLEX', 'LIMIT', 0, 1)[1]
   return indexed and task_at(wanted, string.match(indexed, ' (%d+%-%d+)$'))
 end
 
 if cursor == 'listed' then
-  local removed = {}
-  for _, wanted in ipairs(listed_ids) do
-    local task = bytes_read < 262144 and look_up(wanted)
+  local examined, removed = 0, {}
+  while examined < #listed_ids and bytes_read < 262144 do
+    examined = examined + 1
+    local wanted = listed_ids[examined]
+    local task = look_up(wanted)
     if task and not task.is_running then
       endings.add(task)
       removed[#removed + 1] = wanted
     end
   end
   if removed[1] then endings.commit() end
-  return removed
+  return {examined, removed}
 end
 
 -- At every step, since a task can be held back during the search.

@@ -51,23 +51,25 @@ impl CancellationStore<'_> {
         Ok(outcome)
     }
 
-    /// Removes those of these tasks that wait and need no search, and returns their ids. They
-    /// share their calls, so pass no more than about 100.
+    /// Removes those of these tasks that wait and need no search, and adds their ids to `removed`, even if it then fails.
+    /// They share their calls, so pass no more than about 100.
     #[cfg(feature = "cli")]
-    pub(crate) fn remove_waiting(&mut self, ids: &[String]) -> Result<BTreeSet<String>, Error> {
+    pub(crate) fn remove_waiting(
+        &mut self,
+        ids: &[String],
+        removed: &mut BTreeSet<String>,
+    ) -> Result<(), Error> {
         let ids = BTreeSet::from_iter(ids.iter().map(String::as_str).filter(|id| is_id(id)));
         let served = self.session.registry().with_registered_options()?;
         let mut session = self.session.for_queue(&served);
-        let mut removed = BTreeSet::new();
-        let result = unless_refused(session.cancellations().remove_without_search(&ids, &mut removed));
+        let result = unless_refused(session.cancellations().remove_without_search(&ids, removed));
 
         if !removed.is_empty()
             && let Err(error) = session.endings().clean_up_for_client()
         {
             log::warn!("{error}");
         }
-        result.map_err(|error| Error::call("cancel tasks", error))?;
-        Ok(removed)
+        result.map_err(|error| Error::call("cancel tasks", error))
     }
 
     /// Removes the waiting tasks to which their id or an index leads, and adds their ids to `removed`.
@@ -80,29 +82,35 @@ impl CancellationStore<'_> {
         for set in DelayedSet::ALL {
             let left = ids.iter().filter(|id| !removed.contains(**id));
             let scores = Vec::from_iter(left.filter_map(|id| Some((*id, score_in_id(id)?))));
-            if !scores.is_empty() {
-                self.remove_delayed(&keys.delayed_set(set), &scores, removed)?;
+            let mut done = 0;
+            while done < scores.len() {
+                done += self.remove_delayed(&keys.delayed_set(set), &scores[done..], removed)?.max(1);
             }
         }
 
         let left = Vec::from_iter(ids.iter().filter(|id| !removed.contains(**id)));
-        if !left.is_empty() {
+        let mut done = 0;
+        while done < left.len() {
             let mut eval = eval_ending(store, CANCEL, &[]);
-            eval.arg("").arg(keys.cancel_channel()).arg("listed").arg(left);
-            removed.extend(self.session.query::<Vec<String>>(&keys.stream, &eval)?);
+            eval.arg("").arg(keys.cancel_channel()).arg("listed").arg(&left[done..]);
+            let (examined, found): (usize, Vec<String>) = self.session.query(&keys.stream, &eval)?;
+            removed.extend(found);
+            done += examined.max(1);
         }
         Ok(())
     }
 
-    /// Removes the delayed tasks with these ids and scores from a set, and adds their ids to `removed`.
+    /// Removes the delayed tasks with these ids and scores from a set, and adds their ids to `removed`. Returns how many
+    /// of `scores` fitted into the script's budget.
     fn remove_delayed(
         &mut self,
         set: &str,
         scores: &[(&str, String)],
         removed: &mut BTreeSet<String>,
-    ) -> Result<(), CallError> {
+    ) -> Result<usize, CallError> {
         let store = self.session.store;
-        let found: Vec<Value> = self.session.query(set, &LOOK_UP_DELAYED.eval_with(&[set], scores))?;
+        let (examined, found): (usize, Vec<Value>) =
+            self.session.query(set, &LOOK_UP_DELAYED.eval_with(&[set], scores))?;
 
         let mut plain = Vec::new();
         for row in found {
@@ -124,7 +132,7 @@ impl CancellationStore<'_> {
                 removed.insert(id);
             }
         }
-        Ok(())
+        Ok(examined)
     }
 
     /// Cancels a task in the first place that has it: a set of delayed tasks, or the queue.

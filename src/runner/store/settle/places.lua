@@ -11,14 +11,18 @@ local function delayed_task(set, member)
 end
 
 -- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
+-- Also returns how many bytes it has read.
 local function find_retry(queue, id)
   local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), cmsgpack.pack(id), 0, 4096
+  local bytes = 0
   while score and low < high do
     local middle = math.floor((low + high) / 2)
     local member = redis.call('ZRANGE', queue.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
-    if member and string.sub(member, 1, #prefix) == prefix then return member end
+    bytes = bytes + #(member or '')
+    if member and string.sub(member, 1, #prefix) == prefix then return member, bytes end
     if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
   end
+  return nil, bytes
 end
 
 local function failing_task(set, index, member)
