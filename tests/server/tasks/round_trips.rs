@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use harness::{BULK_CAP, Relay, command_proxy, run};
+use harness::{BULK_CAP, Relay, command_proxy, rounds, run};
 use taskrunner::runner::{Cancellation, DeadLetterFilter, Retry, Stats, Task};
 
 use super::*;
@@ -204,7 +204,9 @@ fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
         };
         let runner = runner_at(url).workers(20).task(&limited, work).start()?;
 
-        // Only tasks that were fetched ahead can share a call, and a stalled machine fetches few. So this may take several rounds.
+        // Only tasks that were fetched ahead can share a call, and a stalled machine fetches few. So only the long run
+        // counts the calls, and it may take several rounds.
+        let counts_calls = rounds(true, false);
         eventually(BULK_CAP, || {
             // Ten tasks fill the limit. Like a requeue, this producer knows nothing of it.
             let barrier = barrier.write();
@@ -221,7 +223,7 @@ fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
             let mut ran = Vec::from_iter(runs.try_iter());
             ran.sort_unstable();
             assert_eq!(ran, Vec::from_iter((0..TASKS).map(|number| (number, 1))));
-            (calls < u64::from(TASKS) * 9 / 10).then_some(()).ok_or(calls)
+            (!counts_calls || calls < u64::from(TASKS) * 9 / 10).then_some(()).ok_or(calls)
         });
         runner.stop(CAP)?;
         assert_eq!(server.command(&["KEYS", "*:limit*"]).list(), []);

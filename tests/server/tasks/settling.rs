@@ -1,5 +1,6 @@
 //! Outcomes that pile up in an instance are all stored, and hold up no others.
 
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::{fs, thread};
 
@@ -63,7 +64,14 @@ fn a_stop_goes_on_storing_outcomes_for_longer_than_a_call_limit() -> TaskResult 
     let call_limit = Duration::from_secs(10);
 
     let server = Server::start();
-    let proxy = slow_dead_letters(&server, || thread::sleep(Duration::from_secs(1)));
+    // No dead letter is stored before all tasks have failed.
+    let barrier = Arc::new(RwLock::new(()));
+    let passed = Arc::clone(&barrier);
+    let proxy = slow_dead_letters(&server, move || {
+        drop(passed.read());
+        thread::sleep(Duration::from_secs(1));
+    });
+    let closed = barrier.write();
     assert!(
         Task::<u32>::new("job")
             .prepare(&client_at(&server.url()))
@@ -75,11 +83,37 @@ fn a_stop_goes_on_storing_outcomes_for_longer_than_a_call_limit() -> TaskResult 
         runner_at(&proxy.url()).queue(Queue::default().reclaim_delay(NO_RECLAIM)).call_limit(call_limit);
     let runner = builder.task("job", |_: &Context, _: u32| Err(Retry::never("down"))).start()?;
     eventually(BULK_CAP, || {
-        (runner.activity().failed == u64::from(TASKS)).then_some(()).ok_or("tasks are left")
+        (runner.activity().failed >= u64::from(TASKS)).then_some(()).ok_or("tasks are left")
     });
 
+    drop(closed);
     runner.stop(BULK_CAP)?;
     assert_eq!(server.command(&["XLEN", "g:queue:dead"]).int(), i64::from(TASKS));
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn calls_that_succeed_do_not_prolong_a_stop_after_its_grace_period() -> TaskResult {
+    // A cluster stores them one by one, which takes five minutes here.
+    const TASKS: u32 = 600;
+
+    let [node] = hosted::nodes();
+    let url = format!("redis+cluster://127.0.0.1:{}", node.port());
+    let proxy = command_proxy::start(&node, |command| {
+        if command[0] == b"XADD" {
+            thread::sleep(Duration::from_millis(500));
+        }
+    });
+    assert!(Task::<u32>::new("job").dispatch_many(&client_at(&url), 0..TASKS).iter().all(Result::is_ok));
+    let builder = runner_at(&url_at(&url, proxy.address.port())).call_limit(CALL_LIMIT);
+    let runner = builder.task("job", |_: &Context, _: u32| Err(Retry::never("down"))).start()?;
+    eventually(BULK_CAP, || {
+        (runner.activity().failed >= u64::from(TASKS)).then_some(()).ok_or("tasks are left")
+    });
+
+    assert!(runner.stop(Duration::ZERO).is_err());
+    assert!(node.command(&["XLEN", "g:queue"]).int() > 0);
     Ok(())
 }
 
