@@ -290,3 +290,47 @@ fn a_cancellation_that_fails_halfway_prints_what_it_has_removed() -> TaskResult 
     );
     Ok(())
 }
+
+/// Runs a script after `setup`, which defines its `KEYS` and `ARGV`.
+fn call_script(server: &Server, name: &str, setup: &str) -> Reply {
+    let script = fs::read_to_string(format!("{ASSEMBLED}/runner/store/{name}.lua")).expect("a script");
+    server.command(&["EVAL", &format!("{setup}\n{script}"), "0"])
+}
+
+#[test]
+fn large_neighbours_count_against_the_budget_of_a_look_up() {
+    // The search for the first id reads two large members.
+    let setup = r#"local KEYS, ARGV = {'set'}, {'a', '1', 'b', '1'}
+        for _, id in ipairs({'a', 'b'}) do redis.call('ZADD', 'set', 1, '{"id":"' .. id .. '"}') end
+        for i = 1, 7 do redis.call('ZADD', 'set', 1, '{"id":"z' .. string.rep(i, 300000)) end"#;
+    let reply = call_script(&Server::start(), "delayed/look_up", setup);
+    assert_eq!((reply.list()[0].int(), reply.list()[1].list().len()), (1, 1));
+}
+
+#[test]
+fn one_call_holds_back_several_fetched_tasks() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    // This one fills the limit.
+    job().concurrency(1).dispatch(&client, &0)?;
+    assert!(job().dispatch_many(&client, 1..=3).iter().all(Result::is_ok));
+
+    let setup = r"local KEYS, requests, lanes = {'g:queue'}, {}, nil
+        for kind in string.gmatch([[limits limit-lanes limit-tasks limit-held limit-timers limit-checks index cancelled records
+            expiries outbox ended-locks workflow-delayed retries retries-index history finished finished-expiries]], '%S+') do
+          table.insert(KEYS, 'g:queue:' .. kind .. ':g')
+        end
+        redis.pcall('XGROUP', 'CREATE', 'g:queue', 'g', '0')
+        for _, entry in ipairs(redis.call('XREADGROUP', 'GROUP', 'g', 'worker', 'STREAMS', 'g:queue', '>')[1][2]) do
+          local id, fields = unpack(entry)
+          if lanes then table.insert(requests, {id, 'worker', id, '', lanes, 2, {'retry', id .. ' 0 g'}}) end
+          for i = 1, #fields, 2 do
+            if fields[i] == 'permit' then lanes = string.match(fields[i + 1], '\n(.*)') end
+          end
+        end
+        local ARGV = {'1', 'g', '1', '', '', '', cmsgpack.pack(requests)}";
+    let reply = call_script(&server, "limits/start", setup);
+    assert_eq!(reply.list()[0].list().len(), 3);
+    assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 1);
+    Ok(())
+}
